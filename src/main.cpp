@@ -38,8 +38,8 @@ extern char** environ;  // NOLINT(readability-redundant-declaration): glibc alon
 
 namespace {
 
-int refuse(const std::vector<seshat::Problem>& problems) {
-  for (const seshat::Problem& problem : problems) {
+int refuse(const std::vector<seshat::ConfigDiagnostic>& problems) {
+  for (const seshat::ConfigDiagnostic& problem : problems) {
     std::fprintf(stderr, "seshat: %s\n", problem.text().c_str());
   }
   std::fprintf(stderr, "seshat: see --help, or seshat.toml.example for all settings\n");
@@ -47,10 +47,10 @@ int refuse(const std::vector<seshat::Problem>& problems) {
 }
 
 int check_config(const seshat::CommandLine& line) {
-  for (const seshat::Problem& warning : line.warnings) {
+  for (const seshat::ConfigDiagnostic& warning : line.warnings) {
     std::fprintf(stderr, "seshat: warning: %s\n", warning.text().c_str());
   }
-  const seshat::Result<std::string> wrong = seshat::postgres::check_settings(line.config);
+  const seshat::Result<std::string> wrong = seshat::postgres::find_sql_settings_error(line.config);
   if (!wrong) std::fprintf(stderr, "seshat: warning: %s\n", wrong.error().text.c_str());
   if (wrong && !wrong->empty()) {
     std::fprintf(stderr, "seshat: %s\n", wrong->c_str());
@@ -68,12 +68,12 @@ int serve(const seshat::Settings& settings, const seshat::ReloadSettings& reload
   const seshat::CommandLine& line = settings.command_line;
   if (line.config.storage.memory_mb < kPlentyMb) seshat::limit_malloc_arenas();
   const seshat::LogQueue queue(line.config.log.format);
-  queue.flush_on_crash();
+  queue.install_crash_flush_handler();
   seshat::make_stderr_nonblocking();
   const seshat::Logger logger(line.config.log.level, line.config.log.format, queue.sink());
   logger.set_levels(seshat::log_levels(line.config));
   logger.enable_rate_limit();
-  for (const seshat::Problem& warning : line.warnings) logger.warn(warning.text());
+  for (const seshat::ConfigDiagnostic& warning : line.warnings) logger.warn(warning.text());
   auto server = seshat::open_server(line.config, settings.credentials, logger, reload);
   if (!server) {
     logger.error("could not start", {{"reason", server.error().text}});
@@ -94,7 +94,7 @@ bool all_was_printed() {
 
 // Does what the command line asks for. Returns the exit code.
 int run(int argc, char** argv) {
-  const seshat::Environment environment = seshat::environment_of(environ);
+  const seshat::Environment environment = seshat::parse_environment(environ);
   seshat::Arguments arguments(argv + (argc > 0 ? 1 : 0), argv + argc);
   if (const std::optional<int> exit_code =
           seshat::cli::run_subcommand(arguments, environment, std::cout, std::cerr)) {
@@ -109,7 +109,7 @@ int run(int argc, char** argv) {
   switch (line.action) {
     case seshat::CommandLine::Action::kShowHelp:
       std::fputs((seshat::help_text(argv[0], seshat::cli::kSubcommandUsage) +
-                  seshat::cli::subcommand_list_help())
+                  seshat::cli::format_subcommand_list())
                      .c_str(),
                  stdout);
       return 0;
@@ -117,7 +117,7 @@ int run(int argc, char** argv) {
       std::printf("seshat %s\nTLS for clients: %s\nHTTP endpoint: %s\n", seshat::kVersion.data(),
                   seshat::tls::kIsAvailable ? "yes" : "no", seshat::kHasHttp ? "yes" : "no");
       return 0;
-    case seshat::CommandLine::Action::kRefuse:
+    case seshat::CommandLine::Action::kReportErrors:
       return refuse(line.problems);
     case seshat::CommandLine::Action::kCheckConfig:
       return check_config(line);

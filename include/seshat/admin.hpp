@@ -41,7 +41,7 @@ class HttpEndpoint {
   struct Options {
     int listener_fd = -1;  // a listening socket; the endpoint closes it
     HttpAccessRules access;
-    HttpsFiles tls;
+    HttpsCredentials tls;
     // Callback that asks the event loop to call publish_metrics() soon. It runs on the HTTP thread.
     std::function<void()> request_metrics;
     // Callback that tells the event loop to start (true) or stop (false) writing to event_feed().
@@ -66,7 +66,7 @@ class HttpEndpoint {
   // this node's events.
   virtual void set_member_addresses(std::vector<std::string> addresses) = 0;
   // Switches to new TLS files. Requests in flight are aborted.
-  virtual void set_tls(HttpsFiles tls) = 0;
+  virtual void set_tls_files(HttpsCredentials tls) = 0;
   // Returns the feed to which the event loop writes the events for /events.
   [[nodiscard]] virtual EventFeed& event_feed() = 0;
 
@@ -79,7 +79,8 @@ class HttpEndpoint {
 
 // Creates the HTTP server for the admin pages.
 template <class = void>
-[[nodiscard]] Result<std::unique_ptr<HttpEndpoint>> open_http(HttpEndpoint::Options options);
+[[nodiscard]] Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(
+    HttpEndpoint::Options options);
 
 }  // namespace seshat
 

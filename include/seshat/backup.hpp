@@ -50,9 +50,9 @@ inline constexpr std::size_t kBlockSizeBytes = 1 << 20;
 // Writes a backup file, as compressed blocks of records.
 class Writer final : public RecordSink {
  public:
-  using Write = std::function<Result<void>(std::string_view bytes)>;
+  using WriteCallback = std::function<Result<void>(std::string_view bytes)>;
 
-  Writer(const BackupInfo& info, Write write);
+  Writer(const BackupInfo& info, WriteCallback write);
   // Appends a chunk of the SQL database. Call it before add().
   [[nodiscard]] Result<void> add_sql(std::string_view bytes);
   // Replaces the metadata given to the constructor. A backup with SQL needs this, because its
@@ -71,11 +71,11 @@ class Writer final : public RecordSink {
     void operator()(ZSTD_CCtx* context) const { ZSTD_freeCCtx(context); }
   };
 
-  Write write_callback_;
-  std::unique_ptr<ZSTD_CCtx, ContextDeleter> zstd_{ZSTD_createCCtx()};
+  WriteCallback write_callback_;
+  std::unique_ptr<ZSTD_CCtx, ContextDeleter> zstd_context_{ZSTD_createCCtx()};
   std::string unwritten_info_text_;  // contents of the INFO block; empty once it is written
   std::string unwritten_records_;    // already encoded
-  std::string block_;                // reusable buffer for one compressed block
+  std::string block_buffer_;         // reusable buffer for one compressed block
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
   bool has_written_header_ = false;
@@ -85,11 +85,12 @@ class Writer final : public RecordSink {
 class Reader final : public RecordSource {
  public:
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
-  using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
+  using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
   // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql`
   // receives it in chunks. Error messages say "the file"; the caller adds its name.
-  [[nodiscard]] static Result<std::unique_ptr<Reader>> open(Read read, Writer::Write on_sql = {}) {
+  [[nodiscard]] static Result<std::unique_ptr<Reader>> open(ReadCallback read,
+                                                            Writer::WriteCallback on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
     reader->on_sql_chunk_ = std::move(on_sql);
     if (Result<void> begun = reader->read_header(); !begun) return begun.error();
@@ -101,15 +102,15 @@ class Reader final : public RecordSource {
   [[nodiscard]] Result<bool> next(Record& record) override;
 
  private:
-  explicit Reader(Read read) : read_callback_(std::move(read)) {}
+  explicit Reader(ReadCallback read) : read_callback_(std::move(read)) {}
   [[nodiscard]] Result<void> read_header();
-  // Reads the next block. Appends its contents to records_ if it is a DATA block.
+  // Reads the next block. Appends its contents to decompressed_records_ if it is a DATA block.
   [[nodiscard]] Result<void> read_block();
   [[nodiscard]] Result<void> check_end_block(std::string_view contents);
-  // Reads the next `size` bytes of the file into `block_`. Fails if the file ends earlier.
-  [[nodiscard]] Result<void> read_into_block(std::size_t size) {
-    block_.resize(size);
-    const Result<std::size_t> got = read_callback_(block_.data(), size);
+  // Reads the next `size` bytes of the file into `block_buffer_`. Fails if the file ends earlier.
+  [[nodiscard]] Result<void> fill_block_buffer(std::size_t size) {
+    block_buffer_.resize(size);
+    const Result<std::size_t> got = read_callback_(block_buffer_.data(), size);
     if (!got) return got.error();
     bytes_read_ += *got;
     if (*got == size) return {};
@@ -120,8 +121,8 @@ class Reader final : public RecordSource {
   [[nodiscard]] Result<void> decompress_block(std::size_t size, std::string& out) {
     const std::size_t before = out.size();
     out.resize(before + size);
-    const std::size_t got =
-        ZSTD_decompressDCtx(zstd_.get(), out.data() + before, size, block_.data(), block_.size());
+    const std::size_t got = ZSTD_decompressDCtx(zstd_context_.get(), out.data() + before, size,
+                                                block_buffer_.data(), block_buffer_.size());
     if (ZSTD_isError(got) == 0 && got == size) return {};
     return corruption_error("a block can't be decompressed");
   }
@@ -134,14 +135,14 @@ class Reader final : public RecordSource {
     void operator()(ZSTD_DCtx* context) const { ZSTD_freeDCtx(context); }
   };
 
-  Read read_callback_;
+  ReadCallback read_callback_;
   // The optional callback that receives the backup's SQL database in chunks.
-  Writer::Write on_sql_chunk_;
-  std::unique_ptr<ZSTD_DCtx, ContextDeleter> zstd_{ZSTD_createDCtx()};
+  Writer::WriteCallback on_sql_chunk_;
+  std::unique_ptr<ZSTD_DCtx, ContextDeleter> zstd_context_{ZSTD_createDCtx()};
   BackupInfo info_;
-  std::string records_;           // decompressed contents of DATA blocks
-  std::size_t parsed_bytes_ = 0;  // bytes of `records_` that were already parsed
-  std::string block_;
+  std::string decompressed_records_;  // decompressed contents of DATA blocks
+  std::size_t parsed_bytes_ = 0;      // bytes of `decompressed_records_` that were already parsed
+  std::string block_buffer_;
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
   std::uint64_t bytes_read_ = 0;
@@ -201,7 +202,7 @@ inline std::string format_info(const BackupInfo& info) {
   if (info.is_database_0_unsharded) append_field("keep-database-0", "yes", lines);
   if (info.has_sql_file) append_field("sql", "yes", lines);
   if (info.has_databases_above_15) append_field("high-databases", "yes", lines);
-  for (const auto& [shard, index, term] : info.shards) {
+  for (const auto& [shard, index, term] : info.shard_log_positions) {
     append_field("shard",
                  std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
                  lines);
@@ -224,8 +225,8 @@ inline BackupInfo parse_info(std::string_view lines) {
   std::istringstream text{std::string(lines)};
   for (std::string line; std::getline(text, line);) {
     std::istringstream numbers{std::string(field_value("shard", line))};
-    ShardPosition at;
-    if (numbers >> at.shard >> at.index >> at.term) info.shards.push_back(at);
+    ShardLogPosition at;
+    if (numbers >> at.shard >> at.index >> at.term) info.shard_log_positions.push_back(at);
   }
   return info;
 }
@@ -234,7 +235,7 @@ inline BackupInfo parse_info(std::string_view lines) {
 
 // ---- Writer -------------------------------------------------------------------------------------
 
-inline Writer::Writer(const BackupInfo& info, Write write)
+inline Writer::Writer(const BackupInfo& info, WriteCallback write)
     : write_callback_(std::move(write)), unwritten_info_text_(detail::format_info(info)) {}
 
 inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
@@ -251,22 +252,22 @@ inline Result<void> Writer::write_block(std::string_view kind, std::string_view 
       return written;
   }
   const std::size_t bound_bytes = ZSTD_compressBound(contents.size());
-  block_.resize(detail::kBlockHeaderBytes + bound_bytes);
+  block_buffer_.resize(detail::kBlockHeaderBytes + bound_bytes);
   const std::size_t size =
-      ZSTD_compressCCtx(zstd_.get(), block_.data() + detail::kBlockHeaderBytes, bound_bytes,
-                        contents.data(), contents.size(), detail::kCompressionLevel);
+      ZSTD_compressCCtx(zstd_context_.get(), block_buffer_.data() + detail::kBlockHeaderBytes,
+                        bound_bytes, contents.data(), contents.size(), detail::kCompressionLevel);
   if (ZSTD_isError(size) != 0) {
     return Error{std::string("the data could not be compressed: ") + ZSTD_getErrorName(size)};
   }
-  block_.resize(detail::kBlockHeaderBytes + size);
+  block_buffer_.resize(detail::kBlockHeaderBytes + size);
   std::string head(kind);
   append_little_endian(head, contents.size(), 4);
   append_little_endian(head, size, 4);
-  checksum_ =
-      crc32c(std::string_view(block_).substr(detail::kBlockHeaderBytes), crc32c(head, checksum_));
+  checksum_ = crc32c(std::string_view(block_buffer_).substr(detail::kBlockHeaderBytes),
+                     crc32c(head, checksum_));
   append_little_endian(head, checksum_, 4);
-  block_.replace(0, head.size(), head);
-  return write_callback_(block_);
+  block_buffer_.replace(0, head.size(), head);
+  return write_callback_(block_buffer_);
 }
 
 inline void Writer::set_info(const BackupInfo& info) {
@@ -308,24 +309,25 @@ inline Result<void> Writer::finish() {
 // ---- Reader -------------------------------------------------------------------------------------
 
 inline Result<void> Reader::read_header() {
-  Result<void> done = read_into_block(detail::kFileHeader.size());
-  if (!block_.starts_with(detail::kMagic)) return Error{"this is not a backup made by seshat"};
+  Result<void> done = fill_block_buffer(detail::kFileHeader.size());
+  if (!block_buffer_.starts_with(detail::kMagic))
+    return Error{"this is not a backup made by seshat"};
   if (!done) return done;
-  if (block_ != detail::kFileHeader && block_ != detail::kFileHeaderWithSql) {
+  if (block_buffer_ != detail::kFileHeader && block_buffer_ != detail::kFileHeaderWithSql) {
     return Error{
         "the backup has a format that this version of seshat does not know: use the version "
         "that made it, or a newer one"};
   }
-  checksum_ = crc32c(block_);
+  checksum_ = crc32c(block_buffer_);
   while (done && !has_read_info_block_) done = read_block();
   return done;
 }
 
 inline Result<void> Reader::read_block() {
-  if (Result<void> done = read_into_block(detail::kBlockHeaderBytes); !done) return done;
-  const std::string kind = block_.substr(0, 4);
+  if (Result<void> done = fill_block_buffer(detail::kBlockHeaderBytes); !done) return done;
+  const std::string kind = block_buffer_.substr(0, 4);
   const auto number_at = [this](std::size_t at) {
-    return read_little_endian(std::string_view(block_).substr(at, 4));
+    return read_little_endian(std::string_view(block_buffer_).substr(at, 4));
   };
   const std::size_t contents_size = number_at(4);
   const std::size_t size = number_at(8);
@@ -333,13 +335,13 @@ inline Result<void> Reader::read_block() {
   if (contents_size > kBlockSizeBytes || size > ZSTD_compressBound(kBlockSizeBytes)) {
     return corruption_error("a block has an impossible size");
   }
-  checksum_ = crc32c(std::string_view(block_).substr(0, 12), checksum_);
-  if (Result<void> done = read_into_block(size); !done) return done;
-  checksum_ = crc32c(block_, checksum_);
+  checksum_ = crc32c(std::string_view(block_buffer_).substr(0, 12), checksum_);
+  if (Result<void> done = fill_block_buffer(size); !done) return done;
+  checksum_ = crc32c(block_buffer_, checksum_);
   if (checksum_ != checksum) return corruption_error("a checksum is wrong");
   if (has_read_info_block_ == (kind == detail::kInfoBlockTag || kind == detail::kSqlBlockTag))
     return corruption_error("its blocks are in the wrong order");
-  if (kind == detail::kDataBlockTag) return decompress_block(contents_size, records_);
+  if (kind == detail::kDataBlockTag) return decompress_block(contents_size, decompressed_records_);
   std::string lines;
   if (Result<void> done = decompress_block(contents_size, lines); !done) return done;
   if (kind == detail::kSqlBlockTag) return on_sql_chunk_ ? on_sql_chunk_(lines) : Result<void>();
@@ -354,7 +356,7 @@ inline Result<void> Reader::read_block() {
 inline Result<void> Reader::check_end_block(std::string_view contents) {
   has_read_end_block_ = true;
   if (parse_number<std::uint64_t>(detail::field_value("records", contents)) != record_count_ ||
-      parsed_bytes_ != records_.size()) {
+      parsed_bytes_ != decompressed_records_.size()) {
     return corruption_error("some records are missing");
   }
   char extra_byte = 0;
@@ -365,7 +367,7 @@ inline Result<void> Reader::check_end_block(std::string_view contents) {
 
 inline Result<bool> Reader::next(Record& record) {
   while (!has_read_end_block_) {
-    std::string_view rest = std::string_view(records_).substr(parsed_bytes_);
+    std::string_view rest = std::string_view(decompressed_records_).substr(parsed_bytes_);
     const ParseStatus status = take_record(rest, record);
     if (status == ParseStatus::kDamaged) return corruption_error("a record can't be read");
     if (status == ParseStatus::kUnknownType) {
@@ -374,11 +376,11 @@ inline Result<bool> Reader::next(Record& record) {
           "the version that made it, or a newer one"};
     }
     if (status == ParseStatus::kRecord) {
-      parsed_bytes_ = records_.size() - rest.size();
+      parsed_bytes_ = decompressed_records_.size() - rest.size();
       ++record_count_;
       return true;
     }
-    records_.erase(0, std::exchange(parsed_bytes_, 0));
+    decompressed_records_.erase(0, std::exchange(parsed_bytes_, 0));
     if (Result<void> done = read_block(); !done) return done.error();
   }
   return false;

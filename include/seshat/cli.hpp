@@ -70,10 +70,10 @@ namespace detail {
 
 // Parses HOST:PORT. An IPv6 host may lack brackets, as it does in a MOVED reply ("::1:6379").
 inline std::optional<HostPort> parse_host_port(const std::string& text) {
-  std::optional<HostPort> address = split_address(text);
+  std::optional<HostPort> address = split_host_port(text);
   const std::size_t colon = text.rfind(':');
   if (address || colon == std::string::npos) return address;
-  return split_address("[" + text.substr(0, colon) + "]" + text.substr(colon));
+  return split_host_port("[" + text.substr(0, colon) + "]" + text.substr(colon));
 }
 
 // Returns whether `flag` is one that users may mistake for --addr, because it sets the address in
@@ -98,7 +98,7 @@ class ArgumentParser {
     }
     if (first_error_.empty() && options_.help) return options_;
     validate_options();
-    if (options_.subcommand->is_import) read_import_source();
+    if (options_.subcommand->is_import) parse_import_source_url();
     resolve_connection_options();
     if (!first_error_.empty()) return Error{first_error_};
     return options_;
@@ -125,13 +125,13 @@ class ArgumentParser {
       options_.verify = true;
     } else if (subcommand.is_sql) {
       options_.command.push_back(word);
-      options_.argument = options_.command.front();
-    } else if (subcommand.argument.empty() || !options_.argument.empty()) {
+      options_.positional_argument = options_.command.front();
+    } else if (subcommand.argument.empty() || !options_.positional_argument.empty()) {
       record_usage_error("'" + word + "': unexpected argument" +
                          (subcommand.is_backup ? "; say FILE, or verify FILE" : ""));
     } else {
-      options_.argument = word;
-      if (!subcommand.takes_command) return;
+      options_.positional_argument = word;
+      if (!subcommand.takes_trailing_command) return;
       options_.command.assign(1, word);
       options_.command.insert(options_.command.end(), remaining_arguments_.begin(),
                               remaining_arguments_.end());
@@ -143,17 +143,18 @@ class ArgumentParser {
   // conflict.
   void validate_options() {
     const Subcommand& subcommand = *options_.subcommand;
-    if (subcommand.moves_keys) return record_usage_error(move_usage_error(options_));
-    if (!subcommand.argument.empty() && options_.argument.empty()) {
+    if (subcommand.moves_keys) return record_usage_error(find_reshard_usage_error(options_));
+    if (!subcommand.argument.empty() && options_.positional_argument.empty()) {
       record_usage_error("the " + std::string(subcommand.argument) + " is missing");
     }
-    if (subcommand.argument == "ID" && resp::parse_integer(options_.argument).value_or(0) < 1) {
-      record_usage_error("'" + options_.argument +
+    if (subcommand.argument == "ID" &&
+        resp::parse_integer(options_.positional_argument).value_or(0) < 1) {
+      record_usage_error("'" + options_.positional_argument +
                          "' is not a node id; `seshat members` lists the ids");
     }
     if (subcommand.is_sql && !options_.command.empty())
-      record_usage_error(sql_usage_error(options_.command));
-    if (subcommand.is_sql && options_.force && options_.argument != "remove")
+      record_usage_error(find_sql_usage_error(options_.command));
+    if (subcommand.is_sql && options_.force && options_.positional_argument != "remove")
       record_usage_error("--force is for `seshat sql remove`");
     if (options_.backups_to_keep != 0 && options_.backup_interval_secs == 0)
       record_usage_error("--keep needs --every TIME");
@@ -161,7 +162,8 @@ class ArgumentParser {
       record_usage_error("--once needs --every TIME");
     if (!options_.fallback_addresses.empty() && options_.backup_interval_secs == 0)
       record_usage_error("several addresses need --every TIME");
-    if (options_.backup_interval_secs != 0 && (options_.verify || options_.argument == "-"))
+    if (options_.backup_interval_secs != 0 &&
+        (options_.verify || options_.positional_argument == "-"))
       record_usage_error("--every makes backups in a folder");
     if (subcommand.is_restore && options_.data_dir.empty() != options_.targets_running_cluster) {
       record_usage_error("say either --data-dir DIR or --into HOST:PORT");
@@ -176,7 +178,7 @@ class ArgumentParser {
   void read_flag(const std::string& word) {
     const std::size_t equals = word.find('=');
     const std::string name = word.substr(0, equals);
-    if (equals == std::string::npos && read_boolean_flag(name)) return;
+    if (equals == std::string::npos && try_read_boolean_flag(name)) return;
     const auto is_known = [&](const SubcommandFlag& flag) {
       return flag.name == name && !flag.argument.empty() &&
              accepts_flag(*options_.subcommand, flag);
@@ -196,7 +198,7 @@ class ArgumentParser {
 
   // Sets the option for a flag that takes no value. Returns false if the subcommand has no such
   // flag.
-  [[nodiscard]] bool read_boolean_flag(std::string_view name) {
+  [[nodiscard]] bool try_read_boolean_flag(std::string_view name) {
     bool* flag = nullptr;
     if (name == "--json" && !options_.subcommand->is_live_view) flag = &options_.json;
     if (name == "--tls") flag = &uses_tls_;
@@ -207,13 +209,13 @@ class ArgumentParser {
     if (name == "--force" && options_.subcommand->takes_force_flag) flag = &options_.force;
     if (name == "--all" && options_.subcommand->takes_all_flag) flag = &options_.shows_all_groups;
     if (name == "--skip-unsupported" && options_.subcommand->is_restore)
-      flag = &options_.skips_unsupported;
-    if (name == "--follow" && options_.subcommand->is_import) flag = &options_.follows_source;
-    if (name == "--finish" && options_.subcommand->is_import) flag = &options_.finishes_import;
+      flag = &options_.should_skip_unsupported;
+    if (name == "--follow" && options_.subcommand->is_import) flag = &options_.should_follow_source;
+    if (name == "--finish" && options_.subcommand->is_import) flag = &options_.should_finish_import;
     if (name == "--verify" && options_.subcommand->is_import) flag = &options_.verify;
-    if (name == "--cancel" && options_.subcommand->moves_keys) flag = &options_.cancels_move;
+    if (name == "--cancel" && options_.subcommand->moves_keys) flag = &options_.should_cancel_move;
     if (name == "--keep-database-0" && options_.subcommand->is_reshard)
-      flag = &options_.keeps_database_0;
+      flag = &options_.keeps_database_0_unsharded;
     if (flag != nullptr) *flag = true;
     return flag != nullptr;
   }
@@ -249,7 +251,8 @@ class ArgumentParser {
     } else if (name == "--addr" || name == "--into") {
       addr_flag_value_ = value;
       options_.targets_running_cluster = name == "--into";
-      read_address(name, options_.subcommand->is_import ? take_database_suffix(value) : value);
+      parse_address_option(
+          name, options_.subcommand->is_import ? split_off_target_database(value) : value);
     } else if (name == "--every") {
       options_.backup_interval_secs = parse_duration_secs(value);
       if (options_.backup_interval_secs != 0) return;
@@ -293,7 +296,7 @@ class ArgumentParser {
   // ---- Servers
 
   // Splits HOST:PORT/DATABASE: stores the database, if any, in the options and returns HOST:PORT.
-  [[nodiscard]] std::string take_database_suffix(const std::string& text) {
+  [[nodiscard]] std::string split_off_target_database(const std::string& text) {
     const std::size_t slash = text.rfind('/');
     if (slash != text.npos)
       options_.target_database = parse_number<std::uint16_t>(text.substr(slash + 1));
@@ -301,17 +304,17 @@ class ArgumentParser {
   }
 
   // Parses the source URL of `seshat import`, and validates the flags that go with it.
-  void read_import_source() {
-    if ((options_.follows_source || options_.finishes_import || options_.verify) &&
+  void parse_import_source_url() {
+    if ((options_.should_follow_source || options_.should_finish_import || options_.verify) &&
         !options_.targets_running_cluster)
       record_usage_error("--follow, --finish and --verify need --into HOST:PORT");
-    if (options_.follows_source && (options_.finishes_import || options_.verify))
+    if (options_.should_follow_source && (options_.should_finish_import || options_.verify))
       record_usage_error("--follow keeps running: use --finish or --verify in a second command");
-    const Result<ServerUrl> source = parse_server_url(options_.argument);
+    const Result<ServerUrl> source = parse_server_url(options_.positional_argument);
     if (!source) return record_usage_error(source.error().text);
     options_.source = *source;
-    options_.assumes_one_database = options_.target_database && !source->database;
-    if (options_.assumes_one_database) options_.source.database = 0;
+    options_.expects_only_database_0 = options_.target_database && !source->database;
+    if (options_.expects_only_database_0) options_.source.database = 0;
     if (!options_.target_database) options_.target_database = source->database;
     if (source->password.empty()) options_.source.password = environment_variable("REDISCLI_AUTH");
     if (options_.source.password.empty() && !source->user.empty()) {
@@ -330,27 +333,27 @@ class ArgumentParser {
     }
   }
 
-  void read_address(const std::string& source, const std::string& text) {
+  void parse_address_option(const std::string& source, const std::string& text) {
     if (text.starts_with("redis://") || text.starts_with("rediss://")) {
-      return read_url(source, text);
+      return parse_url_option(source, text);
     }
     const std::optional<HostPort> address = parse_host_port(text);
     if (!address) {
       return record_usage_error(source + " " + text +
                                 ": must be HOST:PORT, such as 127.0.0.1:6379");
     }
-    options_.address = address_to_dial(*address);
+    options_.address = replace_wildcard_with_loopback(*address);
   }
 
   // Sets the address, login and TLS from a redis:// or rediss:// URL. Errors do not quote the URL,
   // because it may contain a password.
-  void read_url(const std::string& source, const std::string& text) {
+  void parse_url_option(const std::string& source, const std::string& text) {
     const Result<ServerUrl> url = parse_server_url(text);
     if (!url || url->database) {
       return record_usage_error(
           source + ": must be HOST:PORT or redis://USER@HOST:PORT; rediss:// uses TLS");
     }
-    options_.address = address_to_dial(url->address);
+    options_.address = replace_wildcard_with_loopback(url->address);
     options_.password = url->password;
     if (!url->user.empty()) options_.user = url->user;
     uses_tls_ = uses_tls_ || url->has_tls;
@@ -376,7 +379,7 @@ class ArgumentParser {
         has_file ? line.config.node.client_addr : environment_variable("SESHAT_ADDR");
     if (!line.problems.empty() && !has_address) record_usage_error(line.problems.front().text());
     if (addr_flag_value_.empty() && !addr.empty()) {
-      read_address(has_file ? "node.client_addr" : "SESHAT_ADDR", addr);
+      parse_address_option(has_file ? "node.client_addr" : "SESHAT_ADDR", addr);
     }
     if (!user_.empty()) options_.user = user_;
     if (options_.password.empty()) {
@@ -393,7 +396,7 @@ class ArgumentParser {
                          " has no client.tls_port; --addr HOST:PORT names one");
     }
     if (!has_address) options_.address.port = static_cast<std::uint16_t>(client.tls_port);
-    options_.tls = tls_files(client);
+    options_.tls = tls_files_from_config(client);
     options_.verifies_host_name = has_address;
   }
 
@@ -410,12 +413,12 @@ class ArgumentParser {
         record_usage_error("--archive deletes old WAL, and needs --every TIME and --keep NUMBER");
       return;
     }
-    options_.until_us = until_flag_value_ == "latest"
-                            ? postgres::DatabaseRestorer::kUntilLatestCommit
-                            : parse_time_us(until_flag_value_);
+    options_.sql_restore_until_us = until_flag_value_ == "latest"
+                                        ? postgres::DatabaseRestorer::kUntilLatestCommit
+                                        : parse_time_us(until_flag_value_);
     if (until_flag_value_.empty())
       record_usage_error("--archive needs --until TIME, or --until latest");
-    if (!options_.until_us)
+    if (!options_.sql_restore_until_us)
       record_usage_error(
           "--until " + until_flag_value_ +
           ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest");
@@ -461,7 +464,7 @@ inline std::string group_column_text(const resp::Value& row) {
 
 }  // namespace detail
 
-[[nodiscard]] inline std::string members_table(const resp::Value& members) {
+[[nodiscard]] inline std::string format_members_table(const resp::Value& members) {
   using detail::field_as_text;
   const bool has_zones = std::ranges::any_of(members.elements, [](const resp::Value& member) {
     const resp::Value* zone = detail::find_field(member, "zone");
@@ -480,7 +483,7 @@ inline std::string group_column_text(const resp::Value& row) {
         field_as_text(member, "addr"),
         field_as_text(member, "state"),
         is_self ? "asked" : field_as_text(member, "connected"),
-        time_text(detail::field_as_number(member, "joined-at-ms").value_or(0)),
+        format_iso8601_time(detail::field_as_number(member, "joined-at-ms").value_or(0)),
         field_as_text(member, "incarnation")};
     if (has_zones) cells.push_back(field_as_text(member, "zone"));
     table.add_row(std::move(cells));
@@ -490,7 +493,8 @@ inline std::string group_column_text(const resp::Value& row) {
 
 // Formats the reply of SESHAT.STATUS as a table. Omits the system group and spare shards unless
 // `shows_all_groups` is set.
-[[nodiscard]] inline std::string status_table(const resp::Value& rows, bool shows_all_groups) {
+[[nodiscard]] inline std::string format_status_table(const resp::Value& rows,
+                                                     bool shows_all_groups) {
   using detail::field_as_text;
   std::set<std::string> groups;
   for (const resp::Value& row : rows.elements) {
@@ -517,7 +521,7 @@ inline std::string group_column_text(const resp::Value& row) {
       cells.push_back(field_as_text(row, name));
     }
     const auto size_bytes = detail::field_as_number(row, "log-bytes");
-    cells.push_back(size_bytes ? size_text(*size_bytes) : "");
+    cells.push_back(size_bytes ? format_byte_size(*size_bytes) : "");
     const std::string snapshot = field_as_text(row, "snapshot");
     cells.push_back(snapshot == "0" ? "" : snapshot);  // snapshot index 0: no snapshot
     cells.push_back(field_as_text(row, "state"));
@@ -534,39 +538,39 @@ inline std::string success_text(const Options& options, const resp::Value& reply
   if (reply.text != "OK") return reply.text;
   std::string text(options.subcommand->success_message);
   const std::size_t place = text.find("%s");
-  return place == std::string::npos ? text : text.replace(place, 2, options.argument);
+  return place == std::string::npos ? text : text.replace(place, 2, options.positional_argument);
 }
 
 inline std::string format_output(const Options& options, const resp::Value& reply) {
   if (!options.subcommand->success_message.empty()) {
     const std::string done = success_text(options, reply);
-    return options.json ? json_line({{"ok", true}, {"message", done}}) : done + "\n";
+    return options.json ? format_json_line({{"ok", true}, {"message", done}}) : done + "\n";
   }
-  if (options.json) return json_line({{options.subcommand->name, &reply}});
-  if (options.subcommand->name == "shards") return shards_table(reply);
-  if (options.subcommand->name == "members") return members_table(reply);
+  if (options.json) return format_json_line({{options.subcommand->name, &reply}});
+  if (options.subcommand->name == "shards") return format_shards_table(reply);
+  if (options.subcommand->name == "members") return format_members_table(reply);
   return !options.shows_all_groups && has_many_shards(reply)
-             ? nodes_table(reply)
-             : status_table(reply, options.shows_all_groups);
+             ? format_nodes_table(reply)
+             : format_status_table(reply, options.shows_all_groups);
 }
 
 // Returns a line with the time and age of the last backup, or an empty string if there was none.
-inline std::string last_backup_text(Client& client) {
+inline std::string fetch_last_backup_summary(Client& client) {
   const std::uint64_t at_ms =
       1000 *
       parse_number<std::uint64_t>(fetch_info_field(client, "persistence", "last_backup_time"))
           .value_or(0);
   return at_ms == 0 ? ""
-                    : "last backup: " + time_text(at_ms) + ", " +
-                          age_text(at_ms, LeaderClock::system_time_ms()) + "\n";
+                    : "last backup: " + format_iso8601_time(at_ms) + ", " +
+                          format_time_ago(at_ms, LeaderClock::system_time_ms()) + "\n";
 }
 
 inline std::string format_traced_reply(const Options& options, const TracedReply& traced) {
-  if (options.json) return json_line({{"reply", &traced.reply}, {"trace", &traced.trace}});
+  if (options.json) return format_json_line({{"reply", &traced.reply}, {"trace", &traced.trace}});
   if (traced.trace.kind == resp::Kind::kNull) {
-    return reply_text(traced.reply) + "\n\nThe node has no trace of this command.\n";
+    return format_reply_for_display(traced.reply) + "\n\nThe node has no trace of this command.\n";
   }
-  return reply_text(traced.reply) + "\n\n" + waterfall_text(traced.trace);
+  return format_reply_for_display(traced.reply) + "\n\n" + format_trace_timeline(traced.trace);
 }
 
 // Runs `seshat trace`, and returns the exit code. Follows MOVED redirections to the leader.
@@ -576,12 +580,12 @@ inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
     std::unique_ptr<Client> client;
     CommandOutcome answer = connect(options, client);
     if (answer.exit_code != kDone) return report_failure(options, answer, out, err);
-    const Result<TracedReply> traced =
-        run_traced(*client, options.command, deadline_after_ms(options.reply_timeout_ms));
+    const Result<TracedReply> traced = run_command_with_trace(
+        *client, options.command, deadline_after_ms(options.reply_timeout_ms));
     if (!traced) {
       answer.exit_code = kInProgress;
       answer.error_message = "no answer from " +
-                             join_address(options.address.host, options.address.port) + ": " +
+                             join_host_port(options.address.host, options.address.port) + ": " +
                              traced.error().text;
       return report_failure(options, answer, out, err);
     }
@@ -604,15 +608,16 @@ inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
 // Sends the subcommand's request to a node, prints the reply, and returns the exit code.
 [[nodiscard]] inline int send_request_and_print(const Options& options, std::ostream& out,
                                                 std::ostream& err) {
-  if (options.subcommand->takes_command) return detail::run_trace(options, out, err);
+  if (options.subcommand->takes_trailing_command) return detail::run_trace(options, out, err);
   std::unique_ptr<Client> client;
   const detail::CommandOutcome answer =
       detail::call_with_retries(options, detail::build_request(options), client, err);
   if (answer.exit_code == kDone) {
     out << detail::format_output(options, answer.reply);
-    if (options.subcommand->name == "shards" && !options.json) out << active_move_text(*client);
+    if (options.subcommand->name == "shards" && !options.json)
+      out << fetch_reshard_progress_line(*client);
     if (options.subcommand->name == "status" && !options.json)
-      out << detail::last_backup_text(*client);
+      out << detail::fetch_last_backup_summary(*client);
     return kDone;
   }
   return detail::report_failure(options, answer, out, err);
@@ -624,14 +629,14 @@ namespace detail {
 
 inline int print_usage_error(std::ostream& err, std::string_view what,
                              const Subcommand& subcommand) {
-  err << "seshat " << subcommand.name << ": " << what << "\nusage: " << usage_of(subcommand)
-      << "; see --help\n";
+  err << "seshat " << subcommand.name << ": " << what
+      << "\nusage: " << format_subcommand_usage(subcommand) << "; see --help\n";
   return kBadUsage;
 }
 
 // Returns advice for a user who gave `seshat join` a client port instead of a peer port. Returns
 // nullopt if no Redis-protocol server answers at `address`.
-inline std::optional<std::string> advice_for_client_port(const HostPort& address) {
+inline std::optional<std::string> diagnose_wrong_join_port(const HostPort& address) {
   const Deadline deadline = deadline_after_ms(500);
   Client client;
   const bool is_logged_in = static_cast<bool>(client.connect(address, deadline));
@@ -644,7 +649,7 @@ inline std::optional<std::string> advice_for_client_port(const HostPort& address
       const std::string addr = field_as_text(member, "addr");
       if (!addr.empty()) return "Use its port for other nodes: seshat join " + addr;
       return "That node has no port for other nodes. Start it again with --internal-addr " +
-             join_address(address.host, 7379) + ", and join that address";
+             join_host_port(address.host, 7379) + ", and join that address";
     }
   }
   return "Use the port for other nodes (node.internal_addr of that node), usually 7379";
@@ -656,18 +661,18 @@ inline std::optional<int> rewrite_join_arguments(Arguments& arguments, std::ostr
                                                  std::ostream& err) {
   const Subcommand& join = *find_subcommand("join");
   if (arguments.size() > 1 && (arguments[1] == "--help" || arguments[1] == "-h")) {
-    out << help_of(join);
+    out << format_subcommand_help(join);
     return kDone;
   }
   if (arguments.size() < 2 || arguments[1].starts_with("-")) {
     return print_usage_error(err, "the first argument must be the HOST:PORT of a member", join);
   }
-  const std::optional<HostPort> address = split_address(arguments[1]);
+  const std::optional<HostPort> address = split_host_port(arguments[1]);
   if (!address) {
     return print_usage_error(err, "'" + arguments[1] + "' must be HOST:PORT, such as 10.0.0.1:7379",
                              join);
   }
-  if (const auto advice = advice_for_client_port(*address)) {
+  if (const auto advice = diagnose_wrong_join_port(*address)) {
     return print_usage_error(err, arguments[1] + " is a port for clients. " + *advice, join);
   }
   arguments[0] = "--join";
@@ -681,7 +686,7 @@ inline int print_generated_file(const Arguments& arguments, std::ostream& out, s
     out << *text;
     return kDone;
   }
-  err << "usage: seshat " << kGenerateSubcommand << " FILE, where FILE is one of:";
+  err << "usage: seshat " << kGenerateSubcommandName << " FILE, where FILE is one of:";
   for (const GeneratedFile& file : kGeneratedFiles) err << " " << file.name;
   err << "\n";
   return kBadUsage;
@@ -696,7 +701,7 @@ inline int run_local_subcommand(const Subcommand& subcommand, Arguments argument
     return word == "--help" || word == "-h";
   };
   if (std::ranges::any_of(arguments, asks_for_help)) {
-    out << help_of(subcommand);
+    out << format_subcommand_help(subcommand);
     return kDone;
   }
   if (subcommand.name == "doctor") return run_doctor(arguments, environment, out);
@@ -718,22 +723,23 @@ inline int print_unknown_subcommand(std::ostream& err, std::string_view name) {
 inline std::optional<int> run_subcommand(Arguments& arguments, const Environment& environment,
                                          std::ostream& out, std::ostream& err) {
   if (arguments.empty() || arguments[0].starts_with("-")) return std::nullopt;
-  if (arguments[0] == kGenerateSubcommand) return detail::print_generated_file(arguments, out, err);
+  if (arguments[0] == kGenerateSubcommandName)
+    return detail::print_generated_file(arguments, out, err);
   const Subcommand* subcommand = find_subcommand(arguments[0]);
   if (subcommand == nullptr) return detail::print_unknown_subcommand(err, arguments[0]);
   if (subcommand->name == "join") return detail::rewrite_join_arguments(arguments, out, err);
-  if (subcommand->command.empty()) {
+  if (subcommand->resp_command.empty()) {
     return detail::run_local_subcommand(*subcommand, std::move(arguments), environment, out, err);
   }
   const Result<Options> options =
       parse_options(*subcommand, std::span(arguments).subspan(1), environment);
   if (!options) return detail::print_usage_error(err, options.error().text, *subcommand);
   if (options->help) {
-    out << help_of(*subcommand);
+    out << format_subcommand_help(*subcommand);
     return kDone;
   }
-  if (subcommand->is_live_view) return top(*options, out, err);
-  if (subcommand->is_sql) return administer_sql(*options, environment, out, err);
+  if (subcommand->is_live_view) return run_top_subcommand(*options, out, err);
+  if (subcommand->is_sql) return run_sql_subcommand(*options, environment, out, err);
   if (subcommand->moves_keys) return run_reshard_or_move(*options, out, err);
   if (subcommand->is_backup) {
     lower_thread_priority();  // so that the backup does not slow down a node on this machine
@@ -742,7 +748,7 @@ inline std::optional<int> run_subcommand(Arguments& arguments, const Environment
                                               : run_backup(*options, out, err);
   }
   if (subcommand->is_import) return run_import(*options, out, err);
-  if (subcommand->is_restore) return restore(*options, out, err);
+  if (subcommand->is_restore) return run_restore(*options, out, err);
   return send_request_and_print(*options, out, err);
 }
 

@@ -5,9 +5,9 @@
 //
 //   int main(int argc, char** argv) {
 //     const auto line = seshat::parse_command_line({argv + 1, argv + argc},
-//                                                  seshat::environment_of(environ));
+//                                                  seshat::parse_environment(environ));
 //     for (const auto& problem : line.problems) std::cerr << problem.text() << '\n';
-//     if (line.action == seshat::CommandLine::Action::kRefuse) return 2;
+//     if (line.action == seshat::CommandLine::Action::kReportErrors) return 2;
 //     ...
 //   }
 //
@@ -57,7 +57,7 @@ using Arguments = std::vector<std::string>;              // without the program 
 using Environment = std::map<std::string, std::string>;  // name -> value
 
 // An error or a warning about the configuration, and where it was found.
-struct Problem {
+struct ConfigDiagnostic {
   std::string source;    // a file, an environment variable or a flag
   std::size_t line = 0;  // line number in the file, from 1; 0: unknown, or not in a file
   std::string key;       // the setting, as in "raft.lease_ms"; empty: no single setting
@@ -73,24 +73,24 @@ struct Problem {
 struct CommandLine {
   enum class Action : std::uint8_t {
     kRun,
-    kShowHelp,     // print help_text, exit 0
-    kShowVersion,  // print kVersion, exit 0
-    kCheckConfig,  // report that the configuration is valid, exit 0
-    kRefuse,       // print `problems`, exit 2
+    kShowHelp,      // print help_text, exit 0
+    kShowVersion,   // print kVersion, exit 0
+    kCheckConfig,   // report that the configuration is valid, exit 0
+    kReportErrors,  // print `problems`, exit 2
   };
   Action action = Action::kRun;
-  Config config;                  // complete and valid if `action` is kRun or kCheckConfig
-  std::vector<Problem> warnings;  // warnings to log at startup
-  std::vector<Problem> problems;  // errors; empty unless `action` is kRefuse
+  Config config;                           // complete and valid if `action` is kRun or kCheckConfig
+  std::vector<ConfigDiagnostic> warnings;  // warnings to log at startup
+  std::vector<ConfigDiagnostic> problems;  // errors; empty unless `action` is kReportErrors
 
   // The place where a setting was given: a file and line, an environment variable, or a flag. Later
   // checks, such as those of certificates, name this place in their messages.
-  struct Location {
+  struct SettingLocation {
     std::string source;
     std::size_t line = 0;
   };
   // Maps the path of each setting to the place where the setting was given.
-  std::map<std::string, Location, std::less<>> locations = {};
+  std::map<std::string, SettingLocation, std::less<>> locations = {};
 };
 
 // Reads the settings from the file, the environment and the flags. --help and --version take
@@ -104,10 +104,10 @@ template <class = void>
 [[nodiscard]] std::string help_text(std::string_view program, std::string_view extra_usage = {});
 
 // Converts `environ` to a map. `variables` ends with a null pointer, and may be null.
-[[nodiscard]] Environment environment_of(const char* const* variables);
+[[nodiscard]] Environment parse_environment(const char* const* variables);
 
 // Returns the host name of this machine, or "localhost" if it has none.
-[[nodiscard]] std::string host_name();
+[[nodiscard]] std::string local_host_name();
 
 // ---------------------------------------------------------------------------------------------
 // Flags that are not settings
@@ -150,7 +150,7 @@ inline constexpr std::string_view kPrecedenceHelp =
     "written as 1=host:port,2=host:port.\n";
 
 // The size limit for a configuration file.
-inline constexpr std::size_t kMaxFileSizeBytes = 1'048'576;
+inline constexpr std::size_t kMaxConfigFileBytes = 1'048'576;
 
 // ---------------------------------------------------------------------------------------------
 // Bodies: names and numbers
@@ -158,7 +158,7 @@ inline constexpr std::size_t kMaxFileSizeBytes = 1'048'576;
 
 namespace detail {
 
-[[nodiscard]] inline std::vector<std::string> flag_names() {
+[[nodiscard]] inline std::vector<std::string> all_flag_names() {
   std::vector<std::string> names = {std::string(kConfigFlag)};
   for (const ValuelessFlag& flag : kValuelessFlags) names.emplace_back(flag.name);
   for (const SettingDefinition& key : setting_definitions()) {
@@ -179,12 +179,12 @@ namespace detail {
 // Bodies: reading all sources
 // ---------------------------------------------------------------------------------------------
 
-using Location = CommandLine::Location;
+using SettingLocation = CommandLine::SettingLocation;
 
 // One "id = address" pair of cluster.initial_members or cluster.dial, before validation.
-struct AddressEntry {
+struct NodeAddressEntry {
   std::string key;  // name in messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]"
-  Location location;
+  SettingLocation location;
   std::int64_t id = 0;
   std::string addr;
 };
@@ -199,14 +199,16 @@ struct AddressEntry {
 
 // Parses a TOML document. Errors are returned as a Problem, whether or not toml++ was built with
 // exceptions.
-[[nodiscard]] inline std::variant<toml::table, Problem> parse_toml(const std::string& text) {
+[[nodiscard]] inline std::variant<toml::table, ConfigDiagnostic> parse_toml(
+    const std::string& text) {
   const auto problem_of = [](const toml::parse_error& error) {
-    return Problem{"", error.source().begin.line, "", "", std::string(error.description())};
+    return ConfigDiagnostic{"", error.source().begin.line, "", "",
+                            std::string(error.description())};
   };
   if (const std::size_t at = find_misplaced_character(text); at != std::string::npos) {
     const auto lines = std::ranges::count(std::string_view(text).substr(0, at), '\n');
-    return Problem{"", static_cast<std::size_t>(lines) + 1, "", "",
-                   misplaced_character_error(text, at)};
+    return ConfigDiagnostic{"", static_cast<std::size_t>(lines) + 1, "", "",
+                            describe_misplaced_character(text, at)};
   }
 #if TOML_EXCEPTIONS
   try {
@@ -222,7 +224,7 @@ struct AddressEntry {
 }
 
 // Returns the name of a value's type, for error messages.
-[[nodiscard]] inline std::string type_name(const toml::node& node) {
+[[nodiscard]] inline std::string toml_type_name(const toml::node& node) {
   if (node.is_table()) return "a table";
   if (node.is_array()) return "a list";
   if (node.is_string()) return "a text";
@@ -232,7 +234,7 @@ struct AddressEntry {
 }
 
 // Converts a TOML integer, boolean or string to a Value. Returns nullopt for any other type.
-[[nodiscard]] inline std::optional<Value> scalar_of(const toml::node& node) {
+[[nodiscard]] inline std::optional<Value> toml_scalar_to_value(const toml::node& node) {
   if (const auto* number = node.as_integer()) return number->get();
   if (const auto* boolean = node.as_boolean()) return boolean->get();
   if (const auto* text = node.as_string()) return text->get();
@@ -259,9 +261,9 @@ struct AddressEntry {
 
 // Parses "1=host:port,2=host:port". An empty text is an empty list. Returns nullopt if the text has
 // another form.
-[[nodiscard]] inline std::optional<std::vector<AddressEntry>> parse_address_entries(
-    const SettingDefinition& key, const Location& location, std::string_view text) {
-  std::vector<AddressEntry> entries;
+[[nodiscard]] inline std::optional<std::vector<NodeAddressEntry>> parse_address_entries(
+    const SettingDefinition& key, const SettingLocation& location, std::string_view text) {
+  std::vector<NodeAddressEntry> entries;
   while (!text.empty()) {
     const std::size_t comma = std::min(text.find(','), text.size());
     const std::string_view entry = text.substr(0, comma);
@@ -297,28 +299,30 @@ class SettingsReader {
       result_.problems.clear();
       return std::move(result_);
     }
-    if (!file_path_.empty()) read_file();
+    if (!config_file_path_.empty()) read_file();
     read_environment(environment);
     for (const SettingFlag& setting : setting_flags_) {
-      read_text_value(*setting.key, {setting.flag}, setting.value);
+      read_setting_from_text(*setting.key, {setting.flag}, setting.value);
     }
     // Apply the defaults of node.profile. Errors in these values point to where the profile was
     // set.
-    const Location profile = location_of("node.profile");
-    for (const std::string_view path : apply_profile(result_.config, given_keys_)) {
+    const SettingLocation profile = location_of("node.profile");
+    for (const std::string_view path : apply_profile(result_.config, explicitly_set_keys_)) {
       result_.locations.emplace(path, profile);
     }
-    std::vector<RuleViolation> broken = derive_memory_settings(result_.config, given_keys_);
+    std::vector<RuleViolation> broken =
+        derive_memory_settings(result_.config, explicitly_set_keys_);
     if (!is_file_unreadable_) {
       report_rule_violations(std::move(broken));
-      report_rule_violations(find_rule_violations(result_.config, given_keys_));
+      report_rule_violations(find_rule_violations(result_.config, explicitly_set_keys_));
     }
     if (result_.problems.empty()) {
-      result_.config.admin.has_explicit_addr = given_keys_.contains("admin.http_addr") ||
-                                               given_keys_.contains("admin.advertise_http_addr");
-      fill_derived_settings(result_.config, host_name());
+      result_.config.admin.has_explicit_addr =
+          explicitly_set_keys_.contains("admin.http_addr") ||
+          explicitly_set_keys_.contains("admin.advertise_http_addr");
+      fill_derived_settings(result_.config, local_host_name());
     } else {
-      result_.action = Action::kRefuse;
+      result_.action = Action::kReportErrors;
     }
     return std::move(result_);
   }
@@ -339,29 +343,29 @@ class SettingsReader {
     for (std::size_t i = 0; i < arguments.size(); ++i) {
       const std::string& argument = arguments[i];
       if (!is_flag(argument)) {
-        add_error(
-            "", {argument}, "",
-            "not a flag; " + advice_for_flag(argument).value_or("flags start with --, see --help"));
+        add_error("", {argument}, "",
+                  "not a flag; " + advice_for_unknown_flag(argument).value_or(
+                                       "flags start with --, see --help"));
         continue;
       }
       const std::size_t equals = argument.find('=');
       const std::string name = argument.substr(0, equals);
-      if (read_valueless_flag(name, equals != std::string::npos)) continue;
+      if (try_read_valueless_flag(name, equals != std::string::npos)) continue;
       if (equals != std::string::npos) {
-        read_value_flag(name, argument.substr(equals + 1));
+        read_flag_with_value(name, argument.substr(equals + 1));
       } else if (i + 1 < arguments.size() && !is_flag(arguments[i + 1])) {
-        read_value_flag(name, arguments[++i]);
+        read_flag_with_value(name, arguments[++i]);
       } else if (name == kConfigFlag || find_setting_by_flag(name) != nullptr) {
         add_error("", {name}, "", "needs a value: " + name + " VALUE");
       } else {
-        read_value_flag(name, "");
+        read_flag_with_value(name, "");
       }
     }
   }
 
   // Handles a flag that takes no value, such as --help. Returns false if `name` is not such a flag.
   // Later flags cannot override --help and --version.
-  [[nodiscard]] bool read_valueless_flag(const std::string& name, bool has_value) {
+  [[nodiscard]] bool try_read_valueless_flag(const std::string& name, bool has_value) {
     using Action = CommandLine::Action;
     const auto flag = std::ranges::find(kValuelessFlags, name, &ValuelessFlag::name);
     if (flag == kValuelessFlags.end()) return false;
@@ -377,16 +381,16 @@ class SettingsReader {
   }
 
   // Handles a command-line flag that takes a value. Reports an error if the flag is unknown.
-  void read_value_flag(const std::string& name, const std::string& value) {
+  void read_flag_with_value(const std::string& name, const std::string& value) {
     if (name == kConfigFlag) {
       if (value.empty()) add_error("", {name}, "", "needs the name of a file");
-      file_path_ = value;
+      config_file_path_ = value;
     } else if (const SettingDefinition* key = find_setting_by_flag(name)) {
       setting_flags_.push_back({key, name, value});
     } else {
-      const auto near = closest_match(name, flag_names());
+      const auto near = closest_match(name, all_flag_names());
       add_error("", {name}, "",
-                "unknown flag; " + advice_for_flag(name).value_or(
+                "unknown flag; " + advice_for_unknown_flag(name).value_or(
                                        near ? "did you mean " + *near + "?" : "--help lists all"));
     }
   }
@@ -395,33 +399,34 @@ class SettingsReader {
 
   void read_file() {
     std::error_code error;
-    std::ifstream stream(file_path_, std::ios::binary);
-    if (!stream || std::filesystem::is_directory(file_path_, error)) {
+    std::ifstream stream(config_file_path_, std::ios::binary);
+    if (!stream || std::filesystem::is_directory(config_file_path_, error)) {
       is_file_unreadable_ = true;
-      const bool exists = std::filesystem::exists(file_path_, error);
-      add_error("", {file_path_}, "",
+      const bool exists = std::filesystem::exists(config_file_path_, error);
+      add_error("", {config_file_path_}, "",
                 exists ? "can't be read: it must be a readable file"
                        : "does not exist: --config must name a TOML file");
       return;
     }
-    std::string text(kMaxFileSizeBytes + 1, '\0');
+    std::string text(kMaxConfigFileBytes + 1, '\0');
     stream.read(text.data(), static_cast<std::streamsize>(text.size()));
     text.resize(static_cast<std::size_t>(stream.gcount()));
-    if (text.size() > kMaxFileSizeBytes) {
+    if (text.size() > kMaxConfigFileBytes) {
       is_file_unreadable_ = true;
-      add_error("", {file_path_}, "", "larger than 1 MiB, so it cannot be a configuration file");
+      add_error("", {config_file_path_}, "",
+                "larger than 1 MiB, so it cannot be a configuration file");
       return;
     }
     read_toml_document(text);
     // Sort the problems by line, because toml++ iterates over tables in key order.
-    std::ranges::stable_sort(result_.problems, {}, &Problem::line);
+    std::ranges::stable_sort(result_.problems, {}, &ConfigDiagnostic::line);
   }
 
   void read_toml_document(const std::string& text) {
-    const std::variant<toml::table, Problem> parsed = parse_toml(text);
-    if (const auto* problem = std::get_if<Problem>(&parsed)) {
+    const std::variant<toml::table, ConfigDiagnostic> parsed = parse_toml(text);
+    if (const auto* problem = std::get_if<ConfigDiagnostic>(&parsed)) {
       is_file_unreadable_ = true;
-      add_error("", {file_path_, problem->line}, "",
+      add_error("", {config_file_path_, problem->line}, "",
                 "not valid TOML: " +
                     advice_for_missing_quotes(text, problem->line).value_or(problem->what));
       return;
@@ -429,7 +434,7 @@ class SettingsReader {
     const std::vector<std::string> names = section_names();
     for (const auto& [name, node] : std::get<toml::table>(parsed)) {
       const std::string section(name.empty() ? R"("")" : name.str());
-      const Location location = location_in_file(name.source());
+      const SettingLocation location = location_in_file(name.source());
       const bool known = std::ranges::find(names, section) != names.end();
       if (known && node.is_table()) {
         read_section(section, *node.as_table());
@@ -446,9 +451,9 @@ class SettingsReader {
   void read_section(std::string_view section, const toml::table& table) {
     for (const auto& [name, node] : table) {
       const std::string path = std::string(section) + "." + std::string(name.str());
-      const Location location = location_in_file(name.source());
+      const SettingLocation location = location_in_file(name.source());
       if (const SettingDefinition* key = find_setting(path)) {
-        read_toml_value(*key, location, node);
+        read_setting_from_toml(*key, location, node);
       } else {
         add_error(path, location, "", "unknown key; " + suggest_setting(section, name.str()));
       }
@@ -470,18 +475,18 @@ class SettingsReader {
                  " in the file or with a flag; enableServiceLinks: false turns these variables "
                  "off"});
       } else {
-        read_text_value(key, {name}, value);
+        read_setting_from_text(key, {name}, value);
       }
     }
     for (const auto& [name, value] : environment) {
       const bool is_ours = name.starts_with("SESHAT_") && !is_kubernetes_variable(name, value);
-      if (is_ours) warn_of_unknown_variable(name);
+      if (is_ours) warn_if_env_var_is_misspelled(name);
     }
   }
 
   // Warns about an unknown SESHAT_ variable whose name resembles a setting. It is not an error,
   // because other programs may also use SESHAT_ variables.
-  void warn_of_unknown_variable(const std::string& name) {
+  void warn_if_env_var_is_misspelled(const std::string& name) {
     std::vector<std::string> names;
     for (const SettingDefinition& key : setting_definitions())
       names.push_back(environment_variable_name(key));
@@ -495,8 +500,8 @@ class SettingsReader {
 
   // ---- Values
 
-  void read_text_value(const SettingDefinition& key, const Location& location,
-                       std::string_view text) {
+  void read_setting_from_text(const SettingDefinition& key, const SettingLocation& location,
+                              std::string_view text) {
     std::optional<Value> value;
     switch (key.type) {
       case SettingType::kInteger:
@@ -522,44 +527,44 @@ class SettingsReader {
       assign_setting(key, location, *value);
     } else {
       add_error(key.path, location, format_value(std::string(text)),
-                "must be " + valid_values_text(key));
+                "must be " + describe_valid_values(key));
     }
   }
 
-  void read_toml_value(const SettingDefinition& key, const Location& location,
-                       const toml::node& node) {
+  void read_setting_from_toml(const SettingDefinition& key, const SettingLocation& location,
+                              const toml::node& node) {
     if (key.type == SettingType::kMembers && node.is_array()) {
-      read_members(key, location, *node.as_array());
+      read_initial_members(key, location, *node.as_array());
     } else if (key.type == SettingType::kDialOverrides && node.is_table()) {
       read_dial_overrides(key, *node.as_table());
-    } else if (const auto value = scalar_of(node);
+    } else if (const auto value = toml_scalar_to_value(node);
                value && value->index() == key.get(Config{}).index()) {
       assign_setting(key, location, *value);
     } else {
       add_error(key.path, location, value ? format_value(*value) : "",
-                "must be " + valid_values_text(key) + ", not " + type_name(node));
+                "must be " + describe_valid_values(key) + ", not " + toml_type_name(node));
     }
   }
 
-  void read_members(const SettingDefinition& key, const Location& location,
-                    const toml::array& array) {
-    std::vector<AddressEntry> entries;
+  void read_initial_members(const SettingDefinition& key, const SettingLocation& location,
+                            const toml::array& array) {
+    std::vector<NodeAddressEntry> entries;
     for (std::size_t i = 0; i < array.size(); ++i) {
       const std::string element = list_element_name(key.path, static_cast<std::int64_t>(i));
-      const Location element_location = location_in_file(array[i].source());
-      if (auto entry = read_member(element, element_location, array[i])) {
+      const SettingLocation element_location = location_in_file(array[i].source());
+      if (auto entry = read_initial_member(element, element_location, array[i])) {
         entries.push_back(*std::move(entry));
       } else {
-        invalid_keys_.emplace(key.path);
+        keys_with_invalid_values_.emplace(key.path);
       }
     }
     assign_address_list(key, location, entries);
   }
 
   // Reads one {id, addr} table. `key` names it in messages, as in "cluster.initial_members[0]".
-  [[nodiscard]] std::optional<AddressEntry> read_member(const std::string& key,
-                                                        const Location& location,
-                                                        const toml::node& node) {
+  [[nodiscard]] std::optional<NodeAddressEntry> read_initial_member(const std::string& key,
+                                                                    const SettingLocation& location,
+                                                                    const toml::node& node) {
     const toml::table* table = node.as_table();
     const auto* id = table == nullptr ? nullptr : table->get_as<std::int64_t>("id");
     const auto* addr = table == nullptr ? nullptr : table->get_as<std::string>("addr");
@@ -575,15 +580,15 @@ class SettingsReader {
       known = false;
     }
     if (!known) return std::nullopt;
-    return AddressEntry{key, location, id->get(), addr->get()};
+    return NodeAddressEntry{key, location, id->get(), addr->get()};
   }
 
   // Reads cluster.dial, which overrides the addresses at which this node connects to its peers.
   void read_dial_overrides(const SettingDefinition& key, const toml::table& table) {
-    std::vector<AddressEntry> entries;
-    Location location = location_in_file(table.source());
+    std::vector<NodeAddressEntry> entries;
+    SettingLocation location = location_in_file(table.source());
     for (const auto& [name, node] : table) {
-      const Location entry_location = location_in_file(name.source());
+      const SettingLocation entry_location = location_in_file(name.source());
       const std::optional<std::int64_t> id = parse_number<std::int64_t>(name.str());
       const auto* addr = node.as_string();
       if (id && addr != nullptr) {
@@ -598,19 +603,20 @@ class SettingsReader {
 
   // Sets a setting to `value` and records where it was given. Reports an error instead if `value`
   // is invalid.
-  void assign_setting(const SettingDefinition& key, const Location& location, const Value& value) {
+  void assign_setting(const SettingDefinition& key, const SettingLocation& location,
+                      const Value& value) {
     if (const auto reason = validation_error(key, value)) {
       add_error(key.path, location, format_value(value), *reason);
       return;
     }
     key.set(result_.config, value);
     result_.locations[std::string(key.path)] = location;
-    given_keys_.emplace(key.path);
+    explicitly_set_keys_.emplace(key.path);
   }
 
   // Validates a list of node ids and addresses, and assigns it to the setting `key`.
-  void assign_address_list(const SettingDefinition& key, const Location& location,
-                           const std::vector<AddressEntry>& entries) {
+  void assign_address_list(const SettingDefinition& key, const SettingLocation& location,
+                           const std::vector<NodeAddressEntry>& entries) {
     const bool is_dial = key.type == SettingType::kDialOverrides;
     Members members;
     DialOverrides dial;
@@ -631,9 +637,9 @@ class SettingsReader {
     assign_setting(key, location, is_dial ? Value(dial) : Value(members));
   }
 
-  void add_error(std::string_view key, const Location& location, std::string value,
+  void add_error(std::string_view key, const SettingLocation& location, std::string value,
                  std::string what) {
-    if (!key.empty()) invalid_keys_.emplace(without_subscript(key));
+    if (!key.empty()) keys_with_invalid_values_.emplace(without_subscript(key));
     const SettingDefinition* setting = find_setting(key);
     if (setting != nullptr && setting->is_secret) value.clear();
     result_.problems.push_back(
@@ -642,10 +648,10 @@ class SettingsReader {
 
   void report_rule_violations(std::vector<RuleViolation> broken) {
     for (RuleViolation& rule : broken) {
-      if (invalid_keys_.contains(without_subscript(rule.key)) ||
-          invalid_keys_.contains(rule.related_key))
+      if (keys_with_invalid_values_.contains(without_subscript(rule.key)) ||
+          keys_with_invalid_values_.contains(rule.related_key))
         continue;
-      Location location = location_of(rule.key);
+      SettingLocation location = location_of(rule.key);
       // If the user did not set `rule.key`, point to the other setting that the rule involves.
       if (location.source.empty()) location = location_of(rule.related_key);
       auto& list = rule.severity == Severity::kError ? result_.problems : result_.warnings;
@@ -656,7 +662,7 @@ class SettingsReader {
 
   // Returns where the setting `path`, or the list that contains it, was set. Returns an empty
   // location if the user did not set it.
-  [[nodiscard]] Location location_of(std::string path) const {
+  [[nodiscard]] SettingLocation location_of(std::string path) const {
     while (true) {
       if (const auto found = result_.locations.find(path); found != result_.locations.end())
         return found->second;
@@ -666,18 +672,18 @@ class SettingsReader {
     }
   }
 
-  [[nodiscard]] Location location_in_file(const toml::source_region& region) const {
-    return {file_path_, region.begin.line};
+  [[nodiscard]] SettingLocation location_in_file(const toml::source_region& region) const {
+    return {config_file_path_, region.begin.line};
   }
 
   CommandLine result_;
-  std::string file_path_;  // value of --config; empty: no file
+  std::string config_file_path_;  // value of --config; empty: no file
   std::vector<SettingFlag> setting_flags_;
   // The paths of the settings that the user has set explicitly.
-  GivenKeys given_keys_;
+  ExplicitlySetKeys explicitly_set_keys_;
   // The settings with invalid values. Violations of rules that involve these settings are not
   // reported.
-  std::set<std::string, std::less<>> invalid_keys_;
+  std::set<std::string, std::less<>> keys_with_invalid_values_;
   bool is_file_unreadable_ = false;  // if true, rules between settings are not checked
 };
 
@@ -688,7 +694,7 @@ class SettingsReader {
 // Bodies: the API
 // ---------------------------------------------------------------------------------------------
 
-inline std::string Problem::text() const {
+inline std::string ConfigDiagnostic::text() const {
   std::string out;
   const auto append = [&out](std::string_view part) {  // escapes line breaks in user input
     log_detail::append_escaped(out, part, log_detail::QuoteEscaping::kKept);
@@ -714,7 +720,7 @@ CommandLine parse_command_line(const Arguments& arguments, const Environment& en
 extern template CommandLine parse_command_line<>(const Arguments&, const Environment&);
 #endif
 
-inline Environment environment_of(const char* const* variables) {
+inline Environment parse_environment(const char* const* variables) {
   Environment environment;
   for (; variables != nullptr && *variables != nullptr; ++variables) {
     const std::string_view variable = *variables;
@@ -725,7 +731,7 @@ inline Environment environment_of(const char* const* variables) {
   return environment;
 }
 
-inline std::string host_name() {
+inline std::string local_host_name() {
 #if __has_include(<unistd.h>)
   std::array<char, 256> name{};  // POSIX allows at most 255 characters
   if (::gethostname(name.data(), name.size() - 1) == 0 && name.front() != '\0') {
@@ -737,10 +743,11 @@ inline std::string host_name() {
 
 namespace config::detail {
 
-inline constexpr std::size_t kHelpColumn = 24;
+inline constexpr std::size_t kHelpFlagColumnWidth = 24;
 
 inline void append_flag_help(std::string& out, std::string_view flag, std::string_view comment) {
-  const std::size_t gap = flag.size() < kHelpColumn ? kHelpColumn - flag.size() : 1;
+  const std::size_t gap =
+      flag.size() < kHelpFlagColumnWidth ? kHelpFlagColumnWidth - flag.size() : 1;
   out.append("  ").append(flag).append(gap, ' ').append(comment) += '\n';
 }
 
@@ -751,7 +758,8 @@ inline void append_setting_help(std::string& out, const SettingDefinition& key) 
   const bool is_set = !value.empty() && value != "\"\"";
   out.append("  ").append(key.name()).append(is_set ? " = " + value : " (not set)");
   if (!key.flag.empty()) out.append(", also ").append(key.flag);
-  out.append("\n      ").append(key.help_text).append("; ").append(valid_values_text(key)) += '\n';
+  out.append("\n      ").append(key.help_text).append("; ").append(describe_valid_values(key)) +=
+      '\n';
 }
 
 }  // namespace config::detail

@@ -296,29 +296,29 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
     send_request(encode_request({"SCAN", cursor_, "MATCH", pattern_, "COUNT", "1000"}),
                  [this](resp::Value& page) {
                    cursor_ = page.elements.at(0).text;
-                   keys_ = std::move(page.elements.at(1).elements);
-                   keys_.empty() ? finish_page() : read_values();
+                   page_keys_ = std::move(page.elements.at(1).elements);
+                   page_keys_.empty() ? read_next_page_or_finish() : read_values();
                  });
   }
 
  private:
   void read_values() {
     std::vector<std::string_view> words = {"MGET"};
-    for (const resp::Value& key : keys_) words.push_back(key.text);
+    for (const resp::Value& key : page_keys_) words.push_back(key.text);
     std::string bytes;
     resp::append_command(bytes, words);
     send_request(std::move(bytes), [this](resp::Value& values) {
-      for (std::size_t i = 0; i < keys_.size(); ++i) {
+      for (std::size_t i = 0; i < page_keys_.size(); ++i) {
         resp::Value& value = values.elements.at(i);
         if (value.kind != resp::Kind::kBulkString) continue;  // not a string, or removed after SCAN
-        rows_.insert_or_assign(std::move(keys_[i].text), std::move(value.text));
+        rows_.insert_or_assign(std::move(page_keys_[i].text), std::move(value.text));
       }
-      finish_page();
+      read_next_page_or_finish();
     });
   }
 
   // Delivers the rows if the SCAN is complete. Otherwise requests its next page.
-  void finish_page() { cursor_ == "0" ? on_done_(std::move(rows_)) : read_page(); }
+  void read_next_page_or_finish() { cursor_ == "0" ? on_done_(std::move(rows_)) : read_page(); }
 
   template <class Then>
   void send_request(std::string&& bytes, Then then) {
@@ -335,7 +335,7 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
   Database::Callback<Database::Rows> on_done_;
   std::string pattern_;
   std::string cursor_ = "0";
-  std::vector<resp::Value> keys_;
+  std::vector<resp::Value> page_keys_;
   Database::Rows rows_;
 };
 

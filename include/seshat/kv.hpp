@@ -112,9 +112,10 @@ inline constexpr std::size_t kMaxPlainKeys = 16;
 // =================================================================================================
 
 inline const Command* read_only_variant(const Command& command, Args args) {
-  const bool only_reads = command.keys.store_at != 0 ? store_key_position(command.keys, args) == 0
-                                                     : command.is_read_only_request != nullptr &&
-                                                           command.is_read_only_request(args);
+  const bool only_reads =
+      command.keys.store_at != 0
+          ? store_option_key_position(command.keys, args) == 0
+          : command.is_read_only_request != nullptr && command.is_read_only_request(args);
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
@@ -162,7 +163,7 @@ inline void flatten_pairs(resp::Value& reply) {
 
 // Converts the maps of a RESP3 reply to pairs for RESP2: {a: [...]} becomes [[a, [...]]]. Every
 // null becomes a null array.
-inline void maps_to_pairs(resp::Value& reply) {
+inline void convert_maps_to_pairs(resp::Value& reply) {
   if (reply.kind == resp::Kind::kNull) reply.kind = resp::Kind::kNullArray;
   if (reply.kind == resp::Kind::kMap) {
     std::vector<resp::Value> pairs;
@@ -175,12 +176,13 @@ inline void maps_to_pairs(resp::Value& reply) {
     reply.kind = resp::Kind::kArray;
     reply.elements = std::move(pairs);
   }
-  for (resp::Value& element : reply.elements) maps_to_pairs(element);
+  for (resp::Value& element : reply.elements) convert_maps_to_pairs(element);
 }
 
 // Converts an encoded RESP3 reply to RESP2, and appends it to `reply`. Handles only the types that
 // commands on keys return. Builds no resp::Value tree, because a reply may have a million elements.
-inline void append_resp2(std::string_view resp3, bool has_null_arrays, resp::Writer& reply) {
+inline void append_resp3_as_resp2(std::string_view resp3, bool has_null_arrays,
+                                  resp::Writer& reply) {
   while (!resp3.empty()) {
     const std::size_t end = resp3.find("\r\n");
     raft::require(end != resp3.npos, "the reply of an applied entry is incomplete");
@@ -222,17 +224,19 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
       kTypesSameInResp2.find(resp3[0]) != kTypesSameInResp2.npos) {
     return reply.raw(resp3);
   }
-  const Resp2Conversion form = command != nullptr ? command->resp2 : Resp2Conversion::kUsual;
+  const Resp2Conversion form =
+      command != nullptr ? command->resp2_conversion : Resp2Conversion::kStandard;
   const bool has_any_type = command == nullptr || command->has_flag(kScripting);
-  if (!has_any_type && (form == Resp2Conversion::kUsual || form == Resp2Conversion::kNullArrays)) {
-    return detail::append_resp2(resp3, form == Resp2Conversion::kNullArrays, reply);
+  if (!has_any_type &&
+      (form == Resp2Conversion::kStandard || form == Resp2Conversion::kNullArrays)) {
+    return detail::append_resp3_as_resp2(resp3, form == Resp2Conversion::kNullArrays, reply);
   }
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(resp3);
   raft::require(status == resp::Status::kComplete, "the reply of an applied entry is incomplete");
   resp::Value value = parser.take();
   if (form == Resp2Conversion::kFlatPairs) detail::flatten_pairs(value);
-  if (form == Resp2Conversion::kPairsByKey) detail::maps_to_pairs(value);
+  if (form == Resp2Conversion::kPairsByKey) detail::convert_maps_to_pairs(value);
   const bool ends_with_null =
       !value.elements.empty() && value.elements.back().kind == resp::Kind::kNull;
   if (form == Resp2Conversion::kEndsWithNullArray && ends_with_null) {
@@ -249,7 +253,7 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
   const auto error_with_reason = [&](const std::string& why) {
     if (command == nullptr || command->kind == CommandKind::kExec)
       return "ERR transaction too large: " + why + undone;
-    if (command->has_flag(kScripting)) return std::string(kScriptStoppedPrefix) + why;
+    if (command->has_flag(kScripting)) return std::string(kScriptStoppedErrorPrefix) + why;
     return "ERR command too large: " + why + undone;
   };
   switch (limit) {
@@ -300,7 +304,7 @@ inline std::string check_write(const Command& command, Args args, const Limits& 
   resp::Writer reply(problem, resp::Protocol::kResp2);
   WriteCall call{nullptr,  command.name,    args, limits.max_value_size_bytes, reply,
                  database, limits.databases};
-  call.is_urgent = is_urgent;
+  call.may_defer_slow_checks = is_urgent;
   command.write(call);
   return problem;
 }
@@ -318,7 +322,7 @@ inline const Command* find_valid_command(Args args, const Limits& limits) {
 
 // Returns whether a transaction is within the size limits that a client's connection enforces.
 inline bool is_within_transaction_limits(const Operation& operation,
-                                         const TransactionRecord& record, const Limits& limits) {
+                                         const DecodedTransaction& record, const Limits& limits) {
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::command_size_bytes(args);
@@ -339,14 +343,14 @@ inline bool is_allowed_in_operation(OperationType type, const Command& command) 
 // Returns whether `operation` holds a well-formed transaction whose commands are allowed and within
 // `limits`.
 inline bool is_proposable_transaction(const Operation& operation, const Limits& limits) {
-  const auto transaction =
-      decode_transaction(Args(operation.arguments).subspan(is_commit_step(operation.type) ? 1 : 0));
+  const auto transaction = decode_transaction(
+      Args(operation.arguments).subspan(is_two_phase_commit_step(operation.type) ? 1 : 0));
   if (!transaction || transaction->watched.size() > TransactionQueue::kMaxWatchedKeys) return false;
   const auto watchable = [&](const auto& watched) {
     return watched.first.size() <= limits.max_key_size_bytes &&
            watched.second.database < limits.databases;
   };
-  const auto runnable = [&](const TransactionRecord::Command& queued) {
+  const auto runnable = [&](const DecodedTransaction::Command& queued) {
     const Command* command = find_valid_command(queued.args, limits);
     return command != nullptr && queued.database < limits.databases &&
            !command->has_flag(kNoMulti) && !command->has_flag(kNotQueuedInMulti) &&
@@ -358,7 +362,7 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
 }
 
 // Returns whether an operation that moves keys between shards is well formed.
-inline bool is_proposable_move(const Operation& operation) {
+inline bool is_proposable_move_step(const Operation& operation) {
   const std::optional<MoveStep> step = decode_move_step(operation);
   if (!step) return false;
   MovedRow row;
@@ -372,11 +376,12 @@ inline bool is_proposable_move(const Operation& operation) {
 
 // Returns whether `operation` holds valid commands from the outbox, the table in which SQL
 // transactions leave Redis commands to run after their commit.
-inline bool is_proposable_outbox(const Operation& operation, const Limits& limits) {
+inline bool is_proposable_outbox_batch(const Operation& operation, const Limits& limits) {
   const std::optional<outbox::CommandBatch> record =
       outbox::decode_command_batch(operation.arguments);
   return record && std::ranges::all_of(record->rows, [&](const outbox::CommandBatch::Row& row) {
-           if (outbox::is_publish_command(row.args)) return row.args[1].size() <= kMaxChannelBytes;
+           if (outbox::is_publish_command(row.args))
+             return row.args[1].size() <= kMaxChannelNameBytes;
            const Command* command = find_valid_command(row.args, limits);
            return command != nullptr && command->is_write() && row.database < limits.databases &&
                   is_allowed_in_operation(operation.type, *command);
@@ -408,7 +413,7 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
       return detail::is_proposable_transaction(operation, limits);
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
-      return detail::is_proposable_outbox(operation, limits);
+      return detail::is_proposable_outbox_batch(operation, limits);
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts: {
       const std::optional<CommitStep> step = decode_commit_step(operation);
@@ -416,11 +421,11 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
                                            : arguments.size() == 1);
     }
     case OperationType::kMoveStep:
-      return detail::is_proposable_move(operation);
+      return detail::is_proposable_move_step(operation);
     case OperationType::kAdvanceClock:
     case OperationType::kTrackRemovals:
       return arguments.empty();
-    case OperationType::kUsers:
+    case OperationType::kChangeAclUsers:
       return is_valid_user_change(arguments);
     default:
       return false;
@@ -508,18 +513,18 @@ inline bool apply_command(const CommandToApply& to_apply) {
   Keyspace& keys = to_apply.keys;
   constexpr std::uint64_t kWorkPerCommand = 500;
   constexpr std::uint64_t kWorkPerArgument = 250;
-  if (!keys.rows().count_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
+  if (!keys.rows().try_charge_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   const std::size_t begin = to_apply.reply.size();
-  const bool may_reach_import =
-      keys.imported_database() && !key_scope::cross_shard_error(*command, args, true).empty();
+  const bool may_reach_import = keys.database_being_imported() &&
+                                !key_scope::find_cross_shard_error(*command, args, true).empty();
   if ((keys.is_locked_by_import() || may_reach_import) && command->has_flag(kWrite) &&
       !command->has_flag(kScripting)) {
     reply.raw(kImportInProgressReply);
     return true;
   }
   if (command->write != nullptr) {
-    keys.begin_command_events(args);
+    keys.set_event_names_for_command(args);
     WriteCall call{&keys,
                    command->name,
                    args,
@@ -535,21 +540,21 @@ inline bool apply_command(const CommandToApply& to_apply) {
     return true;
   }
   if (command->read == nullptr) return false;
-  const std::uint32_t number = keys.database_number();
+  const std::uint32_t number = keys.database_storage_number();
   record_key_accesses(keys.key_access_times(), *command, args, number);
-  if (!to_apply.is_awaited) return true;
+  if (!to_apply.is_reply_awaited) return true;
   if (command->kind == CommandKind::kScan && keys.rows().budget().must_finish_quickly) {
     keys.rows().mark_over_budget();
     return true;
   }
   ReadScratch scratch;
-  const ReadTimes times{keys.now_ms(), keys.now_ms()};
+  const ExpiryCheckTimes times{keys.now_ms(), keys.now_ms()};
   ReadCall call{keys.read_only_rows(), args, 0, scratch, times};
-  call.first_key = kNoKeyPosition;
+  call.first_key_position = kNoKeyPosition;
   call.database = keys.selected_database();
-  call.database_number = number;
+  call.database_storage_number = number;
   if (command->keys.first == 0) call.key_count = keys.key_count();  // for DBSIZE
-  call.is_nested = true;
+  call.is_in_transaction_or_script = true;
   call.random_seed = keys.next_random();
   call.cluster_version = keys.cluster_version();
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
@@ -557,7 +562,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (command->read(call, reply) != Lookup::kFound) keys.mark_read_failed();
   undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(begin));
   if (scratch.is_budget_exceeded) keys.mark_limit_exceeded();
-  keys.count_copied_bytes(scratch.read_bytes);
+  keys.add_copied_bytes(scratch.read_bytes);
   return true;
 }
 

@@ -40,28 +40,31 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] static Result<std::unique_ptr<LocalNode>> start(const Config& config,
                                                                 NodeEnvironment environment,
                                                                 const Logger& logger,
-                                                                Callbacks callbacks);
+                                                                EventLoopCallbacks callbacks);
   ~Node() override;
   Node(const Node&) = delete;
   Node& operator=(const Node&) = delete;
 
-  [[nodiscard]] ReplicatedStore& store() override { return store_; }
-  [[nodiscard]] const NodeView& view() const override { return view_; }
+  [[nodiscard]] ReplicatedStore& store() override { return client_store_; }
+  [[nodiscard]] const NodeView& view() const override { return node_view_; }
   // Returns the node's components, so that the simulator can check them.
-  [[nodiscard]] const node_info::NodeComponents& components() const { return view_.components(); }
+  [[nodiscard]] const node_info::NodeComponents& components() const {
+    return node_view_.components();
+  }
 
   // ---- The event loop
   void tick() override;
   void end_loop_iteration() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
-    if (cluster_.is_joining() || lifecycle_.is_stopping ||
-        snapshot_exchange_->is_log_compaction_due() || forwarding_.has_queued_remote_reads() ||
-        forwarding_.has_delayed_requests() || !store_.is_idle() || !move_runner_.is_idle())
+    if (cluster_member_.is_joining() || lifecycle_.is_stopping ||
+        snapshot_exchange_->is_log_compaction_due() ||
+        request_forwarder_.has_queued_remote_reads() || request_forwarder_.has_delayed_requests() ||
+        !client_store_.is_idle() || !move_runner_.is_idle())
       return kMinTickIntervalMs;
     std::uint64_t interval_ms = kMaxTickIntervalMs;
     for (const auto& [id, replica] : groups_.replicas()) {
       const bool needs_no_tick =
-          !cluster_.placement().has_replica(id) && view_.leader(id) != NodeId{};
+          !cluster_member_.placement().has_local_replica(id) && node_view_.leader(id) != NodeId{};
       if (!needs_no_tick) interval_ms = std::min(interval_ms, replica->raft().max_tick_ms());
     }
     return interval_ms;
@@ -76,18 +79,22 @@ class Node final : public LocalNode, private LeadershipObserver {
   [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const override {
     return groups_.batch_deadline();
   }
-  [[nodiscard]] bool check_pending_elections() override { return store_.check_pending_elections(); }
-  [[nodiscard]] bool end_write_pause() override { return store_.end_write_pause(); }
+  [[nodiscard]] bool update_pending_elections() override {
+    return client_store_.update_pending_elections();
+  }
+  [[nodiscard]] bool try_end_write_pause() override { return client_store_.try_end_write_pause(); }
 
   // ---- The server and operators
-  void set_remote_reader(RemoteReader* reader) override { store_.set_remote_reader(reader); }
+  void set_remote_reader(RemoteReadHandler* reader) override {
+    client_store_.set_remote_reader(reader);
+  }
   void start_background_save() override { background_save_->begin(); }
-  [[nodiscard]] const SaveStatus& save_status() const override {
+  [[nodiscard]] const BgsaveStatus& save_status() const override {
     return background_save_->status();
   }
-  [[nodiscard]] sql::Group* sql_group() override { return sql_group_.get(); }
+  [[nodiscard]] sql::RaftGroup* sql_group() override { return sql_group_.get(); }
   // Returns the component that exchanges Pub/Sub messages with other nodes.
-  [[nodiscard]] PubSubRelay& publishing() override { return pubsub_relay_; }
+  [[nodiscard]] PubSubRelay& pubsub_relay() override { return pubsub_relay_; }
   void set_key_event_classes(KeyEventClasses classes) override {
     key_event_classes_ = classes;
     for (const auto& shard : groups_.shards()) shard->set_key_event_classes(classes);
@@ -101,12 +108,12 @@ class Node final : public LocalNode, private LeadershipObserver {
     move_runner_.set_rate_limit(mb_per_sec, std::move(latencies));
   }
   void set_write_limits(const Config::Limits& limits) override {
-    write_limits_.set(limits);
-    forwarding_.set_reply_timeout_ms(write_limits_.forwarding_timeout_ms());
+    write_limits_.set_configured_limits(limits);
+    request_forwarder_.set_reply_timeout_ms(write_limits_.forwarding_timeout_ms());
     is_status_dirty_ = true;
   }
   void set_dial_overrides(const config::DialOverrides& dial) override {
-    cluster_.set_dial_overrides(dial);
+    cluster_member_.set_dial_overrides(dial);
   }
   // Returns the object that records Raft events for request traces.
   [[nodiscard]] RaftRecorder& raft_recorder() override { return raft_recorder_; }
@@ -117,12 +124,12 @@ class Node final : public LocalNode, private LeadershipObserver {
     // back to it.
     lifecycle_.is_stopping = is_status_dirty_ = true;
     groups_.begin_stop();
-    store_.backups().refuse_new_backups();
+    client_store_.backup_source().refuse_new_backups();
   }
   // Returns whether the shutdown can finish: no request is pending, and this node has no leadership
   // left to transfer.
   [[nodiscard]] bool is_ready_to_stop() const override {
-    if (forwarding_.pending_request_count() != 0) return false;
+    if (request_forwarder_.pending_request_count() != 0) return false;
     return std::all_of(groups_.replicas().begin(), groups_.replicas().end(),
                        [&](const auto& entry) {
                          const Replica& replica = *entry.second;
@@ -134,18 +141,18 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Fails all requests that wait for the disk or for other nodes.
   void fail_pending_requests() override {
     for (const auto& [id, replica] : groups_.replicas()) replica->refuse_waiting_requests();
-    forwarding_.fail_all_requests(Refusal::kNotLeader);
+    request_forwarder_.fail_all_requests(Refusal::kNotLeader);
   }
-  [[nodiscard]] const std::optional<std::string>& failure() const override {
-    return lifecycle_.failure;
+  [[nodiscard]] const std::optional<std::string>& fatal_error() const override {
+    return lifecycle_.fatal_error;
   }
-  [[nodiscard]] bool was_removed() const override { return cluster_.was_removed(); }
+  [[nodiscard]] bool was_removed() const override { return cluster_member_.was_removed(); }
 
  private:
   // The limit on frames from peers that are queued for the event loop. Further frames are dropped.
   static constexpr std::size_t kMaxQueuedPeerFrames = 4096;
   // How long this node declines to take back leadership after its disk has stalled.
-  static constexpr std::uint64_t kLeadershipCooldownMs = 300'000;
+  static constexpr std::uint64_t kDiskStallLeaderCooldownMs = 300'000;
   // A transport that drops all messages, for a node without a peer port.
   class NullTransport final : public Transport {
    public:
@@ -153,18 +160,19 @@ class Node final : public LocalNode, private LeadershipObserver {
   };
   // Transfers leadership in each group that this node leads and that has no pending requests. A
   // group with pending requests completes them first, so that clients get their replies.
-  void transfer_idle_leaderships() {
+  void transfer_idle_group_leadership() {
     for (const auto& [id, replica] : groups_.replicas()) {
       if (replica->raft().is_leader() && replica->pending_request_count() == 0)
-        replica->transfer_leadership();
+        replica->transfer_leadership_now();
     }
   }
   [[nodiscard]] bool has_other_voters(const Replica& replica) const {
     const std::vector<NodeId>& voters = replica.raft().configuration().voters;
-    return voters.size() > 1 || (voters.size() == 1 && voters.front() != cluster_.id());
+    return voters.size() > 1 || (voters.size() == 1 && voters.front() != cluster_member_.id());
   }
 
-  Node(const Config& config, NodeEnvironment environment, const Logger& logger, Callbacks callbacks)
+  Node(const Config& config, NodeEnvironment environment, const Logger& logger,
+       EventLoopCallbacks callbacks)
       : config_(config),
         environment_(std::move(environment)),
         logger_(logger.for_component(LogComponent::kNode).with_fields({{"node", config.node.id}})),
@@ -193,7 +201,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   NodeEnvironment environment_;
   const NodeClock& clock_ = environment_.clock;
   const Logger logger_;
-  const Callbacks callbacks_;
+  const EventLoopCallbacks callbacks_;
   NodeLifecycle lifecycle_;
   RaftRecorder raft_recorder_{[this] { return clock_.steady_now(); }, NodeId{config_.node.id}};
   Mailbox<std::function<void()>> mailbox_{callbacks_.wake, kMaxQueuedPeerFrames};
@@ -203,44 +211,45 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::unique_ptr<Network> network_;  // null if the node has no peer port
 
   // The Raft groups
-  ClusterMember cluster_{
+  ClusterMember cluster_member_{
       {config_, environment_.http_addr, *storage_, clock_, environment_.random, post_to_loop_,
        std::bind_front(&Node::fail_fatally, this), std::bind_front(&Node::start_groups, this)},
       logger_};
   const std::uint64_t random_seed_ = environment_.random();
-  Groups groups_{*storage_, clock_};
+  LocalGroups groups_{*storage_, clock_};
   const std::unique_ptr<SqlGroup> sql_group_ = make_sql_group();  // null if SQL is disabled
   std::unique_ptr<SnapshotExchange> snapshot_exchange_ = std::make_unique<SnapshotExchange>(
       SnapshotExchange::Options{
           config_.raft.snapshot_interval_entries, config_.raft.snapshot_interval_bytes,
           config_.raft.max_log_size_bytes, config_.raft.snapshot_max_mb_per_sec << 20},
-      SnapshotExchange::Dependencies{*storage_, nullptr, cluster_.membership(), clock_,
-                                     post_to_loop_,
-                                     [this](NodeId member) { return cluster_.dial_addr(member); }},
+      SnapshotExchange::Dependencies{
+          *storage_, nullptr, cluster_member_.membership(), clock_, post_to_loop_,
+          [this](NodeId member) { return cluster_member_.dial_addr(member); }},
       logger_);
 
   // Services for clients and operators
-  WriteLimits write_limits_{config_, cluster_};
+  WriteLimits write_limits_{config_, cluster_member_};
   // Exchanges Pub/Sub messages with the other nodes.
-  PubSubRelay pubsub_relay_{cluster_.id(), clock_, cluster_};
+  PubSubRelay pubsub_relay_{cluster_member_.id(), clock_, cluster_member_};
   ShardChangeNotifier shard_change_notifier_{
-      groups_, cluster_, pubsub_relay_, clock_,
+      groups_, cluster_member_, pubsub_relay_, clock_,
       config_.client.on_follower == Config::FollowerRequestPolicy::kRedirect};
-  ClientStore store_{{config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
-                      cluster_, *snapshot_exchange_, shard_change_notifier_, post_to_loop_},
-                     raft_recorder_,
-                     random_seed_,
-                     environment_.random() >> 1};
-  Forwarding& forwarding_ = store_.forwarding();
+  ClientStore client_store_{
+      {config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
+       cluster_member_, *snapshot_exchange_, shard_change_notifier_, post_to_loop_},
+      raft_recorder_,
+      random_seed_,
+      environment_.random() >> 1};
+  RequestForwarder& request_forwarder_ = client_store_.forwarding();
   std::unique_ptr<BackgroundSave> background_save_ = std::make_unique<BackgroundSave>(
-      store_.backups(),
+      client_store_.backup_source(),
       BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
                                   config_.limits.min_free_disk_mb, post_to_loop_, clock_, logger_});
   MoveRunner move_runner_{
-      {clock_, *storage_, groups_, cluster_, logger_, config_.limits.min_free_disk_mb << 20,
+      {clock_, *storage_, groups_, cluster_member_, logger_, config_.limits.min_free_disk_mb << 20,
        std::min(environment_.move_chunk_bytes, write_limits_.max_operation_size_bytes() / 2),
        config_.cluster.move_mb_per_sec},
-      store_,
+      client_store_,
       random_seed_};
 
   // Events and reports
@@ -248,24 +257,25 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Detects whether this node's data differs from that of other replicas.
   DivergenceDetector divergence_detector_{logger_};
   // Passes events from other threads to the event loop.
-  Inbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_, *snapshot_exchange_,
-                forwarding_, pubsub_relay_, shard_change_notifier_, round_trip_times_,
-                sql_group_.get(), logger_, [this] { refresh_placement(); },
-                std::bind_front(&Node::fail_fatally, this)}};
-  node_info::LiveNodeView view_{{config_, clock_, *storage_, cluster_, groups_, *snapshot_exchange_,
-                                 forwarding_, *background_save_, round_trip_times_,
-                                 divergence_detector_}};
+  NodeEventInbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_member_,
+                         *snapshot_exchange_, request_forwarder_, pubsub_relay_,
+                         shard_change_notifier_, round_trip_times_, sql_group_.get(), logger_,
+                         [this] { refresh_placement(); },
+                         std::bind_front(&Node::fail_fatally, this)}};
+  node_info::LiveNodeView node_view_{{config_, clock_, *storage_, cluster_member_, groups_,
+                                      *snapshot_exchange_, request_forwarder_, *background_save_,
+                                      round_trip_times_, divergence_detector_}};
 
   NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
   std::vector<std::function<void()>> drained_events_;  // reused by process_events()
   std::map<GroupId, NodeId> last_known_leaders_;       // 0: no leader
-  std::uint64_t next_status_report_ms_ = 0;
+  std::uint64_t next_status_report_at_ms_ = 0;
   // The time until which this node reports a stalled disk, so that it is not chosen to lead again.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
   bool has_reported_disk_low_ = false;
   bool has_logged_disk_low_ = false;
-  bool has_logged_partition_ = false;
+  bool has_logged_network_partition_ = false;
   // The last cluster version that was logged. It starts as the newest version, so that a new node
   // does not log an upgrade.
   ClusterVersion logged_cluster_version_ = ClusterVersion::kNewest;
@@ -275,7 +285,7 @@ class Node final : public LocalNode, private LeadershipObserver {
 
 template <class>
 Result<std::unique_ptr<LocalNode>> Node::start(const Config& config, NodeEnvironment environment,
-                                               const Logger& logger, Callbacks callbacks) {
+                                               const Logger& logger, EventLoopCallbacks callbacks) {
   std::unique_ptr<Node> node(
       new Node(config, std::move(environment), logger, std::move(callbacks)));
   if (Result<void> done = node->initialize(); !done) return done.error();
@@ -284,7 +294,7 @@ Result<std::unique_ptr<LocalNode>> Node::start(const Config& config, NodeEnviron
 
 #ifdef SESHAT_SEPARATE_UNITS
 extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, NodeEnvironment,
-                                                                 const Logger&, Callbacks);
+                                                                 const Logger&, EventLoopCallbacks);
 #endif
 
 // ---- Starting -----------------------------------------------------------------------------------
@@ -292,29 +302,30 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 // Opens the peer port and starts all Raft groups. The system group starts first, because it stores
 // the shard map, which lists the other groups.
 inline Result<void> Node::initialize() {
-  Result<raft::Restored> system = cluster_.restore();
+  Result<raft::Restored> system = cluster_member_.restore();
   if (!system) return system.error();
-  if (cluster_.membership().record())
-    logged_cluster_version_ = cluster_.membership().cluster_version();
+  if (cluster_member_.membership().record())
+    logged_cluster_version_ = cluster_member_.membership().cluster_version();
   if (logged_cluster_version_ < ClusterVersion::kNewest && !config_.cluster.auto_upgrade) {
     logger_.info("holds the cluster's version back, because cluster.auto_upgrade is false",
-                 {{"version", version_text(logged_cluster_version_)}});
+                 {{"version", cluster_version_to_string(logged_cluster_version_)}});
   }
-  if (Result<void> done = cluster_.resolve_origin(); !done) return done;
+  if (Result<void> done = cluster_member_.resolve_origin(); !done) return done;
   if (const NodeEnvironment::OpenNetwork connect = std::exchange(environment_.open_network, {})) {
-    auto network = connect(
-        {cluster_.id(), cluster_.peer_dial_addrs(), write_limits_.max_operation_size_bytes()},
-        inbox_);
+    auto network = connect({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
+                            write_limits_.max_operation_size_bytes()},
+                           inbox_);
     if (!network) return network.error();
     network_ = *std::move(network);
-    cluster_.set_network(network_.get());
+    cluster_member_.set_network(network_.get());
     snapshot_exchange_->set_transport(*network_);
   }
-  start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster_, *std::move(system));
-  if (Result<void> done = cluster_.open_groups(); !done) return done;
-  if (Result<void> done = cluster_.check_peer_port(); !done) return done;
-  cluster_.join();
-  store_.start();
+  start_group({.id = kSystemGroup, .kind = GroupKind::kSystem}, cluster_member_,
+              *std::move(system));
+  if (Result<void> done = cluster_member_.open_groups(); !done) return done;
+  if (Result<void> done = cluster_member_.check_peer_port(); !done) return done;
+  cluster_member_.join();
+  client_store_.start();
   storage_->start(inbox_);
   return {};
 }
@@ -322,12 +333,12 @@ inline Result<void> Node::initialize() {
 inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
   if (!config_.sql.enabled) return nullptr;
   return std::make_unique<SqlGroup>(SqlGroup::Environment{
-      cluster_.id(), clock_, post_to_loop_,
+      cluster_member_.id(), clock_, post_to_loop_,
       [this](GroupId group, auto work) {
         storage_->read_from_disk(group, DiskReadKind::kManyLookups, std::move(work));
       },
       [this](NodeId to, EncodedMessage message) {
-        if (network_) network_->send_now(to, std::move(message));
+        if (network_) network_->send_encoded_now(to, std::move(message));
       },
       [this](std::function<void()> work) {
         mailbox_.push_without_wake(std::move(work));
@@ -338,11 +349,11 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
 inline Group& Node::make_group(const GroupInfo& info) {
   if (info.kind == GroupKind::kSql) return *sql_group_;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
-  Shard& shard = groups_.make_shard(
-      info.id,
-      {*storage_, clock_, cluster_.membership(), post_to_loop_, [this](GroupId group, auto events) {
-         shard_change_notifier_.distribute_events(group, events);
-       }});
+  Shard& shard =
+      groups_.make_shard(info.id, {*storage_, clock_, cluster_member_.membership(), post_to_loop_,
+                                   [this](GroupId group, auto events) {
+                                     shard_change_notifier_.distribute_events(group, events);
+                                   }});
   shard.set_key_event_classes(key_event_classes_);
   return shard;
 }
@@ -361,14 +372,15 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   }
   // Divide the memory for Raft logs among the shards that own keys. Shards without keys have hardly
   // any log entries.
-  const std::set<GroupId> owners = key_owning_groups(store_.routing().map());
+  const std::set<GroupId> owners = key_owning_groups(client_store_.routing_table().shard_map());
   for (Shard* shard : groups_.shards()) {
     shard->replica().set_log_memory_share(
-        environment_.raft,
-        owners.contains(shard->id()) ? owners.size() : store_.routing().map().shards.size());
+        environment_.raft, owners.contains(shard->id())
+                               ? owners.size()
+                               : client_store_.routing_table().shard_map().shards.size());
   }
   refresh_placement();
-  store_.on_shard_map_changed();
+  client_store_.on_shard_map_changed();
   return {};
 }
 
@@ -377,7 +389,7 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
 // send their heartbeats in one message.
 inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restored restored) {
   raft::Config config = environment_.raft;
-  config.id = cluster_.id();
+  config.id = cluster_member_.id();
   const auto founder = info.founders.find(config.id);
   const NodeIdentity& identity = storage_->identity();
   const bool joins = info.founders.empty() ? identity.origin.has_join_address()
@@ -386,7 +398,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   const auto add_voters = [&](const auto& founders) {
     for (const auto& each : founders) config.voters.push_back(each.first);
   };
-  if (info.founders.empty()) add_voters(cluster_.membership().initial_members());
+  if (info.founders.empty()) add_voters(cluster_member_.membership().initial_members());
   if (!joins) add_voters(info.founders);
   config.seed = info.is_placed ? environment_.random() : random_seed_;
   Transport& transport = network_ ? static_cast<Transport&>(*network_) : null_transport_;
@@ -398,9 +410,9 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
                 info.kind, info.is_placed},
                joins});
   groups_.add(group);
-  cluster_.add_replica(group.replica());
+  cluster_member_.add_replica(group.replica());
   snapshot_exchange_->set_replicas(groups_.replicas());
-  if (info.kind == GroupKind::kData) forwarding_.add_replica(group.replica());
+  if (info.kind == GroupKind::kData) request_forwarder_.add_replica(group.replica());
   is_status_dirty_ = true;
 }
 
@@ -408,11 +420,11 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
 // completes its pending work.
 inline Node::~Node() {
   network_.reset();
-  cluster_.set_network(nullptr);
+  cluster_member_.set_network(nullptr);
   storage_->stop();  // the storage may post events until stop() returns
   snapshot_exchange_.reset();
   background_save_.reset();
-  store_.close();
+  client_store_.close();
   drained_events_.clear();
   mailbox_.take_all(drained_events_);
   drained_events_.clear();  // destroy the events first, because they may refer to the storage
@@ -422,66 +434,67 @@ inline Node::~Node() {
 // ---- The event loop -----------------------------------------------------------------------------
 
 inline void Node::tick() {
-  if (lifecycle_.failure) return;
+  if (lifecycle_.fatal_error) return;
   groups_.extend_disk_timeouts();
-  groups_.probe_disk_if_stalled(cluster_.is_reading_metadata());
+  groups_.probe_disk_if_stalled(cluster_member_.is_reading_metadata());
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
     const bool was_leading = raft.is_leader() && !raft.transferring();
     replica->tick();
     if (was_leading && raft.transferring() && raft.disk_stalled()) {
       logger_.warn("hands over its leadership, because its disk does not complete a write",
-                   {{"group", id}, {"waited_ms", storage_->stats().unsynced_age_ms}});
-      leadership_cooldown_end_ms_ = clock_.now_ms() + kLeadershipCooldownMs;
+                   {{"group", id}, {"waited_ms", storage_->stats().oldest_unsynced_write_age_ms}});
+      leadership_cooldown_end_ms_ = clock_.now_ms() + kDiskStallLeaderCooldownMs;
     }
   }
   for (const auto& [id, replica] : groups_.replicas()) groups_.find(id)->tick();
   snapshot_exchange_->tick();
-  forwarding_.tick();
+  request_forwarder_.tick();
   pubsub_relay_.tick();
-  const Membership& membership = cluster_.membership();
+  const Membership& membership = cluster_member_.membership();
   if (sql_group_)
     sql_group_->update_cluster_view(membership.desired_configuration(), membership.record(),
                                     storage_->disk_low());
-  store_.backups().tick();
-  store_.tick();
+  client_store_.backup_source().tick();
+  client_store_.tick();
   move_runner_.tick();
-  if (lifecycle_.is_stopping) transfer_idle_leaderships();
+  if (lifecycle_.is_stopping) transfer_idle_group_leadership();
   tick_placement();
   log_status_changes();
   if (storage_->disk_low() != has_reported_disk_low_) is_status_dirty_ = true;
-  if (clock_.now_ms() >= next_status_report_ms_) send_status();
+  if (clock_.now_ms() >= next_status_report_at_ms_) send_status();
 }
 
 inline void Node::refresh_placement() {
-  for (const GroupId id : cluster_.placement().refresh_shard_states()) {
-    forwarding_.on_leadership_changed(id);
+  for (const GroupId id : cluster_member_.placement().refresh_shard_states()) {
+    request_forwarder_.on_leadership_changed(id);
     shard_change_notifier_.on_placement_changed(id);
-    if (!cluster_.placement().has_replica(id)) groups_.replica(id).refuse_waiting_requests();
+    if (!cluster_member_.placement().has_local_replica(id))
+      groups_.replica(id).refuse_waiting_requests();
   }
 }
 
 inline void Node::fail_fatally(std::string what, std::string_view headline) {
-  if (lifecycle_.failure) return;
+  if (lifecycle_.fatal_error) return;
   logger_.error(headline, {{"reason", what}});
-  lifecycle_.failure = std::move(what);
+  lifecycle_.fatal_error = std::move(what);
   for (const auto& [id, replica] : groups_.replicas()) replica->on_disk_failed();
-  forwarding_.fail_all_requests();
-  store_.backups().refuse_new_backups();
+  request_forwarder_.fail_all_requests();
+  client_store_.backup_source().refuse_new_backups();
 }
 
 inline void Node::log_status_changes() {
-  const ClusterVersion version = cluster_.membership().cluster_version();
+  const ClusterVersion version = cluster_member_.membership().cluster_version();
   if (version > logged_cluster_version_) {
     logged_cluster_version_ = version;
     logger_.info("the cluster's version has risen; older releases can't run here any more",
-                 {{"version", version_text(version)}});
+                 {{"version", cluster_version_to_string(version)}});
   }
-  const bool is_partitioned = cluster_.placement().is_partly_partitioned();
-  if (!std::exchange(has_logged_partition_, is_partitioned) && is_partitioned)
+  const bool is_partitioned = cluster_member_.placement().is_self_partially_partitioned();
+  if (!std::exchange(has_logged_network_partition_, is_partitioned) && is_partitioned)
     logger_.warn(
         "hands over its groups, because it can't reach nodes that others reach: check the network",
-        {{"missing", node_info::format_unreachable_members(cluster_)}});
+        {{"missing", node_info::format_unreachable_members(cluster_member_)}});
   const bool is_low = storage_->disk_low();
   if (std::exchange(has_logged_disk_low_, is_low) == is_low) return;
   if (!is_low) return logger_.info("the disk has room again");
@@ -493,58 +506,59 @@ inline void Node::log_status_changes() {
 // assigned to other nodes. A replica that knows a leader is kept, because it may just have been
 // added back to its group.
 inline void Node::tick_placement() {
-  Placement& placement = cluster_.placement();
+  Placement& placement = cluster_member_.placement();
   refresh_placement();
   shard_change_notifier_.tick();
   for (const auto& shard : groups_.shards()) {
     if (!lifecycle_.is_stopping)
-      placement.apply_leader_preference(shard->replica(), shard->last_applied_time_ms() == 0);
+      placement.transfer_to_preferred_leader(shard->replica(), shard->last_applied_time_ms() == 0);
     if (placement.is_self_removed_from(shard->id()) && shard->raft().leader() == NodeId{})
-      snapshot_exchange_->drop_replica(shard->id());
+      snapshot_exchange_->try_delete_local_replica(shard->id());
   }
-  if (!lifecycle_.is_stopping) placement.apply_leader_preference(cluster_.replica(), false);
+  if (!lifecycle_.is_stopping)
+    placement.transfer_to_preferred_leader(cluster_member_.replica(), false);
   for (const auto& [id, replica] : groups_.replicas()) {
-    if (replica->kind() == GroupKind::kSql && !lifecycle_.is_stopping)
-      placement.apply_leader_priority(*replica);
+    if (replica->group_kind() == GroupKind::kSql && !lifecycle_.is_stopping)
+      placement.transfer_leadership_by_priority(*replica);
   }
-  is_status_dirty_ = placement.take_status_changed() || is_status_dirty_;
+  is_status_dirty_ = placement.poll_own_status_changed() || is_status_dirty_;
 }
 
 inline void Node::send_status() {
   const std::uint64_t now_ms = clock_.now_ms();
-  next_status_report_ms_ = now_ms + ClusterMember::kStatusIntervalMs;
+  next_status_report_at_ms_ = now_ms + ClusterMember::kStatusReportIntervalMs;
   is_status_dirty_ = false;
   has_reported_disk_low_ = storage_->disk_low();
   if (!network_) return;
-  NodeStatus status = node_info::node_status_of(view_.components());
+  NodeStatus status = node_info::node_status_of(node_view_.components());
   status.max_memory_bytes = write_limits_.local_memory_limit_bytes();
   status.is_stopping = lifecycle_.is_stopping;
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
-  status.move = move_runner_.sender_report();
+  status.move = move_runner_.outgoing_move_report();
   status.move_room_bytes = move_runner_.local_usable_disk_bytes();
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
-  shard_change_notifier_.fill_status(status);
-  cluster_.placement().on_peer_status(cluster_.id(), status);
+  shard_change_notifier_.add_wanted_reports_to(status);
+  cluster_member_.placement().on_peer_status(cluster_member_.id(), status);
   // Stop this node if its data differs from the other replicas: it must not serve reads or lead.
   const auto why =
-      divergence_detector_.find_divergence(status, cluster_, groups_.replicas(), now_ms);
+      divergence_detector_.find_divergence(status, cluster_member_, groups_.replicas(), now_ms);
   if (why) fail_fatally(storage_->reject_data(*why), ClusterMember::kDataUnsafeMessage);
   network_->send_status(std::move(status));
 }
 
 inline void Node::end_loop_iteration() {
-  if (lifecycle_.failure) return;
+  if (lifecycle_.fatal_error) return;
   if (!move_runner_.is_idle() && move_runner_.run_move_tasks()) is_status_dirty_ = true;
-  if (forwarding_.has_delayed_requests()) forwarding_.serve_delayed_requests();
+  if (request_forwarder_.has_delayed_requests()) request_forwarder_.serve_delayed_requests();
   storage_->hold_appends(true);
   groups_.end_loop_iteration();
   storage_->hold_appends(false);
-  store_.wake_change_waiters(false);
-  forwarding_.flush_reads();
-  cluster_.refresh_hello_and_voting();
-  cluster_.log_lost_entries();
+  client_store_.wake_shard_change_waiters(false);
+  request_forwarder_.process_queued_reads();
+  cluster_member_.refresh_hello_and_voting();
+  cluster_member_.log_lost_entries();
   shard_change_notifier_.end_loop_iteration();
-  if (shard_change_notifier_.take_status_changed() || is_status_dirty_) send_status();
+  if (shard_change_notifier_.take_status_resend_flag() || is_status_dirty_) send_status();
   if (network_) network_->flush();
   for (const auto& [id, replica] : groups_.replicas()) {
     const raft::Raft& raft = replica->raft();
@@ -556,15 +570,16 @@ inline void Node::end_loop_iteration() {
 
 inline void Node::on_leadership_changed(GroupId group) {
   const raft::Raft& raft = groups_.replica(group).raft();
-  forwarding_.on_leadership_changed(group);
+  request_forwarder_.on_leadership_changed(group);
   const NodeId previous = std::exchange(last_known_leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->stop_repeating_heartbeats(group);
-  if (cluster_.placement().is_placed(group) && (raft.is_leader() || previous == cluster_.id()))
+  if (cluster_member_.placement().is_on_selected_nodes(group) &&
+      (raft.is_leader() || previous == cluster_member_.id()))
     is_status_dirty_ = true;
   if ((raft.leader() == previous && !raft.is_leader()) ||
-      cluster_.placement().is_self_removed_from(group))
+      cluster_member_.placement().is_self_removed_from(group))
     return;
-  const bool is_only_member = cluster_.membership().member_addrs().size() == 1;
+  const bool is_only_member = cluster_member_.membership().member_addrs().size() == 1;
   std::string_view what = "follows";
   if (raft.is_leader()) {
     what = "leads";

@@ -99,13 +99,13 @@ class GrpcNetwork final : public Network {
   // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and
   // counted.
   void send(GroupId group, raft::Message message) override;
-  PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) override {
+  PeerLink::PushResult send_forwarded(NodeId to, ForwardedMessage forwarded) override {
     return enqueue_message(to, std::move(forwarded));
   }
   PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
     return enqueue_message(to, std::move(message));
   }
-  void send_now(NodeId to, EncodedMessage message) override {
+  void send_encoded_now(NodeId to, EncodedMessage message) override {
     const std::shared_ptr<peer_detail::Peer> peer = core_->find_peer(to);
     if (!peer) return;
     {
@@ -114,13 +114,13 @@ class GrpcNetwork final : public Network {
     }
     if (const auto stream = peer->current_stream()) stream->write_queued_frames();
   }
-  [[nodiscard]] std::size_t queued_bytes(NodeId to, MessageKind kind) const override {
+  [[nodiscard]] std::size_t queued_bytes(NodeId to, EncodedMessageKind kind) const override {
     const auto found = peers_->find(to);
     if (found == peers_->end()) return 0;
     const std::lock_guard lock(found->second->mutex);
     return found->second->link.queued_bytes(kind);
   }
-  void send_published(NodeId to, Published&& published) override {
+  void send_pubsub_message(NodeId to, Published&& published) override {
     enqueue_message(to, std::move(published));
   }
   void send_status(NodeStatus status) override;
@@ -136,8 +136,8 @@ class GrpcNetwork final : public Network {
     }
   }
   void disconnect(NodeId peer, std::string reason) override;
-  void call(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
-            std::function<void(Result<CallReply>)> done) override;
+  void send_rpc(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
+                std::function<void(Result<CallReply>)> done) override;
   // Starts to send a snapshot to the node at `addr`. The reader is called on a disk thread, and is
   // released soon after the transfer ends. Several transfers may run at once, each with its own
   // reader.
@@ -151,7 +151,7 @@ class GrpcNetwork final : public Network {
   // ---- For reports
   [[nodiscard]] std::map<NodeId, PeerStats> stats() const;
   // Returns the listening port, which the system has chosen if listen_addr had port 0.
-  [[nodiscard]] int port() const { return listener_->port(); }
+  [[nodiscard]] int port() const { return listener_->port_number(); }
 
  private:
   PeerLink::PushResult enqueue_message(NodeId to, auto message) {
@@ -163,11 +163,11 @@ class GrpcNetwork final : public Network {
 
   explicit GrpcNetwork(std::shared_ptr<peer_detail::NetworkCore> core)
       : core_(std::move(core)),
-        listener_(std::make_unique<peer_detail::Listener>(core_)),
+        listener_(std::make_unique<peer_detail::GrpcListener>(core_)),
         peers_(core_->current_peers()) {
     set_peers(core_->options.peer_addrs);
   }
-  void drop_peer(peer_detail::Peer& peer, const std::string& reason) {
+  void mark_removed_and_disconnect(peer_detail::Peer& peer, const std::string& reason) {
     {
       const std::lock_guard lock(peer.mutex);
       peer.is_removed = true;
@@ -206,7 +206,7 @@ class GrpcNetwork final : public Network {
   }
 
   const std::shared_ptr<peer_detail::NetworkCore> core_;
-  const std::unique_ptr<peer_detail::Listener> listener_;
+  const std::unique_ptr<peer_detail::GrpcListener> listener_;
   std::thread timer_thread_;
   std::thread callback_thread_;
 
@@ -224,7 +224,7 @@ namespace peer_detail {
 // ---- The timer's thread: ticks and dials --------------------------------------------------------
 
 // Returns the IP address that the peer's accepted stream comes from, or "" if there is no stream.
-[[nodiscard]] inline std::string source_ip(NetworkCore& core, NodeId peer) {
+[[nodiscard]] inline std::string peer_source_ip(NetworkCore& core, NodeId peer) {
   const std::lock_guard lock(core.mutex);
   const auto found = core.accepted_streams.find(peer);
   return found == core.accepted_streams.end() ? "" : found->second->source_ip();
@@ -248,7 +248,7 @@ inline void record_dns_failure(NetworkCore& core, Peer& peer) {
 // Opens an outgoing stream to `peer`, and sends `hello` as the handshake.
 inline void dial(NetworkCore& core, const std::shared_ptr<Peer>& peer, const Hello& hello) {
   const IpAddresses candidates =
-      core.address_book->candidate_ips(peer->addr, source_ip(core, peer->id));
+      core.address_book->candidate_ips(peer->addr, peer_source_ip(core, peer->id));
   if (candidates.empty()) return record_dns_failure(core, *peer);
   std::shared_ptr<OutgoingPeerStream> stream;
   {
@@ -257,7 +257,7 @@ inline void dial(NetworkCore& core, const std::shared_ptr<Peer>& peer, const Hel
     stream = peer->stream = std::make_shared<OutgoingPeerStream>(core.shared_from_this(), peer);
     peer->link.on_dial_started(core.now_ms());
   }
-  if (core.register_outgoing(stream)) return stream->start(hello, candidates);
+  if (core.try_register_outgoing_rpc(stream)) return stream->start(hello, candidates);
   const std::lock_guard lock(peer->mutex);
   peer->stream = nullptr;
 }
@@ -278,7 +278,7 @@ inline void dial_due_peers(NetworkCore& core) {
     if (!is_dial_due(core, *peer)) continue;
     bool has_old_stream = false;
     for (const auto& stream : core.list_streams(core.outgoing_rpcs))
-      has_old_stream |= stream->blocks_dial_to(id);
+      has_old_stream |= stream->is_unfinished_stream_to(id);
     if (!has_old_stream) dial(core, peer, *hello);
   }
 }
@@ -286,7 +286,8 @@ inline void dial_due_peers(NetworkCore& core) {
 // Forwards gRPC's log lines to the node's log, and runs the periodic work of all streams, calls and
 // snapshot transfers.
 inline void tick_all_streams(NetworkCore& core) {
-  for (const GrpcLogLine& line : take_grpc_log()) core.log_repeated_fault(line.text, line.from);
+  for (const GrpcLogLine& line : take_grpc_log_lines())
+    core.log_repeated_fault(line.text, line.remote_addr);
   // Tick outgoing streams first: their keepalives make keepalives on incoming streams unnecessary.
   for (const auto& stream : core.list_streams(core.outgoing_rpcs)) stream->tick();
   for (const auto& stream : core.list_streams(core.incoming_streams)) stream->tick();
@@ -298,7 +299,7 @@ inline void tick_all_streams(NetworkCore& core) {
 
 // Returns whether every peer stream is up and no call or snapshot is in progress, so that the timer
 // can tick less often. Always returns false if the timer must repeat heartbeats.
-[[nodiscard]] inline bool can_timer_idle(NetworkCore& core) {
+[[nodiscard]] inline bool can_timer_slow_down(NetworkCore& core) {
   if (core.options.repeats_heartbeats) return false;
   {
     const std::lock_guard lock(core.mutex);
@@ -322,8 +323,9 @@ inline void run_timer_thread(NetworkCore& core) {
   bool is_idle = false;
   std::unique_lock lock(core.mutex);
   while (!core.is_stopping()) {
-    const auto due = ticked + std::chrono::milliseconds(
-                                  is_idle ? kIdleTimerPeriodTicks * core.tick_ms : core.tick_ms);
+    const auto due =
+        ticked + std::chrono::milliseconds(is_idle ? kIdleTimerPeriodTicks * core.tick_interval_ms
+                                                   : core.tick_interval_ms);
     core.state_changed.wait_until(lock, due,
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
@@ -334,7 +336,7 @@ inline void run_timer_thread(NetworkCore& core) {
       if (!core.is_stopping()) tick_all_streams(core);
     }
     if (!core.is_stopping()) dial_due_peers(core);
-    is_idle = can_timer_idle(core);
+    is_idle = can_timer_slow_down(core);
     lock.lock();
   }
 }
@@ -367,14 +369,14 @@ inline Result<std::unique_ptr<GrpcNetwork>> GrpcNetwork::start(PeerOptions optio
   }
   peers->callback_thread_ =
       std::thread([core = peers->core_] { peer_detail::run_callback_thread(*core); });
-  peers->core_->disk_threads->start(peer_detail::kDiskThreads, "peer-slow");
+  peers->core_->disk_threads->start(peer_detail::kDiskThreadCount, "peer-slow");
   peers->timer_thread_ =
       std::thread([core = peers->core_] { peer_detail::run_timer_thread(*core); });
   return peers;
 }
 
 inline GrpcNetwork::~GrpcNetwork() {
-  core_->stop_notifying();
+  core_->stop_event_callbacks();
   for (const auto& transfer : core_->list_streams(core_->outgoing_snapshots)) {
     transfer->fail_transfer("this node is stopping");
   }
@@ -395,7 +397,7 @@ inline GrpcNetwork::~GrpcNetwork() {
   }
   stop_disk_threads();
   listener_->stop();
-  core_->wait_for_notifications();
+  core_->wait_for_running_callbacks();
   if (callback_thread_.joinable()) stop_callback_thread();
 }
 
@@ -417,7 +419,7 @@ inline void GrpcNetwork::set_peers(const std::map<NodeId, std::string>& dial) {
       peer = known->second;
     } else {
       peer = std::make_shared<peer_detail::Peer>(id, addr, core_->options);
-      if (last_sent_status_) peer->link.set_status(*last_sent_status_);
+      if (last_sent_status_) peer->link.set_node_status(*last_sent_status_);
     }
   }
   const std::shared_ptr<const peer_detail::PeerMap> before = std::exchange(peers_, next);
@@ -429,10 +431,10 @@ inline void GrpcNetwork::set_peers(const std::map<NodeId, std::string>& dial) {
   for (const auto& [id, peer] : *before) {
     const auto kept = next->find(id);
     if (kept == next->end()) {
-      drop_peer(*peer, peer_detail::kPeerRemovedReason);
+      mark_removed_and_disconnect(*peer, peer_detail::kPeerRemovedReason);
       end_incoming_stream(id, "it removed this node from its peers");
     } else if (kept->second != peer) {
-      drop_peer(*peer, "its address has changed");
+      mark_removed_and_disconnect(*peer, "its address has changed");
     }
   }
   core_->wake_timer();
@@ -455,7 +457,7 @@ inline void GrpcNetwork::send(GroupId group, raft::Message message) {
 inline void GrpcNetwork::send_status(NodeStatus status) {
   for (const auto& [id, peer] : *peers_) {
     const std::lock_guard lock(peer->mutex);
-    peer->link.set_status(status);
+    peer->link.set_node_status(status);
   }
   last_sent_status_ = std::move(status);
 }
@@ -467,12 +469,12 @@ inline void GrpcNetwork::disconnect(NodeId id, std::string reason) {
   if (const auto to = peer->current_stream()) to->abort_and_back_off(std::move(reason));
 }
 
-inline void GrpcNetwork::call(const std::string& addr, const CallRequest& request,
-                              std::uint64_t timeout_ms,
-                              std::function<void(Result<CallReply>)> done) {
+inline void GrpcNetwork::send_rpc(const std::string& addr, const CallRequest& request,
+                                  std::uint64_t timeout_ms,
+                                  std::function<void(Result<CallReply>)> done) {
   const auto call =
       std::make_shared<peer_detail::OutgoingCall>(core_, addr, timeout_ms, std::move(done));
-  if (!core_->register_outgoing(call)) return call->abort_call("this node is stopping");
+  if (!core_->try_register_outgoing_rpc(call)) return call->abort_call("this node is stopping");
   call->start(request);
 }
 
@@ -589,8 +591,9 @@ std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& calls,
   for (const std::string& addr : calls.addrs) {
     const auto promise = std::make_shared<std::promise<Result<CallReply>>>();
     replies.push_back(promise->get_future());
-    (*peers)->call(addr, calls.request, calls.timeout_ms,
-                   [promise](Result<CallReply> reply) { promise->set_value(std::move(reply)); });
+    (*peers)->send_rpc(addr, calls.request, calls.timeout_ms, [promise](Result<CallReply> reply) {
+      promise->set_value(std::move(reply));
+    });
   }
   std::vector<Result<CallReply>> results;
   results.reserve(replies.size());

@@ -176,7 +176,7 @@ class MessageScanner {
   explicit MessageScanner(std::size_t kept_bytes) : max_kept_body_bytes_(kept_bytes) {}
 
   // Consumes `input` up to the end of the next message. Returns whether the message is complete.
-  [[nodiscard]] bool read_next_message(std::string_view& input) {
+  [[nodiscard]] bool try_read_next_message(std::string_view& input) {
     if (header_.size() == kMessageHeaderBytes && remaining_body_bytes_ == 0) header_.clear();
     if (header_.size() < kMessageHeaderBytes) {
       header_ += take_prefix(input, kMessageHeaderBytes - header_.size());
@@ -190,11 +190,11 @@ class MessageScanner {
     return remaining_body_bytes_ == 0;
   }
 
-  // These three functions describe the message that read_next_message() has completed.
+  // These three functions describe the message that try_read_next_message() has completed.
   [[nodiscard]] char type() const { return header_.empty() ? '\0' : header_.front(); }
   [[nodiscard]] std::string_view body() const { return body_; }
   // Returns whether body() holds only the beginning of the message's body.
-  [[nodiscard]] bool is_truncated() const { return declared_body_bytes() > body_.size(); }
+  [[nodiscard]] bool is_body_truncated() const { return declared_body_bytes() > body_.size(); }
   // Returns whether the stream is at a message boundary, where another message could be inserted.
   [[nodiscard]] bool is_between_messages() const {
     return header_.empty() || (header_.size() == kMessageHeaderBytes && remaining_body_bytes_ == 0);

@@ -253,7 +253,7 @@ struct Config {
   std::uint64_t tick_interval_ms = 25;
   std::uint64_t heartbeat_interval_ms = 100;
   // Whether to send heartbeats less often after a second without writes, so that an idle machine
-  // can sleep. If true, all groups of a node also align their heartbeats; see heartbeat_due_ms().
+  // can sleep. If true, all groups of a node also align their heartbeats; see heartbeat_due_at_ms().
   bool slow_idle_heartbeats = false;
   // Whether one of two simultaneous pre-candidates yields to the other. If false, only random
   // timeouts avoid split votes, as in the paper (§5.2).
@@ -625,7 +625,7 @@ class Raft {
   // this node does not lead, if a transfer is in progress, or if `to` is not another voter.
   void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool waits_for_apply = false);
   // Returns whether a leadership transfer is in progress. Proposals are refused during it.
-  [[nodiscard]] bool transferring() const { return transfer_.has_value(); }
+  [[nodiscard]] bool transferring() const { return leadership_transfer_.has_value(); }
   // Reports that the connection to `peer` broke. A leader will resend the unacknowledged entries. A
   // follower that lost its leader starts a pre-vote soon after it stops withholding votes, without
   // waiting for the election timeout.
@@ -641,7 +641,7 @@ class Raft {
   void expect_busy_disk(std::size_t size_bytes);
   // Makes an idle leader write its term and vote again, so that it notices a stalled disk.
   void probe_disk() {
-    if (role_ == Role::kLeader && pending_writes_.empty()) save_hard_state();
+    if (role_ == Role::kLeader && pending_writes_.empty()) schedule_hard_state_write();
   }
 
   // ---- Advanced: lost and deleted data (not in the paper) ---------------------------------------
@@ -679,7 +679,7 @@ class Raft {
 
   // Holds back a leader's new entries while `hold` is true, so that more of them share a message
   // and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
-  void hold_proposals(bool hold) { holds_proposals_ = hold; }
+  void hold_proposals(bool hold) { should_hold_proposals_ = hold; }
   // Sends `peer` the commit index now instead of with the next heartbeat, because a client of
   // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
   void send_commit_index(NodeId peer);
@@ -694,7 +694,7 @@ class Raft {
   void limit_log(std::size_t max_size_bytes, std::size_t applied_tail_size_bytes) {
     config_.max_log_memory_size_bytes = max_size_bytes;
     config_.applied_tail_size_bytes = applied_tail_size_bytes;
-    trim_log();
+    trim_in_memory_log();
   }
   // Returns whether this node leads and its log in memory is too large to accept proposals.
   [[nodiscard]] bool log_is_full() const { return is_leader() && log_memory_is_full(); }
@@ -735,7 +735,7 @@ class Raft {
   // Returns the other members and their replication progress, which only a leader keeps current.
   [[nodiscard]] std::vector<PeerStatus> peers() const;
   // Returns the number of the latest heartbeat round that this leader has sent in its term.
-  [[nodiscard]] std::uint64_t round_sent() const { return round_; }
+  [[nodiscard]] std::uint64_t round_sent() const { return last_sent_round_; }
   // Returns the number of the latest heartbeat round received in this term, or 0.
   [[nodiscard]] std::uint64_t round_received() const { return round_received_; }
   // Returns the current, randomized election timeout (§5.2). When it expires, a follower starts a
@@ -774,7 +774,8 @@ class Raft {
     std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
     Index commit_index_sent;        // the latest commit index sent to the peer
     bool vote_granted = false;
-    std::uint64_t last_contact_ms = 0;  // ticked_ms_ when the peer's last message arrived
+    std::uint64_t last_contact_at_ms =
+        0;  // timeout_clock_at_tick_ms_ when the peer's last message arrived
     bool needs_snapshot = false;
     Index snapshot_index;  // the lowest index at which the peer's snapshot may end
     // State for detecting and repairing a peer that has lost acknowledged entries
@@ -797,11 +798,11 @@ class Raft {
   struct PendingWrite {
     std::uint64_t id;
     Index last_index;        // last log index that the write makes durable; truncation lowers it
-    std::uint64_t since_ms;  // ticked_ms_ when take_ready() returned the write
+    std::uint64_t since_ms;  // timeout_clock_at_tick_ms_ when take_ready() returned the write
     std::size_t size_bytes;
   };
   // A message that may be sent only when write `write_id` is on disk.
-  struct HeldMessage {
+  struct MessageAwaitingSync {
     std::uint64_t write_id;
     Message message;
   };
@@ -812,7 +813,7 @@ class Raft {
     Index index;
   };
   // A leadership transfer in progress (thesis 3.10).
-  struct Transfer {
+  struct LeadershipTransfer {
     NodeId to;
     std::uint64_t elapsed_ms = 0;
     bool timeout_now_sent = false;
@@ -861,7 +862,7 @@ class Raft {
   void vote_for(NodeId node) {
     if (voted_for_ == node) return;
     voted_for_ = node;
-    save_hard_state();
+    schedule_hard_state_write();
   }
   void count_votes(std::uint64_t now_ms);
 
@@ -871,8 +872,8 @@ class Raft {
     const Configuration& now = configuration();
     return !now.is_joint() && now.voters.size() == 1 && now.voters.front() == config_.id;
   }
-  // Returns when the next heartbeat is due, on the ticked_ms_ clock.
-  [[nodiscard]] std::uint64_t heartbeat_due_ms() const;
+  // Returns when the next heartbeat is due, on the timeout_clock_at_tick_ms_ clock.
+  [[nodiscard]] std::uint64_t heartbeat_due_at_ms() const;
   // Returns whether the group has been inactive for long enough to slow down its heartbeats.
   [[nodiscard]] bool is_idle() const;
   // Switches to the membership of the log entry `index`, which was just appended.
@@ -880,7 +881,7 @@ class Raft {
   void update_peers();
   void forget_configurations_from(Index from);
   // Returns whether this leader must now leave a joint configuration, or step down as a non-voter.
-  [[nodiscard]] bool configuration_step_due() const;
+  [[nodiscard]] bool is_configuration_step_due() const;
   // Takes the next step of a membership change: leaves the joint configuration, or steps down.
   void advance_configuration(std::uint64_t now_ms);
   void append_configuration(Configuration configuration);
@@ -945,7 +946,7 @@ class Raft {
   // Completes the reads that wait for heartbeat `round` or an earlier one. Starts a new round if
   // other reads need it.
   void confirm_reads(std::uint64_t now_ms, std::uint64_t round);
-  void fail_reads() {
+  void fail_waiting_reads() {
     for (const WaitingRead& read : waiting_reads_) read_results_.push_back({read.id, false, {}});
     waiting_reads_.clear();
   }
@@ -954,18 +955,20 @@ class Raft {
   void advance_transfer(std::uint64_t elapsed_ms);
 
   // Schedules the hard state to be saved with the next disk write.
-  void save_hard_state() { hard_state_write_id_ = next_write_id_; }
+  void schedule_hard_state_write() { hard_state_write_id_ = next_write_id_; }
   // Returns whether the next take_ready() must include a write of the HardState.
-  [[nodiscard]] bool hard_state_pending() const { return hard_state_write_id_ == next_write_id_; }
+  [[nodiscard]] bool needs_hard_state_write() const {
+    return hard_state_write_id_ == next_write_id_;
+  }
   // Returns the last index that may be sent to peers and written to disk now; see hold_proposals().
   [[nodiscard]] Index last_sendable_index() const {
-    const bool held =
-        holds_proposals_ && role_ == Role::kLeader && !transfer_ && !hard_state_pending();
+    const bool held = should_hold_proposals_ && role_ == Role::kLeader && !leadership_transfer_ &&
+                      !needs_hard_state_write();
     return held ? next_write_index_ - 1 : log_.last_index();
   }
   // Drops old applied entries from memory. Applied entries may use at most half of the log's memory
   // limit; if they filled it, the log would refuse new entries forever.
-  void trim_log() {
+  void trim_in_memory_log() {
     log_.trim(last_applied_,
               std::min(config_.applied_tail_size_bytes, config_.max_log_memory_size_bytes / 2));
   }
@@ -974,10 +977,11 @@ class Raft {
   }
   // Returns the index up to which entries may be applied now. They must be committed and on disk.
   [[nodiscard]] Index last_appliable_index() const {
-    return installing_snapshot_ ? applying_index_ : std::min(commit_index_, durable_index_);
+    return installing_snapshot_ ? last_apply_dispatched_index_
+                                : std::min(commit_index_, durable_index_);
   }
   [[nodiscard]] bool reachable(const Peer& peer) const {
-    return ticked_ms_ - peer.last_contact_ms <= config_.election_timeout_max_ms;
+    return timeout_clock_at_tick_ms_ - peer.last_contact_at_ms <= config_.election_timeout_max_ms;
   }
   [[nodiscard]] Peer* find_peer(NodeId id) {
     for (Peer& peer : peers_) {
@@ -1010,74 +1014,78 @@ class Raft {
   NodeId leader_;
   Index commit_index_;
   Index last_applied_;
-  Index applying_index_;  // the last index returned in Ready::committed, perhaps not applied yet
-  Index durable_index_;   // the index up to which our log is on disk
-  Index verified_index_;  // the index up to which our log is known to match the leader's
+  Index
+      last_apply_dispatched_index_;  // the last index returned in Ready::committed, perhaps not applied yet
+  Index durable_index_;              // the index up to which our log is on disk
+  Index verified_index_;             // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
   bool lost_quorum_ = false;
   std::optional<Snapshot> installing_snapshot_;
-  bool is_empty_ = false;           // this replica's data was deleted with begin_drop()
-  bool is_dropping_ = false;        // begin_drop() has begun to delete this replica's data
-  Index leader_compactable_index_;  // the highest compactable index received from a leader
-  Index leader_commit_index_;       // the highest commit index received; may exceed our log
+  bool is_empty_ = false;                  // this replica's data was deleted with begin_drop()
+  bool is_deleting_replica_data_ = false;  // begin_drop() has begun to delete this replica's data
+  Index leader_compactable_index_;         // the highest compactable index received from a leader
+  Index leader_commit_index_;              // the highest commit index received; may exceed our log
   std::uint64_t leaderless_since_ms_ = 0;
 
   // Clocks and timers
-  std::uint64_t last_tick_ms_;
+  std::uint64_t last_tick_at_ms_;
   // The time from this node's start to the last tick, without pauses of the process. Timeouts are
   // measured on this clock.
-  std::uint64_t ticked_ms_ = 0;
+  std::uint64_t timeout_clock_at_tick_ms_ = 0;
   // When the election timer was last restarted, by timer_ms(). A leader restarts the timer when a
   // majority answers.
   std::uint64_t election_since_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
-  std::uint64_t heartbeat_sent_ms_ = 0;  // when the last heartbeat was sent, by timer_ms()
+  std::uint64_t heartbeat_sent_at_ms_ = 0;  // when the last heartbeat was sent, by timer_ms()
   std::uint64_t withhold_votes_until_ms_;
   bool lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().
   std::uint64_t expected_tick_interval_ms_ = config_.tick_interval_ms;
-  // The value of ticked_ms_ at the last activity: an appended entry, or a read that was requested
+  // The value of timeout_clock_at_tick_ms_ at the last activity: an appended entry, or a read that was requested
   // without a lease.
-  std::uint64_t last_active_ms_ = 0;
+  std::uint64_t last_active_at_ms_ = 0;
   // The time at which a follower may start a pre-vote after losing the connection to its leader.
   std::uint64_t early_election_at_ms_ = 0;
-  Term yielded_term_;  // the last term whose pre-vote this node abandoned in favor of a rival
+  Term
+      last_yielded_pre_vote_term_;  // the last term whose pre-vote this node abandoned in favor of a rival
   std::uint64_t round_received_ = 0;  // the latest heartbeat round received in this term
 
   // Writes that are not on disk yet
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
-  std::uint64_t last_sync_ms_ = 0;  // when a write last completed, on the clock ticked_ms_
-  // The time, by ticked_ms_, before which a slow disk does not count as stalled.
+  std::uint64_t last_sync_at_ms_ =
+      0;  // when a write last completed, on the clock timeout_clock_at_tick_ms_
+  // The time, by timeout_clock_at_tick_ms_, before which a slow disk does not count as stalled.
   std::uint64_t disk_busy_until_ms_ = 0;
   std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
   Index next_write_index_;                 // the first index not yet returned in Ready::write
   // Whether new entries are held back to form a batch; see hold_proposals().
-  bool holds_proposals_ = false;
+  bool should_hold_proposals_ = false;
   // The writes that were returned in Ready::write and are not on disk yet, oldest first.
   std::deque<PendingWrite> pending_writes_;
   // Outgoing messages that wait until a disk write is durable.
-  std::vector<HeldMessage> held_messages_;
+  std::vector<MessageAwaitingSync> messages_awaiting_sync_;
 
   // Leaders and candidates
   std::vector<Peer> peers_;
-  Index term_start_index_;   // index of the no-op that began this leader's term
-  std::uint64_t round_ = 0;  // number of the latest heartbeat round sent
+  Index term_start_index_;             // index of the no-op that began this leader's term
+  std::uint64_t last_sent_round_ = 0;  // number of the latest heartbeat round sent
   std::deque<Round> unconfirmed_rounds_;
   // The send time of the latest heartbeat round that a majority has answered.
-  std::uint64_t quorum_round_sent_ms_ = 0;
+  std::uint64_t confirmed_round_sent_at_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
-  std::uint64_t last_lease_read_ms_ = 0;  // ticked_ms_ at the last successful lease_read()
+  std::uint64_t last_lease_read_at_ms_ =
+      0;                          // timeout_clock_at_tick_ms_ at the last successful lease_read()
   bool lease_forfeited_ = false;  // this leader sent TimeoutNow, so it has no lease in this term
   bool transfer_failed_ = false;  // a leadership transfer in this term timed out
   std::deque<WaitingRead> waiting_reads_;
-  std::optional<Transfer> transfer_;
-  std::vector<std::uint64_t> majority_scratch_;
+  std::optional<LeadershipTransfer> leadership_transfer_;
+  std::vector<std::uint64_t> majority_sort_buffer_;
 
   // Outputs that wait for take_ready()
   std::vector<Message> outbox_;
   std::vector<ReadResult> read_results_;
-  std::vector<Fetch> fetches_;
+  std::vector<Fetch> log_fetch_requests_;
   std::vector<NodeId> peers_needing_snapshot_;
 };
 
@@ -1142,11 +1150,11 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
       first_index_(restored.first_index),
       commit_index_(restored.applied_index),
       last_applied_(restored.applied_index),
-      applying_index_(restored.applied_index),
+      last_apply_dispatched_index_(restored.applied_index),
       durable_index_(log_.last_index()),
       is_empty_(restored.is_empty),
       leaderless_since_ms_(now_ms),
-      last_tick_ms_(now_ms),
+      last_tick_at_ms_(now_ms),
       withhold_votes_until_ms_(now_ms + config_.vote_withhold_ms),
       next_write_index_(log_.last_index() + 1) {
   require(log_.knows(restored.applied_index), "the applied index is outside the log");
@@ -1167,14 +1175,16 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
 }
 
 inline bool Raft::has_ready() const {
-  return !outbox_.empty() || hard_state_pending() || next_write_index_ <= last_sendable_index() ||
-         (applying_index_ == last_applied_ && applying_index_ < last_appliable_index()) ||
-         !read_results_.empty() || !fetches_.empty() || !peers_needing_snapshot_.empty() ||
-         configuration_step_due();
+  return !outbox_.empty() || needs_hard_state_write() ||
+         next_write_index_ <= last_sendable_index() ||
+         (last_apply_dispatched_index_ == last_applied_ &&
+          last_apply_dispatched_index_ < last_appliable_index()) ||
+         !read_results_.empty() || !log_fetch_requests_.empty() ||
+         !peers_needing_snapshot_.empty() || is_configuration_step_due();
 }
 
 inline Ready Raft::take_ready(std::uint64_t now_ms) {
-  if (configuration_step_due()) advance_configuration(now_ms);
+  if (is_configuration_step_due()) advance_configuration(now_ms);
   // All proposals since the last call go out together, and peers receive them before our own disk
   // has them (thesis 10.2.1).
   if (role_ == Role::kLeader && next_write_index_ <= last_sendable_index()) {
@@ -1183,9 +1193,9 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
   Ready ready;
   ready.messages = std::exchange(outbox_, {});
   ready.reads = std::exchange(read_results_, {});
-  ready.fetches = std::exchange(fetches_, {});
+  ready.fetches = std::exchange(log_fetch_requests_, {});
   ready.snapshots = std::exchange(peers_needing_snapshot_, {});
-  if (hard_state_pending() || next_write_index_ <= last_sendable_index()) {
+  if (needs_hard_state_write() || next_write_index_ <= last_sendable_index()) {
     Write& write = ready.write.emplace();
     write.id = next_write_id_++;
     write.hard_state = HardState{current_term_, voted_for_, commit_index_, catch_up_to_};
@@ -1195,13 +1205,14 @@ inline Ready Raft::take_ready(std::uint64_t now_ms) {
     next_write_index_ = log_.last_index() + 1;
     std::size_t size_bytes = 0;
     for (const Entry& entry : write.entries) size_bytes += entry.size_bytes();
-    pending_writes_.push_back({write.id, log_.last_index(), ticked_ms_, size_bytes});
+    pending_writes_.push_back({write.id, log_.last_index(), timeout_clock_at_tick_ms_, size_bytes});
   }
   // Return one batch of committed entries at a time. Later commits wait for the next batch.
-  if (applying_index_ == last_applied_ && applying_index_ < last_appliable_index()) {
-    ready.committed =
-        log_.slice(applying_index_ + 1, last_appliable_index(), config_.max_apply_size_bytes);
-    applying_index_ = ready.committed.back().index;
+  if (last_apply_dispatched_index_ == last_applied_ &&
+      last_apply_dispatched_index_ < last_appliable_index()) {
+    ready.committed = log_.slice(last_apply_dispatched_index_ + 1, last_appliable_index(),
+                                 config_.max_apply_size_bytes);
+    last_apply_dispatched_index_ = ready.committed.back().index;
   }
   return ready;
 }
@@ -1233,17 +1244,18 @@ template <class Body>
 void Raft::send_when_saved(NodeId to, Body body) {
   if (is_hard_state_durable()) return send(to, current_term_, std::move(body));
   // Drop the oldest message if a stuck disk lets them pile up. Raft tolerates lost messages.
-  if (held_messages_.size() >= kMaxHeldMessages) held_messages_.erase(held_messages_.begin());
-  held_messages_.push_back(
+  if (messages_awaiting_sync_.size() >= kMaxHeldMessages)
+    messages_awaiting_sync_.erase(messages_awaiting_sync_.begin());
+  messages_awaiting_sync_.push_back(
       {hard_state_write_id_, Message{config_.id, to, current_term_, std::move(body)}});
 }
 
 // ---- Time ---------------------------------------------------------------------------------------
 
 inline void Raft::tick(std::uint64_t now_ms) {
-  const std::uint64_t elapsed_ms = timer_ms(now_ms) - ticked_ms_;
-  ticked_ms_ += elapsed_ms;
-  last_tick_ms_ = now_ms;
+  const std::uint64_t elapsed_ms = timer_ms(now_ms) - timeout_clock_at_tick_ms_;
+  timeout_clock_at_tick_ms_ += elapsed_ms;
+  last_tick_at_ms_ = now_ms;
   if (role_ == Role::kLeader) {
     tick_leader(now_ms, elapsed_ms);
   } else {
@@ -1255,8 +1267,8 @@ inline void Raft::tick(std::uint64_t now_ms) {
 // Returns the time on the clock that timeouts use. This clock skips a long pause of the process, so
 // that the node reads the leader's waiting messages before its election timeout expires.
 inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
-  const std::uint64_t since_tick_ms = now_ms > last_tick_ms_ ? now_ms - last_tick_ms_ : 0;
-  return ticked_ms_ +
+  const std::uint64_t since_tick_ms = now_ms > last_tick_at_ms_ ? now_ms - last_tick_at_ms_ : 0;
+  return timeout_clock_at_tick_ms_ +
          std::min(since_tick_ms, expected_tick_interval_ms_ + config_.tick_interval_ms);
 }
 
@@ -1264,39 +1276,43 @@ inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
 // tick is due one heartbeat interval before the election timeout, which leaves time to read waiting
 // messages. The owner may also tick on each heartbeat, so that its timer rarely fires.
 inline std::uint64_t Raft::max_tick_ms() const {
-  const bool is_stable = leader_ != NodeId{} && !lost_leader_connection_ && !transfer_ && is_idle();
+  const bool is_stable =
+      leader_ != NodeId{} && !lost_leader_connection_ && !leadership_transfer_ && is_idle();
   if (!is_stable) return config_.tick_interval_ms;
-  const std::uint64_t counted_ms = ticked_ms_ - std::min(election_since_ms_, ticked_ms_);
+  const std::uint64_t counted_ms =
+      timeout_clock_at_tick_ms_ - std::min(election_since_ms_, timeout_clock_at_tick_ms_);
   const std::uint64_t used_ms = counted_ms + config_.heartbeat_interval_ms;
   std::uint64_t next_ms = election_timeout_ms_ - std::min(used_ms, election_timeout_ms_);
   next_ms = std::max(next_ms, config_.tick_interval_ms);
   if (role_ != Role::kLeader) return next_ms;
-  const std::uint64_t due_ms = heartbeat_due_ms();
-  return std::min(next_ms, due_ms > ticked_ms_ ? due_ms - ticked_ms_ : 1);
+  const std::uint64_t due_ms = heartbeat_due_at_ms();
+  return std::min(next_ms,
+                  due_ms > timeout_clock_at_tick_ms_ ? due_ms - timeout_clock_at_tick_ms_ : 1);
 }
 
-// Returns the value of ticked_ms_ at which the next heartbeat is due.
+// Returns the value of timeout_clock_at_tick_ms_ at which the next heartbeat is due.
 //
 // An idle leader sends as few heartbeats as two rules allow: followers must keep withholding their
 // votes, and two heartbeats must fit into an election timeout. An unused lease may expire; the next
 // read then starts a heartbeat round. All groups of a node send heartbeats at the same multiples of
 // its clock, so that they share one wake-up and one network frame.
-inline std::uint64_t Raft::heartbeat_due_ms() const {
-  const bool uses_lease = ticked_ms_ - last_lease_read_ms_ <= kIdleAfterMs;
+inline std::uint64_t Raft::heartbeat_due_at_ms() const {
+  const bool uses_lease = timeout_clock_at_tick_ms_ - last_lease_read_at_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
       std::min(uses_lease ? config_.lease_ms * 4 / 5 : config_.vote_withhold_ms * 5 / 6,
                config_.election_timeout_min_ms / 2);
-  if (!config_.slow_idle_heartbeats) return heartbeat_sent_ms_ + config_.heartbeat_interval_ms;
+  if (!config_.slow_idle_heartbeats) return heartbeat_sent_at_ms_ + config_.heartbeat_interval_ms;
   const std::uint64_t interval_ms =
       std::max(is_idle() ? idle_interval_ms : 0, config_.heartbeat_interval_ms);
-  const std::uint64_t sent_at_ms = last_tick_ms_ - (ticked_ms_ - heartbeat_sent_ms_);
-  return heartbeat_sent_ms_ + interval_ms - sent_at_ms % interval_ms;
+  const std::uint64_t sent_at_ms =
+      last_tick_at_ms_ - (timeout_clock_at_tick_ms_ - heartbeat_sent_at_ms_);
+  return heartbeat_sent_at_ms_ + interval_ms - sent_at_ms % interval_ms;
 }
 
 inline bool Raft::is_idle() const {
   return config_.slow_idle_heartbeats && last_applied_ == log_.last_index() &&
          5 * config_.heartbeat_interval_ms <= config_.election_timeout_min_ms &&
-         ticked_ms_ - last_active_ms_ > kIdleAfterMs;
+         timeout_clock_at_tick_ms_ - last_active_at_ms_ > kIdleAfterMs;
 }
 
 inline void Raft::tick_follower(std::uint64_t now_ms) {
@@ -1310,7 +1326,7 @@ inline void Raft::tick_follower(std::uint64_t now_ms) {
 }
 
 inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
-  if (is_only_voter()) election_since_ms_ = ticked_ms_;
+  if (is_only_voter()) election_since_ms_ = timeout_clock_at_tick_ms_;
   // Check quorum (thesis 6.2): a leader that no majority answers steps down, so that its clients
   // can look for another leader.
   if (election_timed_out()) {
@@ -1325,11 +1341,11 @@ inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
     if (transfer_failed_) return become_follower(now_ms, current_term_, {});
     transfer_leadership(now_ms);
   }
-  if (ticked_ms_ >= heartbeat_due_ms()) heartbeat(now_ms);
+  if (timeout_clock_at_tick_ms_ >= heartbeat_due_at_ms()) heartbeat(now_ms);
 }
 
 inline bool Raft::election_timed_out() const {
-  return ticked_ms_ >= election_since_ms_ + election_timeout_ms_;
+  return timeout_clock_at_tick_ms_ >= election_since_ms_ + election_timeout_ms_;
 }
 
 // Returns whether the oldest pending disk write is overdue. The write's age is counted in ticks,
@@ -1338,15 +1354,16 @@ inline bool Raft::election_timed_out() const {
 // on a good disk. Large writes also delay later ones, because the store has to apply and compact
 // them.
 inline bool Raft::disk_stalled() const {
-  if (pending_writes_.empty() || ticked_ms_ < disk_busy_until_ms_) return false;
+  if (pending_writes_.empty() || timeout_clock_at_tick_ms_ < disk_busy_until_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
-  if (ticked_ms_ - since_ms <= config_.election_timeout_max_ms) return false;
+  if (timeout_clock_at_tick_ms_ - since_ms <= config_.election_timeout_max_ms) return false;
   std::size_t size_bytes = 0;
   for (const PendingWrite& write : pending_writes_) {
     if (size_bytes >= kMaxCombinedWriteBytes) break;
     size_bytes += write.size_bytes;
   }
-  return ticked_ms_ - std::max(since_ms, last_sync_ms_) > size_bytes / kSlowDiskBytesPerMs;
+  return timeout_clock_at_tick_ms_ - std::max(since_ms, last_sync_at_ms_) >
+         size_bytes / kSlowDiskBytesPerMs;
 }
 
 // Restarts the election timer with a random timeout (§5.2). The range spans at least two ticks;
@@ -1369,7 +1386,7 @@ inline void Raft::step(std::uint64_t now_ms, const Message& message) {
                         std::holds_alternative<AppendEntriesReply>(message.body);
   Peer* peer = find_peer(message.from);
   if (is_reply && peer == nullptr) return;
-  if (peer != nullptr) peer->last_contact_ms = ticked_ms_;
+  if (peer != nullptr) peer->last_contact_at_ms = timeout_clock_at_tick_ms_;
   if (!admit_term(now_ms, message)) return;
   std::visit([&](const auto& body) { handle(now_ms, message, body); }, message.body);
 }
@@ -1412,7 +1429,7 @@ inline void Raft::become_follower(std::uint64_t now_ms, Term term, NodeId leader
   if (term > current_term_) {
     current_term_ = term;
     voted_for_ = leader;
-    save_hard_state();
+    schedule_hard_state_write();
   }
   clear_leader_state();
   role_ = Role::kFollower;
@@ -1440,7 +1457,7 @@ inline void Raft::become_candidate(std::uint64_t now_ms, bool transfer) {
   role_ = Role::kCandidate;
   ++current_term_;
   voted_for_ = config_.id;
-  save_hard_state();
+  schedule_hard_state_write();
   round_received_ = 0;  // rounds of an earlier term's leader do not count
   verified_index_ = commit_index_;
   request_votes(false, transfer);
@@ -1451,21 +1468,21 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
   set_leader(now_ms, config_.id);
   lost_quorum_ = false;
   reset_election_timer(now_ms);
-  heartbeat_sent_ms_ = timer_ms(now_ms);
-  round_ = 0;
+  heartbeat_sent_at_ms_ = timer_ms(now_ms);
+  last_sent_round_ = 0;
   unconfirmed_rounds_.clear();
   lease_until_ms_ = 0;
-  quorum_round_sent_ms_ = 0;
+  confirmed_round_sent_at_ms_ = 0;
   lease_forfeited_ = false;
   transfer_failed_ = false;
-  transfer_.reset();
+  leadership_transfer_.reset();
   const Index next_index = log_.last_index() + 1;
   for (Peer& peer : peers_) {
     const NodeId id = peer.id;
     peer = Peer{};
     peer.id = id;
     peer.next_index = next_index;
-    peer.last_contact_ms = ticked_ms_;
+    peer.last_contact_at_ms = timeout_clock_at_tick_ms_;
   }
   // Append a no-op, because entries of older terms commit only with one of this term (§5.4.2, §8).
   // Until the no-op commits, a new leader does not know which entries are committed.
@@ -1476,9 +1493,9 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
 
 inline void Raft::clear_leader_state() {
   if (role_ != Role::kLeader) return;
-  fail_reads();
-  transfer_.reset();
-  fetches_.clear();
+  fail_waiting_reads();
+  leadership_transfer_.reset();
+  log_fetch_requests_.clear();
   peers_needing_snapshot_.clear();
   lease_until_ms_ = 0;
 }
@@ -1498,7 +1515,8 @@ inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
   // commit, the leader that removed the other voters may still hold a lease.
   if (is_only_voter() && configuration_index() <= commit_index_) return false;
   if (role_ == Role::kLeader) {
-    return quorum_round_sent_ms_ != 0 && now_ms < quorum_round_sent_ms_ + config_.vote_withhold_ms;
+    return confirmed_round_sent_at_ms_ != 0 &&
+           now_ms < confirmed_round_sent_at_ms_ + config_.vote_withhold_ms;
   }
   return now_ms < withhold_votes_until_ms_;
 }
@@ -1550,7 +1568,8 @@ inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const R
   const bool should_yield = is_granted && (!is_equal || rival < config_.id);
   // Step back in favor of the rival candidate, but only once per term, because the rival may be
   // unable to win.
-  if (should_yield && std::exchange(yielded_term_, current_term_ + 1) <= current_term_)
+  if (should_yield &&
+      std::exchange(last_yielded_pre_vote_term_, current_term_ + 1) <= current_term_)
     role_ = Role::kFollower;
   // Ask a rival with an older log again: it may have withheld its pre-vote the first time.
   if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own);
@@ -1684,7 +1703,7 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
       if (log_memory_is_full() && last_applied_ < commit_index_) break;
       if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
       log_.append(entry);
-      last_active_ms_ = ticked_ms_;
+      last_active_at_ms_ = timeout_clock_at_tick_ms_;
       if (entry.configuration) adopt(entry.index, *entry.configuration);
     }
     verified = entry.index;
@@ -1719,7 +1738,7 @@ inline void Raft::acknowledge() {
 
 inline Proposed Raft::propose(std::uint64_t, Payload data) {
   if (role_ != Role::kLeader) return {ProposeStatus::kNotLeader, {}, {}};
-  if (transfer_) return {ProposeStatus::kTransferring, {}, {}};
+  if (leadership_transfer_) return {ProposeStatus::kTransferring, {}, {}};
   if (log_memory_is_full()) return {ProposeStatus::kLogFull, {}, {}};
   append_as_leader(EntryType::kNormal, std::move(data));
   return {ProposeStatus::kAccepted, current_term_, log_.last_index()};
@@ -1731,7 +1750,7 @@ inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
   std::sort(learners.begin(), learners.end());
   const Configuration& now = configuration();
   if (role_ != Role::kLeader) return {ProposeStatus::kNotLeader, {}, {}};
-  if (transfer_) return {ProposeStatus::kTransferring, {}, {}};
+  if (leadership_transfer_) return {ProposeStatus::kTransferring, {}, {}};
   if (log_memory_is_full()) return {ProposeStatus::kLogFull, {}, {}};
   // Allow one change at a time, and only after an entry of this term has committed. Until then, an
   // earlier leader's change that is missing from our log could still commit.
@@ -1749,7 +1768,7 @@ inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
 }
 
 inline void Raft::append_configuration(Configuration configuration) {
-  last_active_ms_ = ticked_ms_;
+  last_active_at_ms_ = timeout_clock_at_tick_ms_;
   const auto shared = std::make_shared<const Configuration>(std::move(configuration));
   log_.append(
       Entry{current_term_, log_.last_index() + 1, EntryType::kConfigChange, nullptr, shared});
@@ -1757,15 +1776,15 @@ inline void Raft::append_configuration(Configuration configuration) {
 }
 
 inline void Raft::append_as_leader(EntryType type, Payload data) {
-  last_active_ms_ = ticked_ms_;
+  last_active_at_ms_ = timeout_clock_at_tick_ms_;
   log_.append(Entry{current_term_, log_.last_index() + 1, type, std::move(data), nullptr});
 }
 
 inline void Raft::heartbeat(std::uint64_t now_ms) {
-  heartbeat_sent_ms_ = timer_ms(now_ms);
-  unconfirmed_rounds_.push_back({++round_, now_ms});
+  heartbeat_sent_at_ms_ = timer_ms(now_ms);
+  unconfirmed_rounds_.push_back({++last_sent_round_, now_ms});
   auto read = waiting_reads_.rbegin();
-  while (read != waiting_reads_.rend() && read->round == 0) (read++)->round = round_;
+  while (read != waiting_reads_.rend() && read->round == 0) (read++)->round = last_sent_round_;
   for (Peer& peer : peers_) {
     send_heartbeat(peer);
     // A peer that is being probed may be down: it receives entries only after it answers.
@@ -1779,7 +1798,7 @@ inline void Raft::heartbeat(std::uint64_t now_ms) {
 inline void Raft::send_heartbeat(Peer& peer) {
   AppendEntries request;
   request.commit_index = peer.commit_index_sent = commit_index_;
-  request.round = round_;
+  request.round = last_sent_round_;
   request.compactable_index = compactable_index();
   request.catch_up_index = peer.catch_up_index;
   const Index prev = peer.next_index - 1;
@@ -1814,7 +1833,8 @@ inline void Raft::replicate(Peer& peer) {
       if (first_index_ > Index{1} && prev < first_index_) return request_snapshot(peer);
       peer.fetch_from = peer.next_index;
       peer.fetch_to = log_.base_index();
-      fetches_.push_back({peer.id, peer.fetch_from, config_.max_append_size_bytes, peer.fetch_to});
+      log_fetch_requests_.push_back(
+          {peer.id, peer.fetch_from, config_.max_append_size_bytes, peer.fetch_to});
       return;
     }
     send_entries(peer, prev, log_.term_at(prev),
@@ -1849,7 +1869,7 @@ inline Index Raft::compactable_index() const {
   if (role_ != Role::kLeader) return std::min(leader_compactable_index_, last_applied_);
   Index index = last_applied_;
   for (const Peer& peer : peers_) {
-    if (ticked_ms_ - peer.last_contact_ms > config_.keep_log_for_ms) continue;
+    if (timeout_clock_at_tick_ms_ - peer.last_contact_at_ms > config_.keep_log_for_ms) continue;
     const Index last = peer.needs_snapshot ? peer.snapshot_index : peer.match_index;
     index = std::min(index, last - (last == Index{} ? 0 : 1));
   }
@@ -1857,8 +1877,8 @@ inline Index Raft::compactable_index() const {
 }
 
 inline void Raft::send_entries(Peer& peer, Index prev, Term prev_term, std::vector<Entry> entries) {
-  AppendEntries request{prev,   prev_term,           commit_index_,
-                        round_, compactable_index(), std::move(entries)};
+  AppendEntries request{
+      prev, prev_term, commit_index_, last_sent_round_, compactable_index(), std::move(entries)};
   request.catch_up_index = peer.catch_up_index;
   peer.commit_index_sent = commit_index_;
   if (peer.is_pipelining) {
@@ -1895,7 +1915,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   Peer& peer = *find_peer(message.from);
   if (reply.round < peer.first_valid_round) return;
   // Record the acknowledged heartbeat round, unless it is outdated or was never sent.
-  if (reply.round >= peer.acked_round && reply.round <= round_) {
+  if (reply.round >= peer.acked_round && reply.round <= last_sent_round_) {
     peer.acked_round = reply.round;
     peer.withhold_ms = reply.withhold_ms;
   }
@@ -1933,7 +1953,7 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   if (match_index <= peer.match_index) return;
   peer.match_index = match_index;
   peer.match_term = log_.knows(match_index) ? log_.term_at(match_index) : Term{};
-  peer.match_round = round_;
+  peer.match_round = last_sent_round_;
   if (match_index >= peer.catch_up_index) peer.catch_up_index = {};
   if (peer.next_index <= match_index) {
     peer.next_index = match_index + 1;
@@ -1965,7 +1985,7 @@ inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
 inline void Raft::probe(Peer& peer, Index next_index) {
   peer.is_pipelining = false;
   peer.probe_pending = false;
-  peer.probe_round = round_ + 1;
+  peer.probe_round = last_sent_round_ + 1;
   peer.fetch_from = {};
   peer.inflight.clear();
   peer.inflight_size_bytes = 0;
@@ -1988,12 +2008,12 @@ template <class Reached>
 std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters, std::uint64_t own,
                                            Reached reached) {
   if (voters.empty()) return 0;
-  majority_scratch_.clear();
+  majority_sort_buffer_.clear();
   for (const NodeId voter : voters) {
-    majority_scratch_.push_back(voter == config_.id ? own : reached(*find_peer(voter)));
+    majority_sort_buffer_.push_back(voter == config_.id ? own : reached(*find_peer(voter)));
   }
-  std::sort(majority_scratch_.begin(), majority_scratch_.end(), std::greater<>());
-  return majority_scratch_[voters.size() / 2];
+  std::sort(majority_sort_buffer_.begin(), majority_sort_buffer_.end(), std::greater<>());
+  return majority_sort_buffer_[voters.size() / 2];
 }
 
 // Advances the commit index to the last entry of this term that is on a majority of disks. This
@@ -2048,13 +2068,14 @@ inline void Raft::update_peers() {
       Peer& peer = peers_.emplace_back();
       peer.id = member;
       peer.next_index = log_.last_index() + 1;
-      peer.last_contact_ms = ticked_ms_;
+      peer.last_contact_at_ms = timeout_clock_at_tick_ms_;
     }
   }
-  if (transfer_ && find_peer(transfer_->to) == nullptr) transfer_.reset();
+  if (leadership_transfer_ && find_peer(leadership_transfer_->to) == nullptr)
+    leadership_transfer_.reset();
 }
 
-inline bool Raft::configuration_step_due() const {
+inline bool Raft::is_configuration_step_due() const {
   if (role_ != Role::kLeader ||
       commit_index_ < std::max(configuration_index(), term_start_index_)) {
     return false;
@@ -2130,19 +2151,20 @@ inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) 
 // entry is lost, because a node with later committed entries would have refused the snapshot.
 inline void Raft::installed(std::uint64_t) {
   require(installing_snapshot_.has_value(), "installed() was called without begin_install()");
-  require(applying_index_ == last_applied_,
+  require(last_apply_dispatched_index_ == last_applied_,
           "a snapshot was installed while entries were being applied");
   Snapshot snapshot = *std::exchange(installing_snapshot_, std::nullopt);
   const Index index = snapshot.last_included_index;
   log_.reset(index, snapshot.last_included_term);
-  commit_index_ = last_applied_ = applying_index_ = durable_index_ = verified_index_ = index;
+  commit_index_ = last_applied_ = last_apply_dispatched_index_ = durable_index_ = verified_index_ =
+      index;
   first_index_ = next_write_index_ = index + 1;
   for (PendingWrite& write : pending_writes_) write.last_index = std::min(write.last_index, index);
   // If the snapshot records no membership, the founding members still are the voters.
   if (snapshot.configuration == Configuration{}) snapshot.configuration.voters = config_.voters;
   configurations_.assign(1, {snapshot.configuration_index, std::move(snapshot.configuration)});
   update_peers();
-  is_empty_ = std::exchange(is_dropping_, false);
+  is_empty_ = std::exchange(is_deleting_replica_data_, false);
   end_catch_up_if_done();
   if (leader_ != NodeId{} && !is_empty_) acknowledge();
 }
@@ -2158,7 +2180,7 @@ inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
     return {};
   become_follower(now_ms, current_term_, {});
-  is_empty_ = is_dropping_ = true;
+  is_empty_ = is_deleting_replica_data_ = true;
   installing_snapshot_ = Snapshot{last_applied_, log_.term_at(last_applied_), {}, {}};
   for (const auto& [index, members] : configurations_) {
     if (index == Index{} || index > last_applied_) continue;
@@ -2215,7 +2237,7 @@ inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
   peer.catch_up_index = log_.last_index();
   peer.match_index = {};
   peer.match_term = {};
-  peer.first_valid_round = round_ + 1;
+  peer.first_valid_round = last_sent_round_ + 1;
   probe(peer, reply.rejected_index + 1);
   back_up(peer, reply);
   heartbeat(now_ms);
@@ -2224,7 +2246,7 @@ inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
 inline void Raft::begin_catch_up(Position to) {
   if (to <= std::max(catch_up_to_, durable_position())) return;  // a repeated or late message
   catch_up_to_ = to;
-  save_hard_state();
+  schedule_hard_state_write();
 }
 
 // Lets this node vote again after it lost entries, once its durable log reaches catch_up_to_. Any
@@ -2249,7 +2271,7 @@ inline std::vector<NodeId> Raft::members_that_forgot() const {
 inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   require(write_id < next_write_id_, "a write was synced that was never handed out");
   synced_write_id_ = std::max(synced_write_id_, write_id);
-  last_sync_ms_ = ticked_ms_;
+  last_sync_at_ms_ = timeout_clock_at_tick_ms_;
   bool has_durable_index_advanced = false;
   while (!pending_writes_.empty() && pending_writes_.front().id <= write_id) {
     has_durable_index_advanced =
@@ -2258,7 +2280,7 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
     expect_busy_disk(pending_writes_.front().size_bytes);
     pending_writes_.pop_front();
   }
-  std::erase_if(held_messages_, [&](HeldMessage& held) {
+  std::erase_if(messages_awaiting_sync_, [&](MessageAwaitingSync& held) {
     if (held.write_id > write_id) return false;
     // Drop messages of an older term, such as votes, which are useless by now.
     if (held.message.term == current_term_) outbox_.push_back(std::move(held.message));
@@ -2278,19 +2300,20 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
 // at most kMaxDiskBacklogMs, so that a disk that hangs after hours of load is noticed soon.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
-  const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, ticked_ms_) + needed_ms;
-  const std::uint64_t latest_ms = ticked_ms_ + std::max(needed_ms, kMaxDiskBacklogMs);
+  const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + needed_ms;
+  const std::uint64_t latest_ms =
+      timeout_clock_at_tick_ms_ + std::max(needed_ms, kMaxDiskBacklogMs);
   disk_busy_until_ms_ = std::max(disk_busy_until_ms_, std::min(sum_ms, latest_ms));
 }
 
-inline void Raft::hand_out_again() { applying_index_ = last_applied_; }
+inline void Raft::hand_out_again() { last_apply_dispatched_index_ = last_applied_; }
 
 inline void Raft::applied(std::uint64_t, Index index) {
-  require(index <= applying_index_ && index >= last_applied_,
+  require(index <= last_apply_dispatched_index_ && index >= last_applied_,
           "applied() was called with an index that was not handed out");
   last_applied_ = index;
-  trim_log();
-  if (transfer_ && transfer_->waits_for_apply) advance_transfer(0);
+  trim_in_memory_log();
+  if (leadership_transfer_ && leadership_transfer_->waits_for_apply) advance_transfer(0);
 }
 
 // ---- Leases and reads ---------------------------------------------------------------------------
@@ -2306,7 +2329,7 @@ inline bool Raft::has_lease(std::uint64_t now_ms) const {
 
 inline std::optional<Index> Raft::lease_read(std::uint64_t now_ms) {
   if (!has_lease(now_ms)) return std::nullopt;
-  last_lease_read_ms_ = ticked_ms_;
+  last_lease_read_at_ms_ = timeout_clock_at_tick_ms_;
   return commit_index_;
 }
 
@@ -2319,7 +2342,7 @@ inline bool Raft::read(std::uint64_t now_ms, std::uint64_t id) {
     read_results_.push_back({id, true, index});
     return true;
   }
-  last_active_ms_ = ticked_ms_;
+  last_active_at_ms_ = timeout_clock_at_tick_ms_;
   waiting_reads_.push_back({id, 0, index});
   start_read_round(now_ms);
   return true;
@@ -2335,7 +2358,7 @@ inline void Raft::start_read_round(std::uint64_t now_ms) {
 // starts when that round was SENT (thesis 6.4.1).
 inline void Raft::count_round(std::uint64_t now_ms) {
   const std::uint64_t round =
-      reached_by_majority(round_, [](const Peer& peer) { return peer.acked_round; });
+      reached_by_majority(last_sent_round_, [](const Peer& peer) { return peer.acked_round; });
   std::uint64_t withhold_ms = config_.vote_withhold_ms;
   for (const Peer& peer : peers_) {
     if (peer.acked_round != 0 && configuration().is_voter(peer.id))
@@ -2343,9 +2366,10 @@ inline void Raft::count_round(std::uint64_t now_ms) {
   }
   if (unconfirmed_rounds_.empty() || round < unconfirmed_rounds_.front().number) return;
   while (unconfirmed_rounds_.front().number < round) unconfirmed_rounds_.pop_front();
-  quorum_round_sent_ms_ = unconfirmed_rounds_.front().sent_ms;
+  confirmed_round_sent_at_ms_ = unconfirmed_rounds_.front().sent_ms;
   unconfirmed_rounds_.pop_front();
-  lease_until_ms_ = quorum_round_sent_ms_ + std::min(config_.lease_ms, withhold_ms * 85 / 100);
+  lease_until_ms_ =
+      confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, withhold_ms * 85 / 100);
   election_since_ms_ = timer_ms(now_ms);
   confirm_reads(now_ms, round);
 }
@@ -2363,10 +2387,10 @@ inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t round) {
 // ---- Transfer -----------------------------------------------------------------------------------
 
 inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_apply) {
-  if (role_ != Role::kLeader || transfer_) return;
+  if (role_ != Role::kLeader || leadership_transfer_) return;
   const Peer* target = to == NodeId{} ? most_advanced_voter() : find_peer(to);
   if (target == nullptr || !configuration().is_voter(target->id)) return;
-  transfer_ = Transfer{target->id, 0, false, waits_for_apply};
+  leadership_transfer_ = LeadershipTransfer{target->id, 0, false, waits_for_apply};
   advance_transfer(0);
 }
 
@@ -2375,17 +2399,19 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_a
 // before our lease expires, so this leader has no lease for the rest of the term, even if the
 // transfer fails.
 inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
-  if (!transfer_) return;
-  transfer_->elapsed_ms += elapsed_ms;
-  if (transfer_->elapsed_ms >= config_.election_timeout_max_ms) {
+  if (!leadership_transfer_) return;
+  leadership_transfer_->elapsed_ms += elapsed_ms;
+  if (leadership_transfer_->elapsed_ms >= config_.election_timeout_max_ms) {
     transfer_failed_ = true;
-    return transfer_.reset();
+    return leadership_transfer_.reset();
   }
-  const Peer* peer = find_peer(transfer_->to);
-  if (transfer_->timeout_now_sent || peer->match_index < log_.last_index()) return;
-  const bool may_still_wait = transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
-  if (transfer_->waits_for_apply && may_still_wait && last_applied_ < log_.last_index()) return;
-  transfer_->timeout_now_sent = true;
+  const Peer* peer = find_peer(leadership_transfer_->to);
+  if (leadership_transfer_->timeout_now_sent || peer->match_index < log_.last_index()) return;
+  const bool may_still_wait =
+      leadership_transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
+  if (leadership_transfer_->waits_for_apply && may_still_wait && last_applied_ < log_.last_index())
+    return;
+  leadership_transfer_->timeout_now_sent = true;
   lease_forfeited_ = true;
   lease_until_ms_ = 0;
   send(peer->id, current_term_, TimeoutNow{});

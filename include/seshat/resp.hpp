@@ -143,7 +143,13 @@ class RequestParser {
   [[nodiscard]] std::string_view error() const { return error_; }
 
  private:
-  enum class ParseState : std::uint8_t { kType, kInline, kCount, kBulkHeader, kBulkBody };
+  enum class ParseState : std::uint8_t {
+    kFirstByte,
+    kInline,
+    kArgumentCount,
+    kBulkHeader,
+    kBulkBody
+  };
   // The location of one argument within the request's bytes.
   struct ByteRange {
     std::size_t offset;
@@ -166,8 +172,8 @@ class RequestParser {
     }
   }
   // Resets the parser for the next request.
-  void begin_request() {
-    state_ = ParseState::kType;
+  void reset_for_next_request() {
+    state_ = ParseState::kFirstByte;
     position_ = line_scan_offset_ = total_argument_bytes_ = 0;
     arg_ranges_.clear();
   }
@@ -187,7 +193,7 @@ class RequestParser {
   bool is_trusted_ = true;
   // The state of an incomplete request. Positions are offsets from its first byte, so they stay
   // valid when the buffer moves.
-  ParseState state_ = ParseState::kType;
+  ParseState state_ = ParseState::kFirstByte;
   std::size_t position_ = 0;          // the next byte to parse
   std::size_t line_scan_offset_ = 0;  // where the search for the end of the line continues
   std::size_t remaining_args_ = 0;
@@ -381,7 +387,7 @@ class ReplyParser {
   Status parse_element(std::string_view unconsumed);
   Status parse_line(char type, std::string_view text);
   Status add_text_element(Kind kind, std::string_view text) {
-    if (!try_count_string_bytes(text.size())) return fail("reply too large");
+    if (!try_add_to_reply_size(text.size())) return fail("reply too large");
     return add_element({.kind = kind, .text = std::string(text)});
   }
   Status parse_integer_reply(std::string_view text);
@@ -391,7 +397,7 @@ class ReplyParser {
     const auto size = parse_integer(text);
     if (type == '$' && size == -1) return add_element({});
     if (!size || *size < (type == '=' ? 4 : 0)) return fail("invalid bulk length");
-    if (!try_count_string_bytes(static_cast<std::uint64_t>(*size))) return fail("reply too large");
+    if (!try_add_to_reply_size(static_cast<std::uint64_t>(*size))) return fail("reply too large");
     bulk_size_ = static_cast<std::size_t>(*size);
     bulk_type_ = type;
     return Status::kComplete;
@@ -418,7 +424,7 @@ class ReplyParser {
     return Status::kComplete;
   }
   // Adds `size_bytes` to the size of the reply. Returns false if that would exceed the limit.
-  [[nodiscard]] bool try_count_string_bytes(std::size_t size_bytes) {
+  [[nodiscard]] bool try_add_to_reply_size(std::size_t size_bytes) {
     if (size_bytes > limits_.max_request_size_bytes - total_string_bytes_) return false;
     total_string_bytes_ += size_bytes;
     return true;
@@ -489,7 +495,7 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
 }
 
 // The result of searching for the CR LF that ends a line.
-enum class CrlfSearchResult : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineFeed };
+enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoLineFeed };
 
 // Finds the CR LF that ends the line beginning at offset `start`. The search resumes at offset
 // `scanned`, and advances `scanned` to the CR. A line of more than `max_size` bytes is too long
@@ -499,7 +505,7 @@ enum class CrlfSearchResult : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineF
   const std::size_t end = bytes.size() - start <= max_size ? bytes.size() : start + max_size + 1;
   while (scanned < end && bytes[scanned] != '\r') ++scanned;
   if (scanned - start > max_size) return CrlfSearchResult::kTooLong;
-  if (bytes.size() - scanned < 2) return CrlfSearchResult::kNotYet;
+  if (bytes.size() - scanned < 2) return CrlfSearchResult::kIncomplete;
   return bytes[scanned + 1] == '\n' ? CrlfSearchResult::kFound : CrlfSearchResult::kNoLineFeed;
 }
 
@@ -516,22 +522,22 @@ enum class CrlfSearchResult : std::uint8_t { kFound, kNotYet, kTooLong, kNoLineF
 inline Status RequestParser::parse(std::string_view unconsumed) {
   consumed_bytes_ = 0;
   if (!error_.empty()) return Status::kError;
-  if (state_ == ParseState::kType) free_large_buffers();
+  if (state_ == ParseState::kFirstByte) free_large_buffers();
   for (;;) {
     const Status status = parse_request(unconsumed.substr(consumed_bytes_));
     if (status != Status::kComplete) return status;
     consumed_bytes_ += position_;
-    begin_request();
+    reset_for_next_request();
     if (!args_.empty()) return Status::kComplete;
   }
 }
 
 inline Status RequestParser::parse_request(std::string_view request) {
   if (request.empty()) return Status::kIncomplete;
-  if (state_ == ParseState::kType)
-    state_ = request[0] == '*' ? ParseState::kCount : ParseState::kInline;
+  if (state_ == ParseState::kFirstByte)
+    state_ = request[0] == '*' ? ParseState::kArgumentCount : ParseState::kInline;
   if (state_ == ParseState::kInline) return parse_inline(request);
-  if (state_ == ParseState::kCount) {
+  if (state_ == ParseState::kArgumentCount) {
     const Status status = parse_argument_count(request);
     if (status != Status::kComplete) return status;
   }
@@ -547,7 +553,7 @@ inline Status RequestParser::parse_request(std::string_view request) {
 inline Status RequestParser::parse_argument_count(std::string_view request) {
   const CrlfSearchResult end =
       find_crlf(request, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == CrlfSearchResult::kNotYet) return Status::kIncomplete;
+  if (end == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
   if (end == CrlfSearchResult::kTooLong)
     return fail("ERR Protocol error: too big mbulk count string");
   if (end == CrlfSearchResult::kNoLineFeed)
@@ -573,7 +579,7 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   }
   const CrlfSearchResult end =
       find_crlf(request, position_, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == CrlfSearchResult::kNotYet) return Status::kIncomplete;
+  if (end == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
   if (end == CrlfSearchResult::kTooLong)
     return fail("ERR Protocol error: too big bulk count string");
   if (end == CrlfSearchResult::kNoLineFeed) return fail("ERR Protocol error: invalid bulk length");
@@ -780,7 +786,7 @@ inline Status ReplyParser::parse_element(std::string_view unconsumed) {
   }
   const CrlfSearchResult end =
       find_crlf(unconsumed, 0, limits_.max_inline_size_bytes, line_scan_offset_);
-  if (end == CrlfSearchResult::kNotYet) return Status::kIncomplete;
+  if (end == CrlfSearchResult::kIncomplete) return Status::kIncomplete;
   if (end == CrlfSearchResult::kTooLong) return fail("too big line");
   if (end == CrlfSearchResult::kNoLineFeed) return fail("expected LF after CR");
   const std::string_view text = unconsumed.substr(1, line_scan_offset_ - 1);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql.hpp - SQL on one node: a PostgreSQL server, and the ports for its clients.
 //
-//   psql ──> Session ──> on the leader: its PostgreSQL ── WAL ──> sql::Group ──> all nodes
+//   psql ──> Session ──> on the leader: its PostgreSQL ── WAL ──> sql::RaftGroup ──> all nodes
 //                   └──> elsewhere: a tunnel to the leader
 //
 // sql/ has the replication logic, sql/postgres/ handles PostgreSQL's programs and files, and
@@ -34,8 +34,8 @@ class SqlServer {
   // The server's dependencies. The referenced objects must outlive it.
   struct Environment {
     const Config& config;
-    sql::Group& group;
-    sql::RedisBridge& keys;
+    sql::RaftGroup& group;
+    sql::RedisBridge& redis_bridge;
     std::shared_ptr<const tls::Context> tls;  // may be null if sql.tls is "no"
   };
 
@@ -46,7 +46,7 @@ class SqlServer {
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
   // Prepares for shutdown: if this node runs the PostgreSQL primary, hands that role to another
   // node. Call it repeatedly. It returns true when the node may stop, after at most 25 seconds.
-  [[nodiscard]] virtual bool prepare_stop() = 0;
+  [[nodiscard]] virtual bool try_prepare_shutdown() = 0;
   // Sets the TLS context for new connections.
   virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;
 };

@@ -4,11 +4,11 @@
 //
 //   the event loop calls   the work runs on                  result
 //   append, cut_log ─────> storage thread ── SyncWAL ──────> on_synced, on_log_cut
-//   install_snapshot ────> I/O pool, then storage thread ──> on_installed
+//   install_snapshot ────> I/O pool, then storage thread ──> on_snapshot_installed
 //   apply ───────────────> the group's applier ────────────> changes in the buffer; on_applied
 //   apply_now ───────────> the event loop itself ──────────> changes in the buffer
 //                          writer thread ──────────────────> the buffer is written to RocksDB
-//   fetch ───────────────> I/O pool ───────────────────────> on_fetched
+//   fetch ───────────────> I/O pool ───────────────────────> on_entries_fetched
 //   read_from_disk ──────> key lookup pool, or I/O pool ───> the caller's callback runs
 //
 // Log writes: the storage thread puts all waiting writes of all groups into one RocksDB batch,
@@ -126,13 +126,13 @@ class Store final : public Storage {
   [[nodiscard]] bool is_new() const override { return is_new_.load(std::memory_order_relaxed); }
   // Records whether this node founds or joins a cluster. Call it before start(). Blocks until the
   // record is durable, and returns an Error if it can't be written.
-  [[nodiscard]] Result<void> record_origin(const Origin& origin) override {
+  [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override {
     if (origin == identity_.origin) return {};
     identity_.origin = origin;
-    return database_.record_origin(origin);
+    return database_.persist_node_origin(origin);
   }
   // Queues a durable write of the cluster's founding members and initial number of shards.
-  void set_founded(Origin origin, std::uint32_t shards) override {
+  void set_founded(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shards = shards;
     work_queue_.add(identity_);
@@ -145,7 +145,7 @@ class Store final : public Storage {
   // Queues a durable record that this node was removed from its cluster.
   void set_removed() override {
     identity_.removed = true;
-    database_.data_dir().create_removed_marker();
+    database_.data_dir().create_node_removed_marker();
     work_queue_.add(identity_);
   }
   // Queues a durable record of the shards that this node will take over as their only voter, after
@@ -155,7 +155,7 @@ class Store final : public Storage {
     work_queue_.add(identity_);
   }
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
-  void set_ends_on_damage(bool ends) override { fails_on_corruption_ = ends; }
+  void set_ends_on_damage(bool ends) override { is_corruption_fatal_ = ends; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
   // Returns `why` with advice for the operator, and with the error if marking failed.
   [[nodiscard]] std::string reject_data(const std::string& why) override {
@@ -190,13 +190,13 @@ class Store final : public Storage {
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.current_stats();
     stats.free_disk_bytes = database_.disk_space().free_bytes();
-    const std::uint64_t since_ms = unsynced_since_ms_;
-    if (since_ms != 0) stats.unsynced_age_ms = BootClock().now_ms() - since_ms;
+    const std::uint64_t since_ms = oldest_unsynced_write_at_ms_;
+    if (since_ms != 0) stats.oldest_unsynced_write_age_ms = BootClock().now_ms() - since_ms;
     return stats;
   }
   // Returns the approximate size of the group's applied data.
   [[nodiscard]] std::uint64_t size_bytes(GroupId group) const override {
-    return group_by_id(group).size_bytes;
+    return group_by_id(group).data_size_bytes;
   }
 
   // ---- LogStore and Applier (cluster/replica_io.hpp)
@@ -209,7 +209,7 @@ class Store final : public Storage {
   // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.
   void hold_appends(bool holds) override { work_queue_.set_writes_deferred(holds); }
   // Queues a read of log entries that Raft no longer has in memory. The store passes them to
-  // on_fetched().
+  // on_entries_fetched().
   void fetch(GroupId id, raft::Fetch fetch) override;
   // Queues committed entries for the state machine (§5.3). on_applied follows, perhaps only for a
   // prefix of them. `awaited` says which ones need a reply. Aborts if restore() was not called.
@@ -235,7 +235,9 @@ class Store final : public Storage {
     work_queue_.add(LogCompaction{&group_by_id(id), to});
   }
   // Requests an early write of the group's applied changes, so that its log can be compacted.
-  void write_soon(GroupId group) override { writer_.request_write(group_by_id(group)); }
+  void write_soon(GroupId group) override {
+    write_behind_flusher_.request_flush(group_by_id(group));
+  }
   // Returns the index range of the group's log, and its approximate size in bytes.
   [[nodiscard]] LogStats log_stats(GroupId group) const override {
     return group_by_id(group).log_stats();
@@ -259,31 +261,32 @@ class Store final : public Storage {
   void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
   // Returns the metadata of the group's newest snapshot on disk, or nullopt if there is none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
-    return snapshots_->newest_metadata(group);
+    return snapshot_directory_->newest_snapshot_metadata(group);
   }
   // Opens the snapshot that ends at `index`. Calls `done` on a pool thread with a reader, or with
   // an Error if the snapshot is gone or unreadable.
   void open_snapshot(GroupId group, Index index, OpenCallback done) override {
     io_pool_.post([this, group, index, done = std::move(done)] {
-      done(snapshots_->open_reader(group, index));
+      done(snapshot_directory_->open_reader(group, index));
     });
   }
   // Removes the snapshot that ends at `index`. Its files are deleted after the last reader ends.
   void remove_snapshot(GroupId group, Index index) override {
     // The snapshot's destructor blocks on the disk, so it runs on another thread.
-    background_pool_.post(
-        [snapshot = snapshots_->unregister_snapshot(group, index)]() mutable { snapshot.reset(); });
+    background_pool_.post([snapshot = snapshot_directory_->unregister_snapshot(
+                               group, index)]() mutable { snapshot.reset(); });
   }
   // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for its
   // data, or with an Error.
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override {
     io_pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
-      done(snapshots_->create_writer(metadata, database_.families_of(metadata.group).rows_options,
-                                     database_.disk_space()));
+      done(snapshot_directory_->create_writer(
+          metadata, database_.column_families_of(metadata.group).data_options,
+          database_.disk_space()));
     });
   }
   // Queues the replacement of the group's data and log by `snapshot` (Raft paper, Figure 13). The
-  // caller must not append or apply entries until on_installed is called. Aborts unless `snapshot`
+  // caller must not append or apply entries until on_snapshot_installed is called. Aborts unless `snapshot`
   // is a finished writer that receive_snapshot() made for this group.
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   // Deletes a received snapshot that will not be installed, on a pool thread.
@@ -299,16 +302,16 @@ class Store final : public Storage {
   static constexpr std::size_t kIoPoolThreads = 2;
   // How many shards may apply entries at once. The limit bounds memory use, because each shard may
   // run a script that takes an eighth of the node's memory.
-  static constexpr std::size_t kMaxApplyingShards = 4;
+  static constexpr std::size_t kMaxConcurrentShardApplies = 4;
   static constexpr std::chrono::seconds kHousekeepingInterval{1};
-  // The minimum time between writes of the synced sequence file; see record_synced_sequence().
-  static constexpr std::chrono::milliseconds kSequenceFileWriteInterval{20};
+  // The minimum time between writes of the synced sequence file; see write_synced_sequence_file().
+  static constexpr std::chrono::milliseconds kSyncedSequenceWriteInterval{20};
 
   using Group = StoreGroup;
-  using LogWrite = StoreQueue::LogWrite;
-  using SnapshotInstall = StoreQueue::SnapshotInstall;
-  using LogCompaction = StoreQueue::LogCompaction;
-  using WorkBatch = StoreQueue::WorkBatch;
+  using LogWrite = StorageWorkQueue::LogWrite;
+  using SnapshotInstall = StorageWorkQueue::SnapshotInstall;
+  using LogCompaction = StorageWorkQueue::LogCompaction;
+  using WorkBatch = StorageWorkQueue::WorkBatch;
 
   explicit Store(StoreOptions options) : database_(std::move(options)) {}
 
@@ -317,14 +320,14 @@ class Store final : public Storage {
     name_this_thread("seshat-storage");
     WorkBatch round;
     while (work_queue_.wait_and_take_batch(round, next_wakeup_at_)) {
-      next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
+      next_wakeup_at_ = SteadyClock::now() + WriteBehindFlusher::kIdleWakeInterval;
       if (!has_failed()) process_queued_work(round);  // a failed store discards its work
     }
-    if (!has_failed()) record_synced_sequence(unrecorded_synced_sequence_);
+    if (!has_failed()) write_synced_sequence_file(synced_sequence_to_write_);
     if (!has_failed() && !pending_log_compactions_.empty()) compact_logs_at_shutdown();
   }
   void process_queued_work(WorkBatch& round);
-  [[nodiscard]] bool write_log(WorkBatch& round);
+  [[nodiscard]] bool write_log_batch(WorkBatch& round);
   // Marks the store as failed after a write error. A failed sync may be the real cause, so the
   // function first lets a running sync finish and report its own error.
   void fail_after_write_error(const std::string& what) {
@@ -333,7 +336,7 @@ class Store final : public Storage {
   }
   // Adds the log compactions in `round` to `batch`. Deleting the entries is safe: their effects on
   // the data were already written to RocksDB, and syncing `batch` makes those writes durable, too.
-  [[nodiscard]] Result<void> add_log_compactions(WorkBatch& round, rocksdb::WriteBatch& batch) {
+  [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& round, rocksdb::WriteBatch& batch) {
     for (LogCompaction& cut : round.log_compactions) {
       Group& group = *cut.group;
       const Result<bool> was_cut = group.log.compact_through(cut.last_index, batch);
@@ -347,14 +350,14 @@ class Store final : public Storage {
   // because log entries can be deleted only after that.
   void compact_logs_at_shutdown() {
     for (Group& group : groups_) {
-      writer_.wait_for_running_write(group);
-      const rocksdb::Status status = writer_.write_on_this_thread(database_, group);
+      write_behind_flusher_.wait_for_running_flush(group);
+      const rocksdb::Status status = write_behind_flusher_.flush_on_this_thread(database_, group);
       if (!status.ok())
         return fail_after_write_error("applied changes could not be written: " + status.ToString());
     }
     WorkBatch round;
     round.log_compactions = take_ready_log_compactions({});
-    if (write_log(round)) record_synced_sequence(sync_and_report(round));
+    if (write_log_batch(round)) write_synced_sequence_file(sync_wal_and_report_durable(round));
   }
   // Adds `new_compactions` to the waiting log compactions. Removes and returns the compactions that
   // may run now, because the changes of their entries are in RocksDB.
@@ -365,7 +368,7 @@ class Store final : public Storage {
       pending_log_compactions_.push_back(cut);
     }
     const auto waits = [](const LogCompaction& cut) {
-      return cut.last_index > Index{cut.group->written_index};
+      return cut.last_index > Index{cut.group->flushed_applied_index};
     };
     const auto ready = std::stable_partition(pending_log_compactions_.begin(),
                                              pending_log_compactions_.end(), waits);
@@ -385,12 +388,13 @@ class Store final : public Storage {
     std::unique_lock apply_permit(concurrent_apply_limit_, std::defer_lock);
     if (group.kind == GroupKind::kData) apply_permit.lock();
     const Stopwatch watch;
-    Result<std::vector<Outcome>> outcomes = group.apply_from_disk(
-        entries, awaited, key_lookup_pool_, [&] { return writer_.write_changes_and_wait(group); });
+    Result<std::vector<Outcome>> outcomes =
+        group.apply_with_disk_reads(entries, awaited, key_lookup_pool_,
+                                    [&] { return write_behind_flusher_.flush_and_wait(group); });
     apply_permit = {};
     // The changes exist in 3 copies: in the batch, the write buffer and the row cache.
-    cache_resizer_.make_room_for_write(group.changed_bytes, 3);
-    const auto delay = StoreCompactor::apply_delay_for(group, group.changed_bytes);
+    cache_resizer_.make_room_for_write(group.last_batch_changed_bytes, 3);
+    const auto delay = StoreCompactor::apply_throttle_delay(group, group.last_batch_changed_bytes);
     if (!outcomes) return report_fatal_error(outcomes.error().text);
     on_batch_applied(group, watch);
     const Index last = entries[outcomes->size() - 1].index;
@@ -398,7 +402,7 @@ class Store final : public Storage {
     event_dispatcher_.dispatch(
         [&](StoreEvents& events) { events.on_applied(group.id, last, std::move(*outcomes)); });
     event_dispatcher_.end_event_batch(false);
-    writer_.wait_for_buffer_space(database_, group);
+    write_behind_flusher_.wait_for_buffer_space(database_, group);
     counters_.update(
         [&](StoreStats& stats) { stats.apply_delay_us += std::uint64_t(delay.count()); });
     std::this_thread::sleep_for(delay);
@@ -406,21 +410,21 @@ class Store final : public Storage {
   // Records how long a batch of entries took to apply, and tells the writer about the new changes.
   void on_batch_applied(Group& group, const Stopwatch& watch) {
     counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
-    writer_.on_entries_applied(group);
+    write_behind_flusher_.on_entries_applied(group);
   }
 
   // Syncing, mainly on the storage thread (log writes) and the housekeeping thread (applied data)
 
   // Syncs RocksDB's WAL and reports the writes in `round` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
-  [[nodiscard]] std::uint64_t sync_and_report(const WorkBatch& round);
+  [[nodiscard]] std::uint64_t sync_wal_and_report_durable(const WorkBatch& round);
   // Writes `sequence` to the synced sequence file. That file records how far RocksDB is synced, so
   // that the next start can detect lost data. The file may safely lag, so on_synced need not wait
   // for this write.
-  void record_synced_sequence(std::uint64_t sequence) {
+  void write_synced_sequence_file(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(wal_sync_mutex_);
-    if (Result<void> advanced = database_.synced_sequence_file().advance(sequence); !advanced) {
+    if (Result<void> advanced = database_.synced_sequence_file().advance_to(sequence); !advanced) {
       report_fatal_error(advanced.error().text);
     }
   }
@@ -463,21 +467,22 @@ class Store final : public Storage {
 
   // The housekeeping thread
   void run_housekeeping() {
-    if (!has_failed() && has_unsynced_data_) record_synced_sequence(sync_and_report({}));
-    if (!has_failed()) sync_sequence_file();
-    if (!has_failed()) housekeeping_.update_dead_databases();
+    if (!has_failed() && has_unsynced_data_)
+      write_synced_sequence_file(sync_wal_and_report_durable({}));
+    if (!has_failed()) fsync_synced_sequence_file();
+    if (!has_failed()) housekeeping_.record_emptied_databases();
     if (!has_failed()) housekeeping_.reclaim_space_if_idle(counters_.current_stats());
-    stats_meter_->measure();
+    usage_meter_->measure();
     cache_resizer_.adapt_to_memory_use();
   }
   // Queues background work that is skipped if the store fails or stops first.
-  void post_unless_stopping(std::function<void()> work) {
+  void post_background_work(std::function<void()> work) {
     background_pool_.post([this, work = std::move(work)] {
       if (!has_failed() && !is_stopping_) work();
     });
   }
   // Syncs the file that records up to which sequence number RocksDB's data is durable.
-  void sync_sequence_file() {
+  void fsync_synced_sequence_file() {
     const std::lock_guard one_at_a_time(wal_sync_mutex_);
     if (Result<void> synced = database_.synced_sequence_file().sync(); !synced)
       report_fatal_error(synced.error().text);
@@ -491,7 +496,7 @@ class Store final : public Storage {
   // Reports a fatal storage error, and cancels all waits for the writer thread.
   void report_fatal_error(const std::string& what) {
     if (event_dispatcher_.report_first_failure(what + " (" + database_.path() + ")"))
-      writer_.cancel_waits();
+      write_behind_flusher_.cancel_waits();
   }
   [[nodiscard]] bool has_failed() const { return event_dispatcher_.has_failed(); }
   // Writes all applied changes to RocksDB's tables at shutdown. Errors are ignored, because the
@@ -499,7 +504,7 @@ class Store final : public Storage {
   void flush_at_shutdown() {
     rocksdb::Status status;
     for (Group& group : groups_) {
-      if (status.ok()) status = writer_.write_on_this_thread(database_, group);
+      if (status.ok()) status = write_behind_flusher_.flush_on_this_thread(database_, group);
     }
     std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
     if (status.ok())
@@ -507,7 +512,7 @@ class Store final : public Storage {
           db().Flush(rocksdb::FlushOptions(), all_column_families(database_, groups_, generations));
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
     if (status.ok()) status = db().SyncWAL();
-    if (status.ok() && database_.synced_sequence_file().advance(sequence))
+    if (status.ok() && database_.synced_sequence_file().advance_to(sequence))
       (void)bool(database_.synced_sequence_file().sync());
   }
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
@@ -515,26 +520,27 @@ class Store final : public Storage {
   // The next three members are set before the threads start, and are constant afterwards.
   StoreDatabase database_;
   StoreGroups groups_;  // destroyed before the database
-  std::unique_ptr<SnapshotDirectory> snapshots_;
+  std::unique_ptr<SnapshotDirectory> snapshot_directory_;
 
   NodeIdentity identity_;  // only the event loop uses it
   std::atomic<bool> is_new_{true};
-  std::atomic<bool> fails_on_corruption_{true};
+  std::atomic<bool> is_corruption_fatal_{true};
 
   std::mutex open_groups_mutex_;  // held while groups are added
-  StoreQueue work_queue_;
+  StorageWorkQueue work_queue_;
 
   // Used by the storage thread
   // Log compactions that wait until RocksDB has the applied changes.
   std::vector<LogCompaction> pending_log_compactions_;
-  SteadyClock::time_point next_wakeup_at_ = SteadyClock::now() + StoreWriter::kIdleWakeInterval;
+  SteadyClock::time_point next_wakeup_at_ =
+      SteadyClock::now() + WriteBehindFlusher::kIdleWakeInterval;
   // The synced RocksDB sequence number that is not yet in the synced sequence file, or 0.
-  std::uint64_t unrecorded_synced_sequence_ = 0;
-  SteadyClock::time_point next_sequence_write_at_;
+  std::uint64_t synced_sequence_to_write_ = 0;
+  SteadyClock::time_point next_sequence_file_write_at_;
 
   // Used by the housekeeping thread
   StoreHousekeeping housekeeping_{database_, groups_, [this](std::function<void()> work) {
-                                    post_unless_stopping(std::move(work));
+                                    post_background_work(std::move(work));
                                   }};
 
   std::atomic<bool> has_unsynced_data_{false};  // asks the housekeeping thread to sync the WAL
@@ -547,19 +553,20 @@ class Store final : public Storage {
 
   StoreCounters counters_;
   // When the oldest log write that is not durable yet began, by BootClock; 0: there is none.
-  std::atomic<std::uint64_t> unsynced_since_ms_{0};
-  std::optional<StoreUsageMeter> stats_meter_;  // measures disk and memory use; set by open()
+  std::atomic<std::uint64_t> oldest_unsynced_write_at_ms_{0};
+  std::optional<StoreUsageMeter> usage_meter_;  // measures disk and memory use; set by open()
   CacheResizer cache_resizer_{database_, groups_};
 
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;
-  StoreWriter writer_;
-  StoreCompactor compactor_{database_, groups_, [this] { return snapshots_->has_checkpoint(); }};
+  WriteBehindFlusher write_behind_flusher_;
+  StoreCompactor compactor_{database_, groups_,
+                            [this] { return snapshot_directory_->has_snapshot_checkpoint(); }};
   ThreadPool io_pool_;  // threads for log fetches, long reads and snapshot transfers
   // Threads for short key lookups that need the disk.
   ThreadPool key_lookup_pool_;
   // Limits how many shards apply log entries at the same time.
-  ConcurrencyLimit concurrent_apply_limit_{kMaxApplyingShards};
+  ConcurrencyLimit concurrent_apply_limit_{kMaxConcurrentShardApplies};
   ThreadPool background_pool_;  // one thread for long work without a deadline
 };
 
@@ -577,18 +584,18 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
       database.open([&store](const std::string& what) { store.report_fatal_error(what); });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
-  store.fails_on_corruption_ = database.options().ends_on_damage;
+  store.is_corruption_fatal_ = database.options().ends_on_damage;
   store.is_new_ = database.has_no_group_data();
   for (const GroupId id : database.options().groups) {
     const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;
     opened = store.open_groups({{.id = id, .kind = kind}});
     if (!opened) return opened.error();
   }
-  store.snapshots_ = std::make_unique<SnapshotDirectory>(*database.options().env,
-                                                         database.data_dir().snapshots_path());
-  if (Result<void> listed = store.snapshots_->open(); !listed) return listed.error();
-  store.stats_meter_.emplace(database, store.groups_, store.counters_);
-  store.stats_meter_->measure();
+  store.snapshot_directory_ = std::make_unique<SnapshotDirectory>(
+      *database.options().env, database.data_dir().snapshots_path());
+  if (Result<void> listed = store.snapshot_directory_->open(); !listed) return listed.error();
+  store.usage_meter_.emplace(database, store.groups_, store.counters_);
+  store.usage_meter_->measure();
   return new_store;
 }
 
@@ -599,14 +606,14 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   std::size_t shards = 0;
   for (const GroupInfo& group : groups) {
     if (!database_.has_group(group.id)) missing.push_back(group.id);
-    if (group.has_keys()) ++shards;
+    if (group.owns_keys()) ++shards;
   }
   const StoreOptions& options = database_.options();
   if (shards != 0) database_.set_shard_count(shards);
-  writer_.set_write_threshold_bytes(
+  write_behind_flusher_.set_flush_threshold_bytes(
       std::min(options.write_buffer_size_bytes / 4,
-               StoreWriter::write_threshold_for_memory(options.write_behind_size_bytes /
-                                                       database_.shard_count())));
+               WriteBehindFlusher::flush_threshold_for_budget(options.write_behind_size_bytes /
+                                                              database_.shard_count())));
   if (!missing.empty()) {
     const std::lock_guard no_sync(wal_sync_mutex_);
     if (Result<void> marked = database_.synced_sequence_file().upgrade_to_sharded_format(); !marked)
@@ -620,7 +627,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
     }
     auto group = std::make_unique<Group>(
         info, database_, [this, id = info.id](const rocksdb::Status& status) {
-          if (fails_on_corruption_)
+          if (is_corruption_fatal_)
             report_fatal_error("group " + std::to_string(id.value) +
                                " could not be read: " + status.ToString());
         });
@@ -633,7 +640,8 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
 
 template <class>
 Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
-  Result<std::unique_ptr<Store>> store = Store::open(store_detail::store_options(config));
+  Result<std::unique_ptr<Store>> store =
+      Store::open(store_detail::store_options_from_config(config));
   if (!store) return store.error();
   return std::unique_ptr<Storage>(*std::move(store));
 }
@@ -642,7 +650,7 @@ Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
 
 inline void Store::start(StoreEvents& events) {
   event_dispatcher_.start(events);
-  writer_.start(
+  write_behind_flusher_.start(
       {database_.options().write_behind_ms},
       {[this] { work_queue_.wake_storage_thread(); },
        // Called when applied rows are in RocksDB. They become durable with the next sync, which a
@@ -683,8 +691,8 @@ inline void Store::stop() {
   for (Group& group : groups_) group.apply_thread.stop();
   work_queue_.stop();
   if (storage_thread_.joinable()) storage_thread_.join();
-  writer_.cancel_waits();
-  writer_.stop();
+  write_behind_flusher_.cancel_waits();
+  write_behind_flusher_.stop();
   housekeeping_thread_.stop();
   compactor_.stop();
   // Cancel manual compactions, which could keep background_pool_ from stopping for minutes.
@@ -702,11 +710,11 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const AwaitedEntries& awaited) {
   Group& group = group_by_id(id);
   raft::require(group.machine != nullptr, "apply() was called before restore()");
-  if (id == kSystemGroup || has_failed() || writer_.is_buffer_full(group) ||
+  if (id == kSystemGroup || has_failed() || write_behind_flusher_.is_buffer_full(group) ||
       StoreCompactor::has_compaction_backlog(group))
     return std::nullopt;
   const Stopwatch watch;
-  std::optional<std::vector<Outcome>> outcomes = group.apply_in_memory(entries, awaited);
+  std::optional<std::vector<Outcome>> outcomes = group.try_apply_in_memory(entries, awaited);
   if (outcomes) on_batch_applied(group, watch);
   return outcomes;
 }
@@ -720,19 +728,20 @@ inline void Store::read_from_disk(GroupId id, DiskReadKind how,
   }
   (how == DiskReadKind::kFewLookups ? key_lookup_pool_ : io_pool_)
       .post([this, &group = group_by_id(id), how, work = std::move(work)] {
-        if (how == DiskReadKind::kScan && !writer_.write_changes_and_wait(group))
+        if (how == DiskReadKind::kScan && !write_behind_flusher_.flush_and_wait(group))
           return work(AlwaysFailingMap());
-        const std::shared_ptr<const DataGeneration> generation = group.data.current();
-        work(generation->disk_view());
+        const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+        work(generation->blocking_disk_view());
       });
 }
 
 inline void Store::freeze(GroupId id, const FreezeCallback& done) {
   io_pool_.post([this, &group = group_by_id(id), done] {
     std::shared_ptr<const OrderedMap> frozen;
-    const bool is_written = writer_.write_changes_and_wait(group, [&] {
-      frozen = point_in_time_view(db(), group.data.current(),
-                                  database_.families_of(group.id).dead_databases->pause_cleanup());
+    const bool is_written = write_behind_flusher_.flush_and_wait(group, [&] {
+      frozen = point_in_time_view(
+          db(), group.data.current_generation(),
+          database_.column_families_of(group.id).emptied_database_tracker->pause_row_cleanup());
     });
     done(is_written && !has_failed() ? std::move(frozen) : nullptr);
   });
@@ -741,10 +750,12 @@ inline void Store::freeze(GroupId id, const FreezeCallback& done) {
 inline void Store::compact(const CompactCallback& done) {
   background_pool_.post([this, done] {
     for (Group& group : groups_) {
-      if (writer_.write_changes_and_wait(group)) writer_.wait_for_page_sweep(group);
+      if (write_behind_flusher_.flush_and_wait(group))
+        write_behind_flusher_.wait_for_page_sweep(group);
     }
-    if (is_stopping_ || sync_and_report({}) == 0) return done(Error{"the node is stopping"});
-    housekeeping_.update_dead_databases();
+    if (is_stopping_ || sync_wal_and_report_durable({}) == 0)
+      return done(Error{"the node is stopping"});
+    housekeeping_.record_emptied_databases();
     housekeeping_.flush_and_reclaim_space();
     compactor_.compact_all(done);
   });
@@ -754,40 +765,40 @@ inline void Store::compact(const CompactCallback& done) {
 
 inline void Store::process_queued_work(WorkBatch& round) {
   round.log_compactions = take_ready_log_compactions(std::move(round.log_compactions));
-  if (!round.writes.empty() || !round.log_compactions.empty() || round.identity) {
-    unrecorded_synced_sequence_ = write_log(round) ? sync_and_report(round) : 0;
-    if (!round.writes.empty())
+  if (!round.log_writes.empty() || !round.log_compactions.empty() || round.identity_to_write) {
+    synced_sequence_to_write_ = write_log_batch(round) ? sync_wal_and_report_durable(round) : 0;
+    if (!round.log_writes.empty())
       event_dispatcher_.end_event_batch(!round.snapshot_install && work_queue_.is_idle());
   }
   if (round.snapshot_install && !has_failed()) switch_to_snapshot(*round.snapshot_install);
-  if (!has_failed()) next_wakeup_at_ = writer_.start_due_writes(database_, groups_);
-  if (unrecorded_synced_sequence_ == 0) return;
-  if (const auto now = SteadyClock::now(); now >= next_sequence_write_at_) {
-    record_synced_sequence(std::exchange(unrecorded_synced_sequence_, 0));
-    next_sequence_write_at_ = now + kSequenceFileWriteInterval;
+  if (!has_failed()) next_wakeup_at_ = write_behind_flusher_.start_due_flushes(database_, groups_);
+  if (synced_sequence_to_write_ == 0) return;
+  if (const auto now = SteadyClock::now(); now >= next_sequence_file_write_at_) {
+    write_synced_sequence_file(std::exchange(synced_sequence_to_write_, 0));
+    next_sequence_file_write_at_ = now + kSyncedSequenceWriteInterval;
   } else {
-    next_wakeup_at_ = std::min(next_wakeup_at_, next_sequence_write_at_);
+    next_wakeup_at_ = std::min(next_wakeup_at_, next_sequence_file_write_at_);
   }
 }
 
 // Writes the queued work in `round` as one RocksDB batch, without a sync. Returns false on failure.
-inline bool Store::write_log(WorkBatch& round) {
+inline bool Store::write_log_batch(WorkBatch& round) {
   cache_resizer_.make_room_for_write(round.largest_entry_bytes(), kRequestMemoryFactor);
   rocksdb::WriteBatch batch(round.size_bytes());
   rocksdb::Status status;
-  if (Result<void> cut = add_log_compactions(round, batch); !cut) {
+  if (Result<void> cut = stage_log_compactions(round, batch); !cut) {
     report_fatal_error(cut.error().text);
     return false;
   }
   // Record the start time of this write, unless an older write is still unsynced.
   std::uint64_t none = 0;
-  unsynced_since_ms_.compare_exchange_strong(none, BootClock().now_ms());
-  for (const LogWrite& work : round.writes) {
+  oldest_unsynced_write_at_ms_.compare_exchange_strong(none, BootClock().now_ms());
+  for (const LogWrite& work : round.log_writes) {
     if (status.ok()) status = work.group->log.append(work.write, batch);
   }
-  if (status.ok() && round.identity) {
+  if (status.ok() && round.identity_to_write) {
     status = batch.Put(&database_.shared_family(store_detail::kDefault),
-                       StoreDatabase::kIdentityKey, codec::encode(*round.identity));
+                       StoreDatabase::kNodeIdentityKey, codec::encode(*round.identity_to_write));
   }
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;  // entries are in key order
@@ -801,9 +812,9 @@ inline bool Store::write_log(WorkBatch& round) {
 // state and its log exist, or the new state and an empty log.
 inline void Store::switch_to_snapshot(SnapshotInstall& work) {
   Group& group = *work.group;
-  writer_.wait_for_running_write(group);
+  write_behind_flusher_.wait_for_running_flush(group);
   if (has_failed()) return;
-  Result<MachineState> state = group.machine->restore(work.generation->disk_view());
+  Result<MachineState> state = group.machine->restore(work.generation->blocking_disk_view());
   if (!state)
     return report_fatal_error("group " + std::to_string(group.id.value) + ": " +
                               state.error().text);
@@ -815,38 +826,39 @@ inline void Store::switch_to_snapshot(SnapshotInstall& work) {
   if (!status.ok())
     return fail_after_write_error("a snapshot could not be installed: " + status.ToString());
   if (!sync_wal()) return;
-  group.log.on_reset_durable(state->applied_index + 1);
+  group.log.on_snapshot_reset_durable(state->applied_index + 1);
   group.applied_index = group.durable_applied_index = state->applied_index.value;
-  writer_.set_written_index(group, state->applied_index);
+  write_behind_flusher_.set_flushed_applied_index(group, state->applied_index);
   is_new_ = false;
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
-  post_unless_stopping([this, old = group.data.switch_to(std::move(work.generation))] {
+  post_background_work([this, old = group.data.switch_to_generation(std::move(work.generation))] {
     database_.drop_column_family(old->column_family());
   });
   group.machine->on_batch_visible();
   queue_log_space_reclaim(group);
   counters_.increment(&StoreStats::snapshots_installed);
   has_unsynced_data_ = true;  // the housekeeping thread will sync and record the WAL position
-  event_dispatcher_.dispatch([&](StoreEvents& events) { events.on_installed(group.id, *state); });
+  event_dispatcher_.dispatch(
+      [&](StoreEvents& events) { events.on_snapshot_installed(group.id, *state); });
 }
 
 // ---- Syncing ------------------------------------------------------------------------------------
 
-inline std::uint64_t Store::sync_and_report(const WorkBatch& round) {
+inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& round) {
   const std::lock_guard one_at_a_time(wal_sync_mutex_);
   // Everything written before this point is included in the sync.
   has_unsynced_data_ = false;
   const std::uint64_t sequence = db().GetLatestSequenceNumber();
   std::array<std::uint64_t, kMaxGroups> applied{};
-  for (const Group& group : groups_) applied[group.id.value] = group.written_index;
+  for (const Group& group : groups_) applied[group.id.value] = group.flushed_applied_index;
   if (!sync_wal_locked()) return 0;
-  if (!round.writes.empty() || !round.log_compactions.empty()) unsynced_since_ms_ = 0;
+  if (!round.log_writes.empty() || !round.log_compactions.empty()) oldest_unsynced_write_at_ms_ = 0;
   counters_.increment(&StoreStats::wal_syncs);
   for (Group& group : groups_) {
     if (applied[group.id.value] > group.durable_applied_index)
       group.durable_applied_index = applied[group.id.value];
   }
-  if (!round.writes.empty()) is_new_ = false;
+  if (!round.log_writes.empty()) is_new_ = false;
   for (const auto& last : round.last_write_ids()) {
     event_dispatcher_.dispatch(
         [&](StoreEvents& events) { events.on_synced(last.first, last.second); });
@@ -867,7 +879,8 @@ inline void Store::fetch(GroupId id, raft::Fetch fetch) {
                                 fetched.error().text);
     }
     event_dispatcher_.dispatch([&](StoreEvents& events) {
-      events.on_fetched(group.id, fetch.peer, fetched->prev_log_term, std::move(fetched->entries));
+      events.on_entries_fetched(group.id, fetch.peer, fetched->prev_log_term,
+                                std::move(fetched->entries));
     });
   });
 }
@@ -880,16 +893,16 @@ inline void Store::build_snapshot(GroupId id, ClusterMembership membership, Buil
         if (has_failed())
           return done(Error{"no snapshot was built, because the storage has failed"});
         const Stopwatch watch;
-        if (!writer_.write_changes_and_wait(group)) {
+        if (!write_behind_flusher_.flush_and_wait(group)) {
           return done(Error{"the storage ends: no snapshot is built"});
         }
-        const auto generation = group.data.current();
-        Result<SnapshotMetadata> built = snapshots_->build(
+        const auto generation = group.data.current_generation();
+        Result<SnapshotMetadata> built = snapshot_directory_->build_snapshot(
             db(), group.id, *generation, membership, [this] { return sync_wal(); }, is_stopping_);
         if (built) {
           counters_.update([&](StoreStats& stats) {
             ++stats.snapshots_built;
-            stats.last_snapshot_build_ms = watch.elapsed_us() / 1000;
+            stats.last_snapshot_build_duration_ms = watch.elapsed_us() / 1000;
             stats.snapshot_build_times.add(watch.elapsed_us());
           });
         }

@@ -66,11 +66,11 @@ struct PemFiles {
 
 // A problem with a PEM file: which file it is, and what is wrong.
 struct PemFileProblem : PemFile {
-  std::string what;
+  std::string description;
 };
 
 // Whether the other side of a connection must present a certificate signed by the trusted CA.
-enum class PeerVerification : std::uint8_t { kNo, kOptional, kYes };
+enum class PeerVerification : std::uint8_t { kNone, kOptional, kRequired };
 
 enum class Role : std::uint8_t { kServer, kClient };
 
@@ -95,7 +95,9 @@ class Context {
   // Returns a warning if our certificate was within kExpiryWarningDays of its expiry at load().
   [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
   // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
-  [[nodiscard]] std::int64_t expires_at_secs() const { return expires_at_secs_; }
+  [[nodiscard]] std::int64_t certificate_expires_at_secs() const {
+    return certificate_expires_at_secs_;
+  }
   // Verifies our own certificate against PemFiles::ca_certificates, as other nodes will. Returns
   // the reason if that fails, and nullopt otherwise.
   [[nodiscard]] std::optional<std::string> why_not_signed_by_authority() const;
@@ -114,7 +116,7 @@ class Context {
   std::shared_ptr<NativeContext> native_handle_;
   Role role_ = Role::kServer;
   std::optional<PemFileProblem> expiry_warning_;
-  std::int64_t expires_at_secs_ = 0;
+  std::int64_t certificate_expires_at_secs_ = 0;
 };
 
 // One end of a TLS connection. It encrypts and decrypts bytes in memory, and does no I/O.
@@ -150,7 +152,7 @@ class Session {
   // Returns whether the handshake is complete. Any thread may call it.
   [[nodiscard]] bool is_established() const { return is_established_; }
   // Returns whether the session was closed or has failed, so that no more data can be decrypted.
-  [[nodiscard]] bool has_ended() const { return is_closed_ || has_failed_; }
+  [[nodiscard]] bool has_ended() const { return is_closed_by_peer_ || has_failed_; }
   // Returns why the session has failed, or an empty string if it has not.
   [[nodiscard]] std::string failure_reason() const {
     return has_failed_.load(std::memory_order_acquire) ? failure_reason_ : std::string();
@@ -158,9 +160,9 @@ class Session {
 
  private:
   // Continues the handshake. Returns false if it has failed.
-  [[nodiscard]] bool do_handshake();
+  [[nodiscard]] bool continue_handshake();
   void fail_with_openssl_error();
-  void fail(std::string problem) {
+  void mark_failed(std::string problem) {
     if (has_failed_) return;
     failure_reason_ = std::move(problem);
     has_failed_.store(true, std::memory_order_release);
@@ -171,7 +173,7 @@ class Session {
   [[maybe_unused]] std::size_t input_offset_ = 0;
   std::string pending_output_;
   std::atomic<bool> is_established_{false};
-  std::atomic<bool> is_closed_{false};
+  std::atomic<bool> is_closed_by_peer_{false};
   std::atomic<bool> has_failed_{false};
   // Why the session has failed. It is written once, before has_failed_ is set.
   std::string failure_reason_;
@@ -221,7 +223,7 @@ inline std::string format_utc_time(const ASN1_TIME* time) {
 }
 
 // Returns an error text if the certificate has expired or is not valid yet, and nullopt otherwise.
-inline std::optional<std::string> validity_period_error(const X509* certificate) {
+inline std::optional<std::string> why_outside_validity_period(const X509* certificate) {
   const ASN1_TIME* from = X509_get0_notBefore(certificate);
   const ASN1_TIME* until = X509_get0_notAfter(certificate);
   if (X509_cmp_current_time(until) < 0) {
@@ -292,13 +294,13 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
         certificate, "must be a certificate in PEM format (" + detail::last_openssl_error() + ")"};
   }
   const X509* own = SSL_CTX_get0_certificate(context);
-  if (auto why = detail::validity_period_error(own)) {
+  if (auto why = detail::why_outside_validity_period(own)) {
     return PemFileProblem{certificate, *why};
   }
   int days = 0;
   int secs = 0;
   if (ASN1_TIME_diff(&days, &secs, nullptr, X509_get0_notAfter(own)) == 1) {
-    expires_at_secs_ = std::time(nullptr) + std::int64_t{days} * 86'400 + secs;
+    certificate_expires_at_secs_ = std::time(nullptr) + std::int64_t{days} * 86'400 + secs;
   }
   std::time_t warning_time = std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
   if (X509_cmp_time(X509_get0_notAfter(own), &warning_time) < 0) {
@@ -329,13 +331,13 @@ inline std::optional<PemFileProblem> Context::load_ca_certificates(const PemFile
                                       detail::last_openssl_error() + ")"};
     }
     // The server sends the CA names, so that a client with several certificates can choose one.
-    if (role_ == Role::kServer && verify != PeerVerification::kNo) {
+    if (role_ == Role::kServer && verify != PeerVerification::kNone) {
       SSL_CTX_set_client_CA_list(context, SSL_load_client_CA_file(file.path.c_str()));
     }
   }
   int mode = SSL_VERIFY_NONE;
-  if (verify != PeerVerification::kNo) mode = SSL_VERIFY_PEER;
-  if (verify == PeerVerification::kYes) mode |= SSL_VERIFY_FAIL_IF_NO_PEER_CERT;
+  if (verify != PeerVerification::kNone) mode = SSL_VERIFY_PEER;
+  if (verify == PeerVerification::kRequired) mode |= SSL_VERIFY_FAIL_IF_NO_PEER_CERT;
   SSL_CTX_set_verify(context, mode, nullptr);
   // Let a client trust a server's certificate directly, even if it is not a CA certificate.
   if (role_ == Role::kClient) {
@@ -406,7 +408,7 @@ inline Session::Session(const Context& context, const std::string& host)
   SSL* ssl = native_handle_.get();
   BIO* bio = ssl == nullptr ? nullptr : BIO_new(SessionBio::bio_method());
   if (bio == nullptr) {
-    fail("OpenSSL is out of memory");
+    mark_failed("OpenSSL is out of memory");
     return;
   }
   BIO_set_data(bio, this);
@@ -421,7 +423,7 @@ inline Session::Session(const Context& context, const std::string& host)
   // Verify `host` as an IP address if it is one, and otherwise as a DNS name. Certificates list the
   // two kinds separately.
   if (X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), host.c_str()) == 1) return;
-  if (SSL_set1_host(ssl, host.c_str()) != 1) fail("the name " + host + " can't be checked");
+  if (SSL_set1_host(ssl, host.c_str()) != 1) mark_failed("the name " + host + " can't be checked");
   SSL_set_tlsext_host_name(ssl, host.c_str());
 }
 
@@ -433,7 +435,7 @@ Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::siz
   encrypted_input_.assign(sealed);
   input_offset_ = 0;
   const bool was_established = is_established();
-  bool is_ok = was_established || do_handshake();
+  bool is_ok = was_established || continue_handshake();
   while (is_ok && is_established()) {
     if (end == plain.size()) plain.resize(end + kMaxRecordPlaintextBytes);
     std::size_t size = 0;
@@ -445,8 +447,8 @@ Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::siz
       continue;
     }
     const int why = SSL_get_error(native_handle_.get(), done);
-    is_closed_ = why == SSL_ERROR_ZERO_RETURN;
-    is_ok = is_closed_ || why == SSL_ERROR_WANT_READ;
+    is_closed_by_peer_ = why == SSL_ERROR_ZERO_RETURN;
+    is_ok = is_closed_by_peer_ || why == SSL_ERROR_WANT_READ;
     if (!is_ok) fail_with_openssl_error();
     break;
   }
@@ -455,14 +457,14 @@ Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::siz
   // Disconnect a peer that provokes many protocol replies from OpenSSL. These replies pile up in
   // pending_output_, because they are sent only with the next application data.
   if (is_ok && was_established && pending_output_.size() > kMaxIdleBufferBytes) {
-    fail("too many renegotiations or key updates");
+    mark_failed("too many renegotiations or key updates");
     is_ok = false;
   }
   if (!is_ok) return Status::kFailed;
-  return is_closed_ ? Status::kClosed : Status::kOpen;
+  return is_closed_by_peer_ ? Status::kClosed : Status::kOpen;
 }
 
-inline bool Session::do_handshake() {
+inline bool Session::continue_handshake() {
   ERR_clear_error();
   const int done = SSL_do_handshake(native_handle_.get());
   if (done == 1) {
@@ -534,7 +536,7 @@ inline std::string explain_tls_error(int reason, long verify_result) {
 
 inline void Session::fail_with_openssl_error() {
   const int reason = ERR_GET_REASON(ERR_peek_last_error());
-  fail(detail::explain_tls_error(reason, SSL_get_verify_result(native_handle_.get())));
+  mark_failed(detail::explain_tls_error(reason, SSL_get_verify_result(native_handle_.get())));
 }
 
 #else  // without OpenSSL, load() always fails, so there are no sessions

@@ -6,10 +6,10 @@
 
 namespace seshat {
 template Result<std::unique_ptr<LocalNode>> open_node<>(const Config&, const PeerSecurity&,
-                                                        const Logger&, LocalNode::Callbacks,
-                                                        std::string);
+                                                        const Logger&,
+                                                        LocalNode::EventLoopCallbacks, std::string);
 template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, NodeEnvironment,
-                                                          const Logger&, Callbacks);
+                                                          const Logger&, EventLoopCallbacks);
 template Result<RecoveryPlan> plan_recovery<>(const SurvivingNode&, const std::string&,
                                               std::uint64_t);
 // Other units call these without seeing their bodies, so this one must keep a copy.

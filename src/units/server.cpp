@@ -4,7 +4,7 @@
 #include "seshat/server/open_server.hpp"
 
 namespace seshat {
-template Result<std::unique_ptr<HttpEndpoint>> open_http<>(HttpEndpoint::Options);
+template Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint<>(HttpEndpoint::Options);
 template Result<std::unique_ptr<Server>> open_server<>(const Config&, const Credentials&,
                                                        const Logger&, ReloadSettings);
 template Settings load_server_settings<>(const Arguments&, const Environment&);

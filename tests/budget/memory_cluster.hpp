@@ -81,15 +81,15 @@ class Member final : public tests::FakeStore,
     return replica_.can_read_now(after.index);
   }
   void notify_when_readable(GroupId, WriteTicket after, bool, Waiter& waiter) override {
-    replica_.read(after.index, waiter);
+    replica_.start_linearizable_read(after.index, waiter);
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId) const override { return map_; }
   void read_from_disk(GroupId, DiskReadKind, std::function<void(const OrderedMap&)>) override {
     std::abort();
   }
   void post(std::function<void()>) override { std::abort(); }
-  [[nodiscard]] std::string refusal_text(GroupId, std::optional<Slot>, Refusal,
-                                         bool) const override {
+  [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot>, Refusal,
+                                                 bool) const override {
     return "REFUSED";
   }
   [[nodiscard]] bool is_disk_full(GroupId) const override { return false; }
@@ -203,7 +203,7 @@ inline void Member::flush() {
 // False: the disk and the state machine had nothing to say.
 inline bool Member::report() {
   const auto written = std::exchange(written_, std::nullopt);
-  if (written) replica_.on_synced(*written);
+  if (written) replica_.on_log_write_synced(*written);
   const auto applied = std::exchange(applied_, std::nullopt);
   if (applied) replica_.on_applied(applied->last, applied->outcomes);
   return written || applied;

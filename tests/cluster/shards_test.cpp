@@ -501,7 +501,8 @@ TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
   }
   // New clients of Redis Cluster can connect, and are not given a part of the keys for all.
   CHECK_THAT(client.ask("CLUSTER", "INFO"), ContainsSubstring("cluster_state:ok"));
-  CHECK_THAT(client.ask("CLUSTER", "SLOTS"), !ContainsSubstring(cluster_node_name(NodeId{3})));
+  CHECK_THAT(client.ask("CLUSTER", "SLOTS"),
+             !ContainsSubstring(redis_cluster_node_name(NodeId{3})));
   CHECK_THAT(cluster.client(1).ask("SCAN", "0"), StartsWith("-NOQUORUM"));
   CHECK_FALSE(cluster.admin(1, {"backup", (cluster.dir() / "backup").string()}).done());
 }

@@ -79,8 +79,8 @@ class TlsClient {
     const auto fault = context_.load({{"cert", made.certificate("client")},
                                       {"key", made.key("client")},
                                       {"ca", made.certificate("ca")}},
-                                     tls::Role::kClient, tls::PeerVerification::kYes);
-    if (fault) throw std::runtime_error(fault->path + ": " + fault->what);
+                                     tls::Role::kClient, tls::PeerVerification::kRequired);
+    if (fault) throw std::runtime_error(fault->path + ": " + fault->description);
     SSL_CTX_set_max_proto_version(context_.native_handle(), version);
     session_ = std::make_unique<tls::Session>(context_, "localhost");
     std::size_t end = 0;

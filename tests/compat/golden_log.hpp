@@ -31,7 +31,7 @@ class GoldenReplica final : private Batch {
     machine_.on_batch_visible();
     const Outcome& outcome = outcomes->at(0);
     return "rows " + std::to_string(commit()) + ", digest " +
-           std::to_string(machine_.digests().recent_digests().back().hash) + ", steps " +
+           std::to_string(machine_.digest_tracker().recent_digests().back().hash) + ", steps " +
            std::to_string(machine_.total_work_steps()) + ", outcome " +
            std::to_string(static_cast<int>(outcome.kind)) + " " +
            std::to_string(encode_integer_or_detail(outcome)) + ", reply " + outcome.reply;

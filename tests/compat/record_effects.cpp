@@ -30,7 +30,7 @@ void record(const std::string& folder, GroupId group, std::string& out) {
       raft::require(entry.index == ++last, "the log is incomplete");
       std::string bytes;
       codec::encode(entry, bytes);
-      append_row(replica.apply(entry), bytes, out);
+      append_snapshot_row(replica.apply(entry), bytes, out);
     }
   }
 }

@@ -38,7 +38,8 @@ void check_requests(const acl::User& user, const std::vector<UserRequest>& reque
     if (command == nullptr || !has_valid_arity(*command, request.size())) continue;
     const AclCheckResult verdict = own.check(*command, request);
     const AclCheckResult in_script = sent->check(*command, request);
-    check(verdict.denial == in_script.denial && verdict.argument_index == in_script.argument_index,
+    check(verdict.denial_reason == in_script.denial_reason &&
+              verdict.argument_index == in_script.argument_index,
           "a script may do something else than its user");
     check(verdict.argument_index < request.size(), "an argument was refused that does not exist");
     check(!own.allows_everything() || verdict.is_allowed(), "all is allowed, but not this");
@@ -61,7 +62,7 @@ void acl(std::string_view input) {
     }
     const std::vector<std::string> before = acl::rules_of(user);
     const bool is_wrong =
-        acl::apply_user_rules(user, UserRequest{line}, make_acl_name_check(kv::commands()))
+        acl::apply_user_rules(user, UserRequest{line}, make_command_name_validator(kv::commands()))
             .has_value();
     check(!is_wrong || acl::rules_of(user) == before, "a wrong rule has changed the user");
   }

@@ -92,11 +92,11 @@ class Node final : public tests::FakeStore {
   Node(Options options, Chance& chance, std::uint64_t& clock_ms)
       : options_(options), chance_(chance), clock_ms_(clock_ms) {}
 
-  [[nodiscard]] const RoutingTable& routing() const override {
+  [[nodiscard]] const RoutingTable& routing_table() const override {
     static const RoutingTable kThree(initial_shard_map(3));
-    return options_.many_shards ? kThree : FakeStore::routing();
+    return options_.many_shards ? kThree : FakeStore::routing_table();
   }
-  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
+  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
     return options_.many_shards && !follows_moved;
   }
   WriteTicket propose(GroupId id, Operation operation, Waiter& waiter) override {
@@ -125,8 +125,8 @@ class Node final : public tests::FakeStore {
     cold_.emplace(groups_[id].map, Lookup::kNotInMemory, 2, chance_);
     return *cold_;
   }
-  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId id) const override {
-    return groups_[id].machine.database_numbers();
+  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(GroupId id) const override {
+    return groups_[id].machine.database_storage_numbers();
   }
   void read_from_disk(GroupId id, DiskReadKind,
                       std::function<void(const OrderedMap&)> work) override {
@@ -134,12 +134,12 @@ class Node final : public tests::FakeStore {
   }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
   // Nothing changes here, so time passes until the request gives up.
-  void run_on_shard_change(GroupId, std::function<void()> work) override {
+  void run_on_shard_change_or_tick(GroupId, std::function<void()> work) override {
     clock_ms_ += kv::Limits{}.max_retry_ms / 3;
     post(std::move(work));
   }
-  [[nodiscard]] std::string refusal_text(GroupId, std::optional<Slot> slot, Refusal,
-                                         bool) const override {
+  [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot> slot, Refusal,
+                                                 bool) const override {
     return "REFUSED " + std::to_string(slot.value_or(0));
   }
   [[nodiscard]] bool is_disk_full(GroupId) const override {
@@ -185,7 +185,7 @@ class Node final : public tests::FakeStore {
     raft::Entry& entry = group.log[group.outcomes.size()];
     if (lost) entry = {Term{1}, entry.index, raft::EntryType::kNoOp, nullptr};
     const Outcome outcome = group.apply(1);
-    lost ? waiter.on_failed(Refusal::kUnknown) : waiter.on_done(outcome);
+    lost ? waiter.on_failed(Refusal::kOutcomeUnknown) : waiter.on_done(outcome);
     return true;
   }
   bool read_next() {
@@ -194,7 +194,7 @@ class Node final : public tests::FakeStore {
     if (found == reads_.end()) return false;
     Waiter& waiter = *found->waiter;
     reads_.erase(found);
-    waiter.on_readable();
+    waiter.on_read_allowed();
     return true;
   }
   bool finish_disk_read() {
@@ -229,7 +229,7 @@ class FuzzedServer final : public tests::FixedServer {
   std::size_t kill_sessions(const std::function<bool(const Session&)>&, Session&) override {
     return 0;
   }
-  void on_pause_changed() override { access.unpause(); }
+  void on_pause_changed() override { access.unpause_clients(); }
 };
 
 class Host final : public ConnectionHost {
@@ -269,13 +269,13 @@ class Server {
     while (moved) {
       const std::size_t before = input_.size();
       const bool was_paused = connection_.is_paused();  // for a leader
-      connection_.on_pause_changed();
+      connection_.resume_paused_requests();
       turn();
       moved = host_.node.step() || was_paused || input_.size() != before ||
-              !connection_.output().empty();
+              !connection_.peek_output().empty();
       send();
     }
-    check(connection_.is_idle(), "a request waits for ever");
+    check(connection_.are_all_requests_answered(), "a request waits for ever");
     check(connection_.is_closing() || connection_.needs_input(), "bytes wait for ever");
     return sent_;
   }
@@ -296,7 +296,8 @@ class Server {
     check(used <= input_.size(), "more was consumed than there is");
     input_.erase(0, used);
     constexpr std::size_t kLongestReply = 1 << 18;
-    check(connection_.output().size() < InFlightRequests::Replies::kBlockSizeBytes + kLongestReply,
+    check(connection_.peek_output().size() <
+              InFlightRequests::Replies::kBlockSizeBytes + kLongestReply,
           "the output outgrew its bound");
   }
   void send() {
@@ -499,14 +500,14 @@ std::size_t check_group(const Group& group, const kv::Limits& limits) {
     return static_cast<std::size_t>(std::ranges::count_if(group.map.bytes, [&](const auto& row) {
       const char kind = row.first[0];
       if (kind != prefix && kind != prefix + 1) return false;
-      const auto place =
-          parse_value_row_key(prefix == kExpiryPrefix ? value_row_key_of(row.first) : row.first);
-      return place && state->databases.find_by_storage_number(place->database_number);
+      const auto place = parse_value_row_key(
+          prefix == kExpiryRowPrefix ? expiry_to_value_row_key(row.first) : row.first);
+      return place && state->databases.find_by_storage_number(place->storage_number);
     }));
   };
-  check(state->key_count == rows(kValuePrefix), "the count of keys is wrong");
-  check(state->expiring_count == rows(kExpiryPrefix), "the index of what expires is wrong");
-  return rows(kValuePrefix);
+  check(state->key_count == rows(kValueRowPrefix), "the count of keys is wrong");
+  check(state->expiring_count == rows(kExpiryRowPrefix), "the index of what expires is wrong");
+  return rows(kValueRowPrefix);
 }
 
 }  // namespace

@@ -239,8 +239,8 @@ void write_snapshot_seeds() {
   offer.message.message.body = raft::TimeoutNow{};
   write_seed("refused_offer", 'n', bytes_of(offer));
   std::string rows;
-  append_row("k", "v", rows);
-  append_row("key", "", rows);
+  append_snapshot_row("k", "v", rows);
+  append_snapshot_row("key", "", rows);
   write_seed("rows", 'w', rows);
   write_seed("snapshot_chunk", 'n', bytes_of(SnapshotChunk{1, rows, fnv1a(rows), true}));
   SnapshotReply reply;

@@ -37,8 +37,9 @@ void hyperloglog(std::string_view input) {
         "a sound value must stay sound");
   check((change == HyperLogLog::UpdateResult::kChanged) == (*before != *after),
         "a change must change a register, and nothing else may");
-  (void)estimated_count(*after);
-  check(counter.add(element.view()) == HyperLogLog::UpdateResult::kNone, "an element counts once");
+  (void)estimate_cardinality(*after);
+  check(counter.add(element.view()) == HyperLogLog::UpdateResult::kUnchanged,
+        "an element counts once");
   check(counter.make_dense() && *registers_of(counter.bytes()) == *after,
         "the dense value must have the same registers");
   HyperLogLog merged;

@@ -114,11 +114,11 @@ inline void check_scanner(std::string_view stream, std::size_t longest_piece, Ch
     const Exact exact(piece);
     received += piece.size();
     std::string_view rest = exact.view();
-    for (; scanner.read_next_message(rest); ++next) {
+    for (; scanner.try_read_next_message(rest); ++next) {
       check(next != messages.end() && next->end == received - rest.size(), "a wrong boundary");
       check(scanner.type() == next->type, "a wrong type");
       check(scanner.body() == next->body.substr(0, kept_bytes), "a wrong body");
-      check(scanner.is_truncated() == (next->body.size() > kept_bytes), "is_cut() is wrong");
+      check(scanner.is_body_truncated() == (next->body.size() > kept_bytes), "is_cut() is wrong");
       check(scanner.is_between_messages(), "a complete message has not ended");
     }
     check(rest.empty() && scanner.body().size() <= kept_bytes, "bytes are left, or too many kept");

@@ -147,10 +147,10 @@ void rows(std::string_view input) {
   std::string_view key;
   std::string_view value;
   std::string again;
-  while (take_row(rest, key, value)) {
+  while (take_snapshot_row(rest, key, value)) {
     check_view(bytes.view(), key);
     check_view(bytes.view(), value);
-    append_row(key, value, again);
+    append_snapshot_row(key, value, again);
   }
   check(again + std::string(rest) == bytes.view(), "rows that are not those that were there");
 }
@@ -177,7 +177,7 @@ void apply(std::string_view input) {
 
 // The bytes where a state machine keeps its own records.
 void restore(std::string_view input) {
-  for (const std::string_view key : {kSystemStateKey, kMembershipKey, kShardMapKey}) {
+  for (const std::string_view key : {kSystemAppliedStateKey, kMembershipKey, kShardMapKey}) {
     SystemStateMachine machine;
     tests::MemoryMap map;
     map.bytes[std::string(key)] = input;
@@ -199,7 +199,7 @@ constexpr std::array kReaders = {
     Reader{'a', &there_and_back<MachineState, &codec::decode_machine_state>},
     Reader{'m', &there_and_back<ClusterMembership, &codec::decode_membership>},
     Reader{'s', &there_and_back<ShardMap, &codec::decode_shard_map>},
-    Reader{'i', &there_and_back<NodeIdentity, &codec::decode_identity>},
+    Reader{'i', &there_and_back<NodeIdentity, &codec::decode_node_identity>},
     Reader{'o', &there_and_back<Operation, &codec::decode_operation>},
     Reader{'f', &there_and_back<Frame, &codec::decode_frame>},
     Reader{'j', &there_and_back<CallRequest, &codec::decode_call_request>},

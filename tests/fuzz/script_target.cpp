@@ -1,4 +1,4 @@
-// A script, as it is or assembled from pieces: the first byte says which. redis.call() answers with
+// A script, as it is or assembled from pieces: the first byte says which. redis.run_command() answers with
 // what the script itself has said before.
 //
 // Claims: every script ends within its steps; another interpreter, which ran other scripts before,
@@ -83,8 +83,8 @@ std::string script_of(std::string_view input) {
 // Any reply is well-formed, so this one is, too.
 class Echo final : public script::ScriptHost {
  public:
-  bool call(std::span<const std::string_view> args, resp::Protocol protocol,
-            std::string& reply) override {
+  bool run_command(std::span<const std::string_view> args, resp::Protocol protocol,
+                   std::string& reply) override {
     resp::Writer writer(reply, protocol);
     writer.array(args.size());
     for (const std::string_view arg : args) writer.bulk(arg);
@@ -104,7 +104,7 @@ Result run(script::Interpreter& lua, std::string_view body, std::string_view arg
   std::string reply;
   resp::Writer writer(reply, resp::Protocol::kResp3);
   script::Limits limits;
-  limits.steps = 30'000;  // enough for 2 MB of texts
+  limits.max_steps = 30'000;  // enough for 2 MB of texts
   const script::StopReason stopped =
       lua.run({sha1_hex(body), body, args, args}, limits, commands, writer);
   return {stopped, reply};

@@ -51,14 +51,14 @@ class ConfigFile {
   std::string path_;
 };
 
-void check_text(const Problem& problem) {
+void check_text(const ConfigDiagnostic& problem) {
   const std::string text = problem.text();
   const auto breaks_line = [](char c) { return static_cast<unsigned char>(c) < 0x20 || c == 0x7f; };
   check(!problem.what.empty() && std::ranges::none_of(text, breaks_line),
         "a problem is told on one line");
 }
 
-void check_problem(const Problem& problem, const std::string& path, std::size_t lines) {
+void check_problem(const ConfigDiagnostic& problem, const std::string& path, std::size_t lines) {
   check(problem.source == path, "a problem that names another file");
   check(problem.line >= 1 && problem.line <= lines, "a problem that names no line");
   check(!problem.key.empty() || problem.what.starts_with("not valid TOML"),
@@ -95,8 +95,8 @@ void toml(std::string_view input) {
   file.write(input);
   const CommandLine line = parse_command_line({"--config", file.path(), "--check-config"}, {});
   const auto lines = static_cast<std::size_t>(std::ranges::count(input, '\n')) + 1;
-  for (const Problem& problem : line.problems) check_problem(problem, file.path(), lines);
-  for (const Problem& warning : line.warnings) check_text(warning);
+  for (const ConfigDiagnostic& problem : line.problems) check_problem(problem, file.path(), lines);
+  for (const ConfigDiagnostic& warning : line.warnings) check_text(warning);
   check(line.problems.empty() == (line.action == Action::kCheckConfig), "refused without a word");
   if (line.problems.empty()) give_again_by_flags(line.config);
 }

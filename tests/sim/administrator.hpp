@@ -330,8 +330,8 @@ inline bool Administrator::is_settled(GroupId group) {
     const Process* system = cluster_.leading(kSystemGroup);
     const Placement* placement =
         system == nullptr ? nullptr : &system->node().components().cluster.placement();
-    if (placement == nullptr || !placement->shard_map() || !placement->is_placed(group) ||
-        !placement->shard_map()->leaving.empty())
+    if (placement == nullptr || !placement->shard_map() ||
+        !placement->is_on_selected_nodes(group) || !placement->shard_map()->leaving.empty())
       return false;
     wanted = {placement->shard_map_entry(group)->replicas, {}, {}};
     const std::size_t count = std::min<std::size_t>(voters_.size(), scenario_.replication_factor);

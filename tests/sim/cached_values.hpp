@@ -28,8 +28,8 @@ class CachedValues {
   void look(Node& node, GroupId shard, const GroupImage& group) {
     const std::uint64_t replica = node.store().replica_generation(shard);
     if (std::exchange(replica_number_, replica) != replica || replica == 0) has_read_ = false;
-    if (!node.store().key_change_reports().start_tracking_changed_keys(shard)) return;
-    const ChangedKeys changed = node.store().key_change_reports().take_changed_keys(shard);
+    if (!node.store().key_change_tracker().start_tracking_changed_keys(shard)) return;
+    const ChangedKeys changed = node.store().key_change_tracker().take_changed_keys(shard);
     has_read_ = has_read_ && !changed.all_keys_changed();
     for (const auto& [key, index] : changed.keys()) forgotten_.insert(key);
     // The disk may be ahead of the node, which then reports the latest changes later.
@@ -53,11 +53,11 @@ class CachedValues {
     const MachineState state = state_of(shard, records);
     const KeySet absent = ownership_of(records).absent;
     Rows rows;
-    for (auto row = records.lower_bound(std::string(1, kValuePrefix)); row != records.end();
+    for (auto row = records.lower_bound(std::string(1, kValueRowPrefix)); row != records.end();
          ++row) {
       const auto place = parse_value_row_key(row->first);
       if (!place) break;
-      const auto database = state.databases.find_by_storage_number(place->database_number);
+      const auto database = state.databases.find_by_storage_number(place->storage_number);
       if (database && !absent.contains(key_unit_of(*database, slot_of(place->key))))
         rows[std::string(place->key)][row->first] = row->second;
     }

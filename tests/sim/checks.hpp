@@ -741,12 +741,12 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
     counts[i] = {state.databases.storage_number(i)};
   std::string row;
   for (const auto& [key, bytes] : records) {
-    const bool is_index = key[0] == kExpiryPrefix || key[0] == kExpiryWithDatabasePrefix;
+    const bool is_index = key[0] == kExpiryRowPrefix || key[0] == kDatabaseExpiryRowPrefix;
     const std::optional<ValueRowKeyParts> place =
-        parse_value_row_key(is_index ? value_row_key_of(key) : key);
+        parse_value_row_key(is_index ? expiry_to_value_row_key(key) : key);
     if (!place) continue;
     const std::optional<std::uint32_t> database =
-        counts.find_by_storage_number(place->database_number);
+        counts.find_by_storage_number(place->storage_number);
     if (!database) continue;  // it was emptied
     if (const KeyUnit unit = key_unit_of(*database, static_cast<Slot>(place->slot_and_hash >> 48));
         ownership.absent.contains(unit)) {
@@ -785,8 +785,9 @@ inline void Checks::check_collection(const Records& records, const StoredValue& 
   std::uint64_t elements = 0;
   const auto count = [&](const collections::Element&) { return ++elements, true; };
   (void)collection.visit(0, collection.size(), collections::Direction::kForward, count);
-  const std::uint64_t members =
-      collection.member_tree() != nullptr ? collection.member_tree()->size() : elements;
+  const std::uint64_t members = collection.member_to_score_tree() != nullptr
+                                    ? collection.member_to_score_tree()->size()
+                                    : elements;
   must(!collection.failed() && elements == collection.size() && members == elements, "wrong count",
        [&] {
          return "a " + std::string(value_type_name(value.type)) + " counts " +

@@ -74,8 +74,9 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   [[nodiscard]] std::string states() const;
   [[nodiscard]] std::vector<GroupId> groups() const {
     std::vector<GroupId> existing;
-    const ShardMap& map = checks_.map().shards.empty() ? scenario_.routing.map() : checks_.map();
-    for (const GroupInfo& group : groups_of(map)) existing.push_back(group.id);
+    const ShardMap& map =
+        checks_.map().shards.empty() ? scenario_.routing.shard_map() : checks_.map();
+    for (const GroupInfo& group : all_groups_of(map)) existing.push_back(group.id);
     std::ranges::sort(existing);
     return existing;
   }

@@ -89,7 +89,8 @@ class ChangeBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return scan_with_changes(RecordMap(records_), make_change_finder(latest_), from, to, visit);
+    return scan_with_changes_applied(RecordMap(records_), make_change_finder(latest_), from, to,
+                                     visit);
   }
   void put(std::string_view key, std::string_view value) override {
     latest_[std::string(key)] = std::string(value);
@@ -130,7 +131,8 @@ struct SnapshotImage {
 using SnapshotPtr = std::shared_ptr<const SnapshotImage>;
 
 inline MachineState state_of(GroupId group, const Records& records) {
-  const auto found = records.find(group == kSystemGroup ? kSystemStateKey : kMachineStateRowKey);
+  const auto found =
+      records.find(group == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey);
   if (found == records.end()) return {};
   const Result<MachineState> state = codec::decode_machine_state(found->second);
   must(bool(state), "records", "how far a state machine is can't be read");

@@ -14,9 +14,9 @@ namespace {
 
 struct Heard final : Waiter {
   void on_done(const Outcome&) override { text += "done "; }
-  void on_readable() override { text += "readable "; }
+  void on_read_allowed() override { text += "readable "; }
   void on_failed(Refusal refusal) override {
-    text += refusal == Refusal::kUnknown ? "unknown " : "refused ";
+    text += refusal == Refusal::kOutcomeUnknown ? "unknown " : "refused ";
   }
   std::string text;
 };
@@ -46,7 +46,7 @@ struct Lone final : Clock, LogStore, Transport, Applier, SnapshotSender, Leaders
   }
   void turn() {
     replica.process_ready();
-    replica.on_synced(last_write);
+    replica.on_log_write_synced(last_write);
     replica.process_ready();
   }
   void campaign() {

@@ -39,11 +39,12 @@ class Liveness {
         "no backup begins",
         [errors = errors_](Process& node, const Done& done) {
           node.with_store([=](ReplicatedStore& store) {
-            store.backups().begin_backup([=, &store](const seshat::Result<StartedBackup>& start) {
-              if (!start) return (void)errors->insert(start.error().text);
-              store.backups().end_backup(start->id);
-              done();
-            });
+            store.backup_source().begin_backup(
+                [=, &store](const seshat::Result<StartedBackup>& start) {
+                  if (!start) return (void)errors->insert(start.error().text);
+                  store.backup_source().end_backup(start->id);
+                  done();
+                });
           });
         },
         bound_us_, kSecond);

@@ -38,7 +38,7 @@ class LostMajority final : private StorageObserver {
     expect_reshard();
     expect_served(kept);
     ++counters.recoveries;
-    if (plan.losses.includes_old_data()) ++counters.refused_recoveries;
+    if (plan.losses.loses_more_than_recent_writes()) ++counters.refused_recoveries;
   }
 
  private:
@@ -118,8 +118,8 @@ class LostMajority final : private StorageObserver {
       std::optional<Contents> now = copy_in(after.at(routing.shard_of(unit)), unit);
       must(now.has_value(), "recovery", "a shard refuses its keys");
       const bool is_lost = plan.losses.keys.contains(unit);
-      const bool has_locks =
-          old.lower_bound(std::string(1, kTransactionPrefix)) != old.lower_bound(kRefusalStateKey);
+      const bool has_locks = old.lower_bound(std::string(1, kTransactionPrefix)) !=
+                             old.lower_bound(kAbortAndRefusalRowKey);
       must(is_lost ? now->empty() : has_locks || now == copy_in(old, unit), "recovery",
            "keys have changed");
       for (const auto& [id, other] : before) {
@@ -135,8 +135,8 @@ class LostMajority final : private StorageObserver {
     for (const auto& [key, value] : kept) {
       if (key.find(" account{") != key.npos) sum += std::stoll(value.substr(2));
     }
-    must(sum == 0 || !has_whole_logs_ || plan.losses.includes_old_data() ||
-             !plan.losses.torn_commands.empty(),
+    must(sum == 0 || !has_whole_logs_ || plan.losses.loses_more_than_recent_writes() ||
+             !plan.losses.partly_lost_commands.empty(),
          "recovery", "the accounts have the sum " + std::to_string(sum) + ", without a warning");
     return kept;
   }
@@ -168,8 +168,8 @@ class LostMajority final : private StorageObserver {
   void run_until(const std::string& otherwise, const std::function<bool()>& is_done) {
     const std::uint64_t deadline_us = world_.now_us() + 120 * kSecond;
     while (!is_done()) {
-      must(world_.now_us() < deadline_us && !node_->failure(), "recovery",
-           otherwise + " " + node_->failure().value_or(""));
+      must(world_.now_us() < deadline_us && !node_->fatal_error(), "recovery",
+           otherwise + " " + node_->fatal_error().value_or(""));
       bool is_due = false;
       world_.after(10 * kMillisecond, [&] { is_due = true; });
       world_.run_until(deadline_us + kSecond, [&] { return is_due; });
@@ -177,8 +177,8 @@ class LostMajority final : private StorageObserver {
       node_->tick();
       sessions_->turn();
       node_->end_loop_iteration();
-      sessions_->note_election(node_->check_pending_elections());
-      if (node_->end_write_pause()) sessions_->resume_writes();
+      sessions_->note_election(node_->update_pending_elections());
+      if (node_->try_end_write_pause()) sessions_->resume_writes();
     }
   }
 
@@ -199,10 +199,10 @@ class LostMajority final : private StorageObserver {
            "recovery", key + " differs");
       ask({"INCR", Bank::key("recovered", tag)});
     }
-    for (const GroupId id : node_->store().routing().shards()) {
+    for (const GroupId id : node_->store().routing_table().shards()) {
       const Records& records = machine_.disk.written().groups.at(id).records;
-      must(contents_of(node_->store().routing().find_group(id)->keys(), records).size() ==
-               state_of(id, records).key_count,
+      must(contents_of(node_->store().routing_table().find_group(id)->owned_keys(), records)
+                   .size() == state_of(id, records).key_count,
            "recovery", "a shard has a wrong count of keys");
     }
   }
@@ -216,7 +216,7 @@ class LostMajority final : private StorageObserver {
             {.action = AdminAction::kReshard, .node = {}, .shards = 1},
             [&](const CallReply& reply) { status = reply.status; });
       }
-      return status && node_->store().routing().is_unsharded_cluster();
+      return status && node_->store().routing_table().is_unsharded_cluster();
     });
   }
 

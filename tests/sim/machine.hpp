@@ -30,7 +30,7 @@ class MachineClock final : public NodeClock {
            static_cast<std::uint64_t>(now + now / 1000 * clock_.drift_ppm / 1000);
   }
   [[nodiscard]] std::uint64_t now_ms() const override { return now_us() / kMillisecond; }
-  [[nodiscard]] std::uint64_t wall_ms() const override {
+  [[nodiscard]] std::uint64_t wall_clock_ms() const override {
     constexpr std::int64_t kEpochMs = 1'700'000'000'000;
     return static_cast<std::uint64_t>(kEpochMs +
                                       static_cast<std::int64_t>(world_.now_us() / kMillisecond) +

@@ -10,8 +10,9 @@ namespace seshat::sim {
 // Writes 300 kB at once. That takes seconds, but no write may fail, and the leader must stay.
 inline void try_burst(World& world, const Scenario& scenario, Cluster& cluster) {
   constexpr std::uint64_t kWrites = 100;
-  world.run_until(world.now_us() + 2 * PreferredLeaders::kMinHealthyMs * kMillisecond,
-                  [] { return false; });
+  world.run_until(
+      world.now_us() + 2 * PreferredLeaderEnforcer::kMinHealthyBeforeTransferMs * kMillisecond,
+      [] { return false; });
   const raft::Raft* leader = cluster.leader_of(scenario.routing.shard_of(0, slot_of("bulk")));
   must(leader != nullptr, "no progress", "there is no leader for the burst");
   const Term term = leader->current_term();

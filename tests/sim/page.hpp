@@ -99,12 +99,13 @@ inline void PageWriter::add(const std::string& violation) {
   const std::string command = "scripts/sim --show " + seed + without + groups;
   const bool delivers = options_.delivers_packet != 0;
   std::string about = "{\"title\":";
-  append_quoted(about, "Seed " + seed + (delivers ? " with packet " + packet + " delivered" : "") +
-                           (violation.empty() ? "" : ": " + violation));
+  append_json_string(about, "Seed " + seed +
+                                (delivers ? " with packet " + packet + " delivered" : "") +
+                                (violation.empty() ? "" : ": " + violation));
   about += ",\"seed\":" + seed + ",\"command\":";
-  append_quoted(about, command + (delivers ? " --deliver " + packet : ""));
+  append_json_string(about, command + (delivers ? " --deliver " + packet : ""));
   about += ",\"deliver_command\":";
-  append_quoted(about, command + " --deliver PACKET");
+  append_json_string(about, command + " --deliver PACKET");
   page_detail::append_element(page_, "id=\"about" + suffix_ + R"(" type="application/json")",
                               about + "}\n");
   page_detail::append_element(page_, "id=\"events" + suffix_ + R"(" type="application/x-ndjson")",

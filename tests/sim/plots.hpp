@@ -378,7 +378,7 @@ inline Scenario draw_scenario(std::uint64_t seed) {
 
 // `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
-  if (kind == "shards") return scenario.routing.is_sharded(0);
+  if (kind == "shards") return scenario.routing.is_database_sharded(0);
   if (kind == "multi-shard") return scenario.is_multi_shard;
   if (kind == "moves" || kind == "liveness") return scenario.plot == kind;
   if (kind == "members") return scenario.members_change();

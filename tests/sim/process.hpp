@@ -176,7 +176,7 @@ inline NodeEnvironment Process::environment() {
   const NodeIdentity fresh{machine_.id,
                            machine_.incarnation(with.scenario.seed),
                            {},
-                           origin_from_settings(founding_settings(config_)),
+                           origin_from_settings(make_founding_settings(config_)),
                            false,
                            {},
                            static_cast<std::uint32_t>(config_.has_join_address()
@@ -207,7 +207,7 @@ inline NodeEnvironment Process::environment() {
 inline Result<void> Process::start() {
   const auto wake = [this] { this->wake(); };
   Result<std::unique_ptr<LocalNode>> started =
-      Node::start(config_, environment(), logger(), {.wake = wake, .run_loop = wake});
+      Node::start(config_, environment(), logger(), {.wake = wake, .run_loop_iteration = wake});
   if (!started) return started.error();
   node_ = *std::move(started);
   store_.emplace(node_->store(), watch_);
@@ -230,13 +230,14 @@ inline void Process::begin_recording(Recording& recording) {
   events_.emplace(machine_.id, now, recording);
   node_->raft_recorder().forward_events_to(&*events_);
   for (const GroupId group : environment_.scenario.groups()) {
-    if (recording.includes(group)) events_->on_start(group, raft(group));
+    if (recording.includes(group)) events_->on_group_started(group, raft(group));
   }
 }
 
 inline void Process::record_state() {
   for (const GroupId group : environment_.scenario.groups()) {
-    if (environment_.world.recording()->includes(group)) events_->write_state(group, raft(group));
+    if (environment_.world.recording()->includes(group))
+      events_->start_reporting_group(group, raft(group));
   }
 }
 
@@ -280,14 +281,14 @@ inline void Process::flush() {
   node_->set_cpu_saturated(shortage_.chance(environment_.scenario.short_of_cpu_permille));
   sessions_->turn();
   node_->end_loop_iteration();
-  sessions_->note_election(node_->check_pending_elections());
-  if (node_->end_write_pause()) sessions_->resume_writes();
+  sessions_->note_election(node_->update_pending_elections());
+  if (node_->try_end_write_pause()) sessions_->resume_writes();
   sessions_->turn();
   node_->end_loop_iteration();
   if (sessions_->serve_blocked()) wake();
   if (!environment_.checks.leaves_to_others(machine_.id) &&
-      node_->store().routing().has_shard_map()) {
-    for (const GroupId shard : node_->store().routing().shards()) {
+      node_->store().routing_table().has_shard_map()) {
+    for (const GroupId shard : node_->store().routing_table().shards()) {
       cached_values_[shard].look(node(), shard, machine_.disk.written().groups.at(shard));
     }
   }
@@ -325,7 +326,7 @@ inline void Process::tick() {
   ticked_at_ms_ = machine_.clock.now_ms();
   watch_.ticked();
   node_->tick();
-  sessions_->note_election(node_->check_pending_elections());
+  sessions_->note_election(node_->update_pending_elections());
   look();
 }
 
@@ -335,8 +336,8 @@ inline void Process::look() {
 }
 
 inline void Process::notice_end() {
-  if (node_->failure() && !std::exchange(has_failed_, true)) {
-    return environment_.host.failed(machine_.id, *node_->failure());
+  if (node_->fatal_error() && !std::exchange(has_failed_, true)) {
+    return environment_.host.failed(machine_.id, *node_->fatal_error());
   }
   if (!has_failed_ && node_->was_removed() && !std::exchange(was_removed_, true)) {
     environment_.host.was_removed(machine_.id);

@@ -53,7 +53,7 @@ class Recording final : public EventSink {
     EventLine line(now_us, {}, EventKind::kLost);
     line.add("id", message_id(message.group, message.message));
     line.add("from", message.message.from).add("to", message.message.to);
-    line.add("message", message_name(message.message)).add("why", why);
+    line.add("message", message_type_name(message.message)).add("why", why);
     write(packet == 0 ? line : line.add("packet", packet));
   }
   // Nodes on the same side reach each other in both directions.

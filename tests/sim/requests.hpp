@@ -49,16 +49,16 @@ class WatchedStore final : public tests::FakeStore {
                            Waiter& waiter) override {
     node_.propose_multi_shard(operation, waited_ms, waiter);
   }
-  [[nodiscard]] WriteTicket last_commit_step(GroupId group) const override {
-    return node_.last_commit_step(group);
+  [[nodiscard]] WriteTicket last_two_phase_commit_ticket(GroupId group) const override {
+    return node_.last_two_phase_commit_ticket(group);
   }
   [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
     return node_.access_state(group);
   }
-  void run_on_shard_change(GroupId group, std::function<void()> work) override {
-    node_.run_on_shard_change(group, std::move(work));
+  void run_on_shard_change_or_tick(GroupId group, std::function<void()> work) override {
+    node_.run_on_shard_change_or_tick(group, std::move(work));
   }
-  [[nodiscard]] const RoutingTable& routing() const override { return node_.routing(); }
+  [[nodiscard]] const RoutingTable& routing_table() const override { return node_.routing_table(); }
   [[nodiscard]] std::optional<bool> is_leader_of(GroupId group) const override {
     return node_.is_leader_of(group);
   }
@@ -68,23 +68,24 @@ class WatchedStore final : public tests::FakeStore {
   void read_remotely(GroupId group, WriteTicket after, std::string body, Waiter& waiter) override {
     node_.read_remotely(group, after, std::move(body), waiter);
   }
-  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
-    return node_.forwards_to_leader(follows_moved);
+  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
+    return node_.should_forward_to_leader(follows_moved);
   }
   [[nodiscard]] bool would_redirect_write(GroupId group, bool follows_moved) const override {
     return node_.would_redirect_write(group, follows_moved);
   }
-  [[nodiscard]] KeyChangeReports& key_change_reports() override {
-    return node_.key_change_reports();
+  [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
+    return node_.key_change_tracker();
   }
-  [[nodiscard]] bool awaits_leader(GroupId group) const override {
-    return node_.awaits_leader(group);
+  [[nodiscard]] bool should_wait_for_election(GroupId group) const override {
+    return node_.should_wait_for_election(group);
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
     return node_.cached_rows(group);
   }
-  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId group) const override {
-    return node_.database_numbers(group);
+  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
+      GroupId group) const override {
+    return node_.database_storage_numbers(group);
   }
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
     return node_.key_access_times(group);
@@ -93,15 +94,15 @@ class WatchedStore final : public tests::FakeStore {
                       std::function<void(const OrderedMap&)> work) override {
     node_.read_from_disk(group, how, std::move(work));
   }
-  [[nodiscard]] ReadTimes read_times(GroupId group, bool read_only) const override {
-    return node_.read_times(group, read_only);
+  [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId group, bool read_only) const override {
+    return node_.expiry_check_times(group, read_only);
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return node_.cluster_version(); }
   [[nodiscard]] bool all_nodes_have_lua() const override { return node_.all_nodes_have_lua(); }
   void post(std::function<void()> work) override { node_.post(std::move(work)); }
-  [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
-                                         bool by_tls) const override {
-    return node_.refusal_text(group, slot, refusal, by_tls);
+  [[nodiscard]] std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
+                                                 Refusal refusal, bool by_tls) const override {
+    return node_.format_refusal_error(group, slot, refusal, by_tls);
   }
   [[nodiscard]] bool is_disk_full(GroupId group) const override {
     return node_.is_disk_full(group);
@@ -120,23 +121,25 @@ class WatchedStore final : public tests::FakeStore {
     void on_done(const Outcome& outcome) override {
       // A forwarded operation is in the log of another node.
       // One that has waited for locks got its entry later, or none.
-      if (mark.forwarded_id == 0 && !(awaits_locks && mark.was_refused()))
+      if (mark.forwarded_request_id == 0 && !(awaits_locks && mark.was_refused()))
         watch.answered(asked.group, mark.index, proposed);
       heard = true;
       waiter.on_done(outcome);
     }
-    void on_readable() override {
+    void on_read_allowed() override {
       watch.check_read_round(asked);
       watch.check_read(asked);
       heard = true;
-      waiter.on_readable();
+      waiter.on_read_allowed();
     }
     void on_failed(Refusal refusal) override {
       heard = true;
       waiter.on_failed(refusal);
     }
     [[nodiscard]] bool wants_reply() const override { return waiter.wants_reply(); }
-    [[nodiscard]] bool follows_redirects() const override { return waiter.follows_redirects(); }
+    [[nodiscard]] bool client_follows_redirects() const override {
+      return waiter.client_follows_redirects();
+    }
     [[nodiscard]] bool must_be_forwarded() const override { return waiter.must_be_forwarded(); }
     const NodeWatch& watch;
     NodeWatch::Asked asked;
@@ -195,7 +198,7 @@ class Requests {
     Pending(Requests& of, Request what)
         : requests(of),
           request(std::move(what)),
-          group(of.store_.routing().shard_of(0, slot_of(request.key))) {}
+          group(of.store_.routing_table().shard_of(0, slot_of(request.key))) {}
     void on_done(const Outcome& outcome) override {
       Reply reply;
       reply.kind =
@@ -203,7 +206,7 @@ class Requests {
       reply.count = outcome.integer;
       finish(reply);
     }
-    void on_readable() override { requests.answer_read(*this); }
+    void on_read_allowed() override { requests.answer_read(*this); }
     void on_failed(Refusal refusal) override { requests.refuse(*this, refusal); }
     void finish(const Reply& reply) {
       must(!is_answered, "answered twice", request.key);
@@ -229,7 +232,7 @@ class Requests {
 inline void Requests::execute(Request request) {
   std::erase_if(pending_, [](const Pending& pending) { return pending.is_answered; });
   Pending& pending = pending_.emplace_back(*this, std::move(request));
-  if (!store_.routing().has_shard_map()) return pending.on_failed(Refusal::kNotLeader);
+  if (!store_.routing_table().has_shard_map()) return pending.on_failed(Refusal::kNotLeader);
   const Request& asked = pending.request;
   WriteTicket& last_write = last_writes_[{asked.connection, pending.group}];
   if (asked.action == ClientAction::kGet) {
@@ -237,7 +240,7 @@ inline void Requests::execute(Request request) {
     return store_.notify_when_readable(pending.group, last_write, false, pending);
   }
   Operation operation;
-  operation.routing_epoch = store_.routing().routing_epoch();
+  operation.routing_epoch = store_.routing_table().routing_epoch();
   const bool sets = asked.action == ClientAction::kSet;
   operation.type = sets ? OperationType::kSet : OperationType::kDelete;
   operation.arguments = {asked.key};
@@ -266,11 +269,11 @@ inline void Requests::answer_read(Pending& pending) {
 
 inline void Requests::refuse(Pending& pending, Refusal refusal) {
   Reply reply;
-  const bool appended = refusal == Refusal::kTimeout || refusal == Refusal::kUnknown;
+  const bool appended = refusal == Refusal::kTimeout || refusal == Refusal::kOutcomeUnknown;
   reply.kind = appended ? Reply::Kind::kUnknown : Reply::Kind::kRefused;
   reply.leader = node_.view().leader(pending.group);
   WriteTicket& last_write = last_writes_[{pending.request.connection, pending.group}];
-  if (refusal == Refusal::kUnknown && last_write.forwarded_id == 0) last_write = {};
+  if (refusal == Refusal::kOutcomeUnknown && last_write.forwarded_request_id == 0) last_write = {};
   pending.finish(reply);
 }
 

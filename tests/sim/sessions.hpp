@@ -58,8 +58,10 @@ class SimulatedServer final : public ServerControl {
   void for_each_session(const std::function<void(const Session&)>&) const override {}
   [[nodiscard]] std::uint64_t now_ms() const override { return world_.now_us() / kMillisecond; }
   [[nodiscard]] std::uint64_t now_us() const override { return world_.now_us(); }
-  [[nodiscard]] std::uint64_t wall_us() const override { return world_.now_us(); }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId) const override { return {}; }
+  [[nodiscard]] std::uint64_t unix_time_us() const override { return world_.now_us(); }
+  [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId) const override {
+    return {};
+  }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view>) override {
     return "ERR not here";
@@ -69,14 +71,14 @@ class SimulatedServer final : public ServerControl {
   }
   void on_pause_changed() override {}
   std::size_t publish(const PublishedMessage&) override { return 0; }
-  [[nodiscard]] bool subscribe_to_other_nodes() override { return true; }
+  [[nodiscard]] bool try_subscribe_to_peers() override { return true; }
   void begin_save() override {}
-  [[nodiscard]] const SaveStatus& save_status() const override { return save_; }
+  [[nodiscard]] const BgsaveStatus& save_status() const override { return save_; }
   void shut_down() override {}
 
  private:
   const World& world_;
-  SaveStatus save_;
+  BgsaveStatus save_;
 };
 
 class Sessions final {
@@ -85,7 +87,7 @@ class Sessions final {
   Sessions(const Sessions&) = delete;
   Sessions& operator=(const Sessions&) = delete;
 
-  [[nodiscard]] RemoteReader& remote_reader() { return remote_reads_; }
+  [[nodiscard]] RemoteReadHandler& remote_reader() { return remote_reads_; }
   void serve(SessionRequest request);
   // Once per iteration: executes new requests and returns the replies.
   void turn();
@@ -138,20 +140,21 @@ class Sessions final {
 
 inline void Sessions::resume_writes() {
   for (auto& [id, client] : clients_) {
-    if (client.connection) client.connection->on_pause_changed();
+    if (client.connection) client.connection->resume_paused_requests();
   }
   attention_ = true;
 }
 
 inline void Sessions::note_election(bool awaits_leader) {
   AccessControl& access = server_.access;
-  const bool was_awaited = std::exchange(access.awaits_leader, awaits_leader);
+  const bool was_awaited = std::exchange(access.should_wait_for_leader, awaits_leader);
   if (was_awaited && !awaits_leader) resume_writes();
 }
 
 // A connection that is left stays until nobody holds a Waiter of it.
 inline void Sessions::serve(SessionRequest request) {
-  std::erase_if(left_, [](const auto& connection) { return connection->is_idle(); });
+  std::erase_if(left_,
+                [](const auto& connection) { return connection->are_all_requests_answered(); });
   Client& client = clients_[request.client];
   if (request.opens) {
     if (client.connection) {

@@ -60,7 +60,8 @@ inline void ShardTrials::fill_log() {
 }
 
 inline void ShardTrials::hold_back_preferred_leader() {
-  constexpr std::uint64_t kSteadyUs = PreferredLeaders::kMinHealthyMs * kMillisecond;
+  constexpr std::uint64_t kSteadyUs =
+      PreferredLeaderEnforcer::kMinHealthyBeforeTransferMs * kMillisecond;
   const Topology topology = cluster_.process(await_leader())->node().view().topology();
   const NodeId preferred =
       std::ranges::find(topology.shards, shard_, &ClusterShard::id)->preferred_leader;
@@ -69,7 +70,7 @@ inline void ShardTrials::hold_back_preferred_leader() {
   cluster_.end_process(preferred);
   cluster_.reset_connections(preferred);
   expect_write(cluster_.others(preferred).front(), database_, "without the preferred leader");
-  // A missing write counts as lag only after twice PreferredLeaders::kMaxLagMs.
+  // A missing write counts as lag only after twice PreferredLeaderEnforcer::kMaxLagMs.
   world_.run_until(world_.now_us() + 5 * kSecond, [] { return false; });
   cluster_.try_start(preferred);
   const auto hands_over = [this] {

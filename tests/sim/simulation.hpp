@@ -198,7 +198,7 @@ inline Result run(std::uint64_t seed, const Options& options) {
 // depend on those before it in the same process.
 inline void forget_scripts() {
 #ifdef SESHAT_WITH_LUA
-  script::Interpreter& lua = script_commands::thread_interpreter();
+  script::Interpreter& lua = script_commands::thread_local_interpreter();
   std::destroy_at(&lua);
   std::construct_at(&lua);
 #endif
@@ -331,7 +331,7 @@ inline void Simulation::lose_values() {
   Mutation loss;
   loss.applied = Mutation::Applied{kFirstDataGroup, {}, group.applied};
   for (const auto& [row, value] : group.records) {
-    if (row[0] == kValuePrefix) loss.applied->changes.emplace_back(row, std::nullopt);
+    if (row[0] == kValueRowPrefix) loss.applied->changes.emplace_back(row, std::nullopt);
   }
   disk.apply(std::move(loss));
 }
@@ -383,7 +383,7 @@ inline void Simulation::read_all() {
   };
   for (std::uint64_t i = 0; i < scenario_.keys; ++i) {
     const std::string key = "k" + std::to_string(i);
-    scenario_.routing.is_sharded(0) ? read_from_shard(key) : read(key, {"GET", key}, 0);
+    scenario_.routing.is_database_sharded(0) ? read_from_shard(key) : read(key, {"GET", key}, 0);
   }
   for (std::uint64_t family = 0; family < scenario_.families; ++family) {
     for (const char name : test::kFamilyKeys) {
@@ -468,7 +468,7 @@ inline void Simulation::check_end() {
 
 // The hash tags select one of three shards each.
 inline void Simulation::expect_write(const char* when) {
-  if (!scenario_.routing.is_sharded(0)) return expect_write("probe", when);
+  if (!scenario_.routing.is_database_sharded(0)) return expect_write("probe", when);
   for (const char* key : {"probe{k0}", "probe{k1}", "probe{k2}"}) expect_write(key, when);
 }
 

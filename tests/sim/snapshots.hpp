@@ -63,7 +63,7 @@ class StoredSnapshotReader final : public SnapshotReader {
     SnapshotRows rows;
     auto row = all.upper_bound(after_key);
     for (; row != all.end() && (rows.rows.empty() || rows.rows.size() < max_size_bytes); ++row) {
-      append_row(row->first, row->second, rows.rows);
+      append_snapshot_row(row->first, row->second, rows.rows);
       rows.last_key = row->first;
     }
     rows.is_last_chunk = row == all.end();
@@ -82,7 +82,7 @@ class ReceivedSnapshot final : public SnapshotWriter {
   [[nodiscard]] Result<void> write(std::string_view rows) override {
     std::string_view key;
     std::string_view value;
-    while (take_row(rows, key, value)) {
+    while (take_snapshot_row(rows, key, value)) {
       if (key <= last_key_) return Error{"rows out of order"};
       records_.emplace(key, value);
       last_key_ = key;

@@ -38,7 +38,7 @@ class StorageObserver {
   // The state of the group after it has applied this entry.
   virtual void state_written(GroupId group, Index applied, const Records& records) = 0;
   virtual void snapshot_taken(GroupId group, const SnapshotImage& image) = 0;
-  // Called just before StoreEvents::on_installed.
+  // Called just before StoreEvents::on_snapshot_installed.
   virtual void installed(GroupId group, SnapshotPtr image) = 0;
 
  protected:
@@ -60,8 +60,8 @@ class SimulatedStorage final : public Storage {
 
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   [[nodiscard]] bool is_new() const override { return is_new_; }
-  [[nodiscard]] Result<void> record_origin(const Origin& origin) override;
-  void set_founded(Origin origin, std::uint32_t shards) override {
+  [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override;
+  void set_founded(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shards = shards;
     identity_waits_ = true;
@@ -244,7 +244,7 @@ inline void SimulatedStorage::write_identity() {
   disk_.sync(disk_.last_write());
 }
 
-inline Result<void> SimulatedStorage::record_origin(const Origin& origin) {
+inline Result<void> SimulatedStorage::record_origin(const NodeOrigin& origin) {
   if (identity_.origin == origin) return {};
   identity_.origin = origin;
   write_identity();
@@ -480,7 +480,7 @@ inline void SimulatedStorage::finish_sync(std::uint64_t up_to, const Reports& re
   for (const GroupId group : reports.cuts) events_->on_log_cut(group, written(group).first_index);
   for (const auto& [group, image] : reports.installed) {
     observer_.installed(group, image);
-    events_->on_installed(group, state_of(group, image->records));
+    events_->on_snapshot_installed(group, state_of(group, image->records));
   }
   events_->on_batch_end(false);
   wake_sync();
@@ -518,7 +518,7 @@ inline void SimulatedStorage::fetch(GroupId id, raft::Fetch fetch) {
       entries.push_back(group.at(index));
     }
     const Term prev_term = group.has(prev) ? group.at(prev).term : Term{};
-    events_->on_fetched(id, fetch.peer, prev_term, std::move(entries));
+    events_->on_entries_fetched(id, fetch.peer, prev_term, std::move(entries));
   });
 }
 

@@ -66,7 +66,7 @@ class SimulatedNetwork final : public Network {
   void set_security(PeerSecurity /*security*/) override {}
   void set_peers(const std::map<NodeId, std::string>& dial) override;
   void send(GroupId group, raft::Message message) override;
-  PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) override;
+  PeerLink::PushResult send_forwarded(NodeId to, ForwardedMessage forwarded) override;
   PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) override {
     Peer& peer = peers_[to];
     if (peer.out == 0) return PeerLink::PushResult::kDropped;
@@ -74,14 +74,14 @@ class SimulatedNetwork final : public Network {
     peer.forwarded.encoded.push_back(std::move(message));
     return PeerLink::PushResult::kQueued;
   }
-  [[nodiscard]] std::size_t queued_bytes(NodeId, MessageKind) const override { return 0; }
+  [[nodiscard]] std::size_t queued_bytes(NodeId, EncodedMessageKind) const override { return 0; }
   void send_status(NodeStatus status) override;
   void flush() override;
   void stop_repeating_heartbeats(GroupId /*group*/) override {}
   void disconnect(NodeId peer, std::string reason) override;
   [[nodiscard]] bool is_connected(NodeId peer) const override;
-  void call(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
-            std::function<void(Result<CallReply>)> done) override;
+  void send_rpc(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
+                std::function<void(Result<CallReply>)> done) override;
   std::shared_ptr<SnapshotTransfer> send_snapshot(const std::string& addr,
                                                   const SnapshotOffer& offer,
                                                   std::shared_ptr<SnapshotReader> reader,
@@ -390,7 +390,8 @@ inline void SimulatedNetwork::send(GroupId group, raft::Message message) {
   peer->second.messages.push_back({group, std::move(message)});
 }
 
-inline PeerLink::PushResult SimulatedNetwork::send_forwarded(NodeId to, Forwarded forwarded) {
+inline PeerLink::PushResult SimulatedNetwork::send_forwarded(NodeId to,
+                                                             ForwardedMessage forwarded) {
   Peer& peer = peers_[to];
   if (peer.out == 0) return PeerLink::PushResult::kDropped;
   peer.has_forwarded = true;
@@ -443,9 +444,9 @@ inline void SimulatedNetwork::send_from_link(NodeId id, Peer& peer) {
 
 // ---- Calls
 
-inline void SimulatedNetwork::call(const std::string& addr, const CallRequest& request,
-                                   std::uint64_t timeout_ms,
-                                   std::function<void(Result<CallReply>)> done) {
+inline void SimulatedNetwork::send_rpc(const std::string& addr, const CallRequest& request,
+                                       std::uint64_t timeout_ms,
+                                       std::function<void(Result<CallReply>)> done) {
   const std::uint64_t number = ++last_number_;
   calls_[number] = std::move(done);
   const NodeId to = node_at(addr);

@@ -184,10 +184,11 @@ inline void NodeWatch::look() {
 inline void NodeWatch::turn_ended() {
   look();
   for (const auto& [group, unused] : groups_) {
-    if (!node_->failure()) checks_.pumped(machine_.id, raft(group));  // else it does nothing more
+    if (!node_->fatal_error())
+      checks_.pumped(machine_.id, raft(group));  // else it does nothing more
     checks_.may_be_cut(machine_.id, raft(group));
   }
-  const std::uint64_t expired = node_->view().keys_expired();
+  const std::uint64_t expired = node_->view().expired_key_count();
   world_.counters().removals += expired - std::exchange(keys_expired_, expired);
   check_cuts();
   const std::string& cluster = node_->components().cluster.membership().cluster_id();
@@ -197,8 +198,8 @@ inline void NodeWatch::turn_ended() {
 // Answers of unknown senders don't count: the node ignores them, too.
 inline void NodeWatch::take_answers() {
   for (const Arrived& answer : taken_) {
-    if (!node_->components().cluster.membership().has_peer_incarnation(answer.from,
-                                                                       answer.incarnation))
+    if (!node_->components().cluster.membership().peer_incarnation_matches(answer.from,
+                                                                           answer.incarnation))
       continue;
     if (!groups_.contains(answer.group)) continue;
     Group& group = groups_[answer.group];
@@ -270,9 +271,9 @@ bool NodeWatch::majority_answered(const raft::Raft& raft, Answered answered) con
 inline void NodeWatch::check_clock() {
   const raft::Raft& data = raft(kFirstDataGroup);
   if (!data.is_leader()) return;
-  const ReadTimes times = node_->store().read_times(kFirstDataGroup, false);
+  const ExpiryCheckTimes times = node_->store().expiry_check_times(kFirstDataGroup, false);
   checks_.stamped({machine_.id, life_, data.current_term(), machine_.clock.now_ms(),
-                   machine_.clock.wall_ms(), times.applied_time_ms, times.leader_time_ms});
+                   machine_.clock.wall_clock_ms(), times.applied_time_ms, times.leader_time_ms});
 }
 
 // A member that receives a snapshot needs the log after it.
@@ -294,7 +295,7 @@ inline void NodeWatch::check_cuts() const {
 // ---- Leases and reads
 
 inline std::optional<Checks::Lease> NodeWatch::lease(GroupId group) const {
-  if (node_->failure() || !raft(group).has_lease(machine_.clock.now_ms())) return std::nullopt;
+  if (node_->fatal_error() || !raft(group).has_lease(machine_.clock.now_ms())) return std::nullopt;
   return Checks::Lease{machine_.id, raft(group).commit_index()};
 }
 
@@ -335,7 +336,7 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
-  operation.time_ms = node_->store().read_times(group, false).leader_time_ms;
+  operation.time_ms = node_->store().expiry_check_times(group, false).leader_time_ms;
   const raft::Payload data = raft(group).log().at(index).data;
   if (data && !is_set_or_delete(operation.type)) {
     operation.max_memory_bytes = codec::decode_operation(*data)->max_memory_bytes;

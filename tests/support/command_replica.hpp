@@ -72,8 +72,8 @@ class CommandReplica {
  private:
   Lookup read(const OrderedMap& from, const Command& command, Args args, resp::Writer& reply) {
     ReadScratch reading;
-    ReadCall call{from, args, 0, reading, ReadTimes{state.time_ms, state.time_ms}};
-    call.first_key = kNoKeyPosition;
+    ReadCall call{from, args, 0, reading, ExpiryCheckTimes{state.time_ms, state.time_ms}};
+    call.first_key_position = kNoKeyPosition;
     return command.read(call, reply);
   }
   static std::string shown(std::string_view reply) {

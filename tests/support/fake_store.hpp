@@ -5,7 +5,7 @@
 
 namespace seshat::tests {
 
-class FakeReports : public KeyChangeReports {
+class FakeReports : public KeyChangeTracker {
  public:
   [[nodiscard]] bool start_tracking_ready_keys(GroupId /*group*/) override { return true; }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId /*group*/) override { return {}; }
@@ -23,21 +23,22 @@ class FakeBackups : public BackupSource {
                          const std::function<void(Result<std::string>)>& done) override {
     done(Error{"ERR backups are not available here"});
   }
-  void include_users(std::uint64_t /*id*/) override {}
+  void include_acl_users(std::uint64_t /*id*/) override {}
   void end_backup(std::uint64_t /*id*/) override {}
 };
 
 class FakeStore : public ReplicatedStore {
  public:
-  [[nodiscard]] const RoutingTable& routing() const override {
+  [[nodiscard]] const RoutingTable& routing_table() const override {
     return default_instance<RoutingTable>();
   }
-  [[nodiscard]] KeyChangeReports& key_change_reports() override {
+  [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
     return default_instance<FakeReports>();
   }
-  [[nodiscard]] BackupSource& backups() override { return default_instance<FakeBackups>(); }
+  [[nodiscard]] BackupSource& backup_source() override { return default_instance<FakeBackups>(); }
   [[nodiscard]] std::optional<bool> is_leader_of(GroupId /*group*/) const override { return true; }
-  [[nodiscard]] bool was_master_within(GroupId /*group*/, std::uint64_t /*ms*/) const override {
+  [[nodiscard]] bool was_announced_master_within(GroupId /*group*/,
+                                                 std::uint64_t /*ms*/) const override {
     return false;
   }
   [[nodiscard]] std::uint64_t replica_generation(GroupId /*group*/) const override { return 1; }
@@ -45,37 +46,43 @@ class FakeStore : public ReplicatedStore {
                      Waiter& waiter) override {
     waiter.on_failed(Refusal::kNotLeader);
   }
-  [[nodiscard]] bool awaits_leader(GroupId /*group*/) const override { return true; }
+  [[nodiscard]] bool should_wait_for_election(GroupId /*group*/) const override { return true; }
   void propose_multi_shard(const Operation& /*operation*/, std::uint64_t /*waited_ms*/,
                            Waiter& waiter) override {
     waiter.on_failed(Refusal::kNotLeader);
   }
-  [[nodiscard]] WriteTicket last_commit_step(GroupId /*group*/) const override { return {}; }
+  [[nodiscard]] WriteTicket last_two_phase_commit_ticket(GroupId /*group*/) const override {
+    return {};
+  }
   [[nodiscard]] const PublishedAccessState& access_state(GroupId /*group*/) const override {
     return default_instance<PublishedAccessState>();
   }
-  void run_on_shard_change(GroupId /*group*/, std::function<void()> work) override {
+  void run_on_shard_change_or_tick(GroupId /*group*/, std::function<void()> work) override {
     post(std::move(work));
   }
-  [[nodiscard]] KeyUnits recently_moved_slots() const override { return {}; }
-  [[nodiscard]] bool forwards_to_leader(bool /*follows_moved*/) const override { return false; }
+  [[nodiscard]] KeyUnitBitset recently_moved_slots() const override { return {}; }
+  [[nodiscard]] bool should_forward_to_leader(bool /*follows_moved*/) const override {
+    return false;
+  }
   [[nodiscard]] bool would_redirect_write(GroupId /*group*/,
                                           bool /*follows_moved*/) const override {
     return false;
   }
   [[nodiscard]] ChangedUsers take_changed_users() override { return {}; }
-  [[nodiscard]] bool has_cluster_users() override { return true; }
-  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId /*group*/) const override {
+  [[nodiscard]] bool has_loaded_acl_users() override { return true; }
+  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
+      GroupId /*group*/) const override {
     return default_instance<DatabaseStorageNumbers>();
   }
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId /*group*/) override { return nullptr; }
-  [[nodiscard]] ReadTimes read_times(GroupId /*group*/, bool /*read_only*/) const override {
+  [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId /*group*/,
+                                                    bool /*read_only*/) const override {
     return {};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return ClusterVersion::k1_0; }
   [[nodiscard]] bool all_nodes_have_lua() const override { return true; }
   [[nodiscard]] bool pause_if_backlog_full(GroupId /*group*/) override { return false; }
-  [[nodiscard]] bool pause_if_version_pending() override { return false; }
+  [[nodiscard]] bool pause_if_version_bump_pending() override { return false; }
   [[nodiscard]] bool has_sql() const override { return false; }
 };
 

@@ -21,7 +21,7 @@ class FixedServer : public ServerControl {
   FixedServer() {
     shown.self = NodeId{1};
     shown.epoch = Term{7};
-    shown.ok = true;
+    shown.has_any_leader = true;
     for (std::uint16_t id = 1; id <= 3; ++id) {
       const auto port = static_cast<std::uint16_t>(6378 + id);
       const auto peer_port = static_cast<std::uint16_t>(7378 + id);
@@ -42,8 +42,8 @@ class FixedServer : public ServerControl {
   }
   [[nodiscard]] std::uint64_t now_ms() const override { return clock_ms; }
   [[nodiscard]] std::uint64_t now_us() const override { return clock_us += tick_us; }
-  [[nodiscard]] std::uint64_t wall_us() const override { return 1'700'000'000'123'456; }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId) const override {
+  [[nodiscard]] std::uint64_t unix_time_us() const override { return 1'700'000'000'123'456; }
+  [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId) const override {
     return replicas;
   }
   [[nodiscard]] std::optional<std::string> change_settings(
@@ -68,14 +68,14 @@ class FixedServer : public ServerControl {
                         std::string(message.channel) + ": " + std::string(message.text));
     return on_publish ? on_publish(message) : 0;
   }
-  [[nodiscard]] bool subscribe_to_other_nodes() override { return hears_others; }
-  void query_other_nodes(const std::string& question,
-                         const std::function<void(const Answers&)>& done) override {
+  [[nodiscard]] bool try_subscribe_to_peers() override { return hears_others; }
+  void query_peer_subscriber_counts(const std::string& question,
+                                    const std::function<void(const Answers&)>& done) override {
     questions.push_back(question);
     done(answer ? Answers{answer(question)} : Answers{});
   }
   void begin_save() override { save.is_running = true; }
-  [[nodiscard]] const SaveStatus& save_status() const override { return save; }
+  [[nodiscard]] const BgsaveStatus& save_status() const override { return save; }
   void shut_down() override { is_shutting_down = true; }
 
   std::vector<std::string> questions;                     // for other nodes
@@ -94,7 +94,7 @@ class FixedServer : public ServerControl {
   std::vector<std::string> published;  // PUBLISH and SPUBLISH
   std::function<std::size_t(const PublishedMessage&)> on_publish;
   bool hears_others = true;
-  SaveStatus save;
+  BgsaveStatus save;
 };
 
 }  // namespace seshat::tests

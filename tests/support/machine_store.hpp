@@ -22,7 +22,7 @@
 
 namespace seshat::tests {
 
-class MachineStore final : public FakeStore, public KeyChangeReports {
+class MachineStore final : public FakeStore, public KeyChangeTracker {
  public:
   // Commits and applies everything that was proposed, in as few batches as possible. Returns the number of entries.
   std::size_t commit() {
@@ -40,7 +40,7 @@ class MachineStore final : public FakeStore, public KeyChangeReports {
     }
     applied_ = entries.back().index;
     for (std::size_t i = 0; i < waiters.size(); ++i) {
-      if (refuses_outcomes) waiters[i]->on_failed(Refusal::kUnknown);
+      if (refuses_outcomes) waiters[i]->on_failed(Refusal::kOutcomeUnknown);
       if (!refuses_outcomes) waiters[i]->on_done(outcomes[i]);
     }
     return entries.size();
@@ -65,34 +65,35 @@ class MachineStore final : public FakeStore, public KeyChangeReports {
   }
   void notify_when_readable(GroupId /*group*/, WriteTicket /*after*/, bool /*read_only*/,
                             Waiter& waiter) override {
-    refusal ? waiter.on_failed(*refusal) : waiter.on_readable();
+    refusal ? waiter.on_failed(*refusal) : waiter.on_read_allowed();
   }
   [[nodiscard]] bool would_redirect_write(GroupId /*group*/,
                                           bool /*follows_moved*/) const override {
     return refusal == Refusal::kNotLeader && !forwards_writes;
   }
-  [[nodiscard]] KeyChangeReports& key_change_reports() override { return *this; }
+  [[nodiscard]] KeyChangeTracker& key_change_tracker() override { return *this; }
   [[nodiscard]] bool start_tracking_ready_keys(GroupId /*group*/) override {
-    return machine.ready_key_reports().enable_reporting();
+    return machine.ready_key_reports().try_enable_reporting();
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId /*group*/) override {
     return machine.ready_key_reports().take_reports_up_to(applied_);
   }
   [[nodiscard]] bool start_tracking_changed_keys(GroupId /*group*/) override {
-    return machine.change_reports().enable_reporting();
+    return machine.changed_key_reports().try_enable_reporting();
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId /*group*/) override {
-    return machine.change_reports().take_reports_up_to(applied_);
+    return machine.changed_key_reports().take_reports_up_to(applied_);
   }
   void stop_tracking_changed_keys(GroupId /*group*/) override {
-    machine.change_reports().disable_reporting();
+    machine.changed_key_reports().disable_reporting();
   }
   [[nodiscard]] ChangedUsers take_changed_users() override {
-    return machine.user_changes().take_changes();
+    return machine.user_change_queue().take_changes();
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId /*group*/) const override { return map; }
-  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId /*group*/) const override {
-    return machine.database_numbers();
+  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
+      GroupId /*group*/) const override {
+    return machine.database_storage_numbers();
   }
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId /*group*/) override {
     return &machine.key_access_times();
@@ -102,8 +103,8 @@ class MachineStore final : public FakeStore, public KeyChangeReports {
     work(map);
   }
   void post(std::function<void()> work) override { work(); }
-  [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> /*slot*/,
-                                         Refusal refused, bool /*by_tls*/) const override {
+  [[nodiscard]] std::string format_refusal_error(GroupId /*group*/, std::optional<Slot> /*slot*/,
+                                                 Refusal refused, bool /*by_tls*/) const override {
     const bool moves = refused == Refusal::kNotLeader || refused == Refusal::kNoQuorum;
     return moves ? "MOVED 2" : "ERR outcome unknown";
   }

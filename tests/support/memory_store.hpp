@@ -99,7 +99,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     std::function<void(CallReply)> done;
   };
 
-  [[nodiscard]] const RoutingTable& routing() const override { return shards; }
+  [[nodiscard]] const RoutingTable& routing_table() const override { return shards; }
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (refusal) {
       waiter.on_failed(*refusal);
@@ -121,7 +121,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     if (refusal) return waiter.on_failed(*refusal);
     reads.push_back({group, after.index, &waiter});
   }
-  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
+  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
     return forwards_what_is_not_redirected && !follows_moved;
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId) const override { return memory; }
@@ -133,11 +133,11 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   [[nodiscard]] ClusterVersion cluster_version() const override { return version; }
   [[nodiscard]] bool all_nodes_have_lua() const override { return has_lua; }
   void post(std::function<void()> work) override { posted.push_back(std::move(work)); }
-  void run_on_shard_change(GroupId, std::function<void()> work) override {
+  void run_on_shard_change_or_tick(GroupId, std::function<void()> work) override {
     awaiting.push_back(std::move(work));
   }
-  [[nodiscard]] std::string refusal_text(GroupId /*group*/, std::optional<Slot> slot,
-                                         Refusal refused, bool /*by_tls*/) const override {
+  [[nodiscard]] std::string format_refusal_error(GroupId /*group*/, std::optional<Slot> slot,
+                                                 Refusal refused, bool /*by_tls*/) const override {
     return "REFUSED " + std::to_string(slot.value_or(0)) + " " +
            std::to_string(static_cast<int>(refused));
   }
@@ -150,7 +150,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     administered.push_back({request, std::move(done)});
   }
 
-  [[nodiscard]] BackupSource& backups() override { return *this; }
+  [[nodiscard]] BackupSource& backup_source() override { return *this; }
   void begin_backup(const std::function<void(Result<StartedBackup>)>& done) override {
     backups_to_begin.push_back(done);
   }
@@ -177,7 +177,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   }
   void fail_next(Refusal refused) { take(proposed).waiter->on_failed(refused); }
   // The oldest read may look now.
-  void read_next() { take(reads).waiter->on_readable(); }
+  void read_next() { take(reads).waiter->on_read_allowed(); }
   // The cluster answers the oldest administration.
   void finish_admin(const CallReply& reply) { take(administered).done(reply); }
   void begin_next_backup(std::uint64_t id) { take(backups_to_begin)(StartedBackup{id, {}}); }

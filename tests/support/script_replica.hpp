@@ -58,10 +58,10 @@ class ScriptReplica {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp2);
     ReadScratch scratch;
-    ReadCall call{from, args, 0, scratch, ReadTimes{1'000'000, 1'000'000}};
-    call.first_key = kNoKeyPosition;
+    ReadCall call{from, args, 0, scratch, ExpiryCheckTimes{1'000'000, 1'000'000}};
+    call.first_key_position = kNoKeyPosition;
     call.budget = {1000, 1 << 20, true};
-    call.database_numbers = &machine.database_numbers();
+    call.database_storage_numbers = &machine.database_storage_numbers();
     const Lookup lookup = kv::find(args)->read(call, reply);
     if ((lookup == Lookup::kFound) == out.empty()) throw std::runtime_error("half a reply");
     return out;

@@ -16,7 +16,7 @@ struct Answer final : Waiter {
     REQUIRE(is_open());
     outcome = its;
   }
-  void on_readable() override {}
+  void on_read_allowed() override {}
   void on_failed(Refusal its) override {
     REQUIRE(is_open());
     refusal = its;
@@ -91,10 +91,10 @@ class ShardStore final : public FakeStore, public NodeClock {
   }
 
   [[nodiscard]] std::uint64_t now_ms() const override { return now_ms_; }
-  [[nodiscard]] std::uint64_t wall_ms() const override { return now_ms_; }
+  [[nodiscard]] std::uint64_t wall_clock_ms() const override { return now_ms_; }
   [[nodiscard]] std::chrono::steady_clock::time_point steady_now() const override { return {}; }
 
-  [[nodiscard]] const RoutingTable& routing() const override { return routing_; }
+  [[nodiscard]] const RoutingTable& routing_table() const override { return routing_; }
   [[nodiscard]] std::optional<bool> is_leader_of(GroupId) const override { return is_leader; }
   [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
     return groups_[group.value].machine.access_state();
@@ -105,7 +105,7 @@ class ShardStore final : public FakeStore, public NodeClock {
   }
   [[nodiscard]] bool can_read_now(GroupId, WriteTicket, bool) override { return true; }
   void notify_when_readable(GroupId, WriteTicket, bool, Waiter& waiter) override {
-    waiter.on_readable();
+    waiter.on_read_allowed();
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
     return groups_[group.value].map;
@@ -115,20 +115,20 @@ class ShardStore final : public FakeStore, public NodeClock {
     work(ScannedMap(groups_[group.value].map));
   }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
-  [[nodiscard]] std::string refusal_text(GroupId, std::optional<Slot>, Refusal,
-                                         bool) const override {
+  [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot>, Refusal,
+                                                 bool) const override {
     return "ERR";
   }
   [[nodiscard]] bool is_disk_full(GroupId) const override { return false; }
   void send_admin_request(AdminRequest, std::function<void(CallReply)>) override {}
 
   void set_keys(GroupId id, const KeySet& keys) {
-    ShardMap map = routing_.map();
+    ShardMap map = routing_.shard_map();
     move_plans::set_shard_keys(map, id, keys, 0);
     routing_ = RoutingTable(map);
   }
   void abandon(GroupId id) {
-    ShardMap map = routing_.map();
+    ShardMap map = routing_.shard_map();
     std::ranges::find(map.shards, id, &GroupInfo::id)->is_abandoned = true;
     ++map.routing_epoch;
     routing_ = RoutingTable(map);

@@ -41,7 +41,7 @@ inline std::vector<rocksdb::ColumnFamilyDescriptor> fixed_families(const StoreOp
   std::vector<rocksdb::ColumnFamilyDescriptor> families;
   for (const char* name : store_detail::kColumnFamilyNames) {
     const auto family = static_cast<store_detail::ColumnFamilyIndex>(families.size());
-    families.emplace_back(name, store_detail::family_options(family, options, cache));
+    families.emplace_back(name, store_detail::make_family_options(family, options, cache));
   }
   return families;
 }
@@ -65,14 +65,14 @@ class Listener final : public StoreEvents {
       outcomes_.insert(outcomes_.end(), outcomes.begin(), outcomes.end());
     });
   }
-  void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
-                  std::vector<raft::Entry> entries) override {
+  void on_entries_fetched(GroupId group, NodeId peer, Term prev_log_term,
+                          std::vector<raft::Entry> entries) override {
     note([&] { fetched_.push_back({group, peer, prev_log_term, std::move(entries)}); });
   }
   void on_log_cut(GroupId group, Index first_index) override {
     note([&] { cuts_[group].push_back(first_index); });
   }
-  void on_installed(GroupId group, const MachineState& state) override {
+  void on_snapshot_installed(GroupId group, const MachineState& state) override {
     note([&] { installed_[group].push_back(state); });
   }
   void on_storage_failed(std::string what) override {
@@ -221,12 +221,12 @@ class CountingMachine final : public StateMachine {
       const std::uint64_t next = (count.empty() ? 0 : std::stoull(count)) + 1;
       batch.put("count", std::to_string(next));
       outcomes.push_back({Outcome::Kind::kInteger, static_cast<std::int64_t>(next)});
-      batch.put(kSystemStateKey, codec::encode(MachineState{entry.index, entry.term}));
+      batch.put(kSystemAppliedStateKey, codec::encode(MachineState{entry.index, entry.term}));
     }
     return outcomes;
   }
   Result<MachineState> restore(const OrderedMap& map) override {
-    return detail::read_machine_state(map, kSystemStateKey);
+    return detail::read_machine_state(map, kSystemAppliedStateKey);
   }
 };
 
@@ -324,10 +324,10 @@ void with_database(rocksdb::Env& env, Use use) {
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   std::unique_ptr<rocksdb::DB> db;
   const auto open = [&](auto* opened) {
-    return rocksdb::DB::Open(store_detail::database_options(options), "/data/rocksdb",
+    return rocksdb::DB::Open(store_detail::make_db_options(options), "/data/rocksdb",
                              fixed_families(options), &handles, opened);
   };
-  REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
+  REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
   use(*db, handles);
   for (auto* handle : handles) CHECK(db->DestroyColumnFamilyHandle(handle).ok());
 }

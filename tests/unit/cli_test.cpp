@@ -183,7 +183,7 @@ std::string answer_of(Host& host, const Words& words) {
   const std::vector<std::string_view> args(words.begin(), words.end());
   resp::append_command(request, args);
   CHECK(connection.process_input(request) == request.size());
-  return connection.output();
+  return connection.peek_output();
 }
 
 GroupStatus group(std::uint64_t id, raft::Role role, std::uint64_t commit, std::uint64_t applied) {
@@ -253,7 +253,7 @@ TEST_CASE("seshat join is the daemon with --join", "[cli]") {
 TEST_CASE("what is given to a subcommand arrives", "[cli]") {
   const auto options = parsed("leave", {"--addr=h:1", "3", "--force", "--json", "--timeout", "2"});
   REQUIRE(options);
-  CHECK(options->argument == "3");
+  CHECK(options->positional_argument == "3");
   CHECK(options->address == HostPort{"h", 1});
   CHECK(options->force);
   CHECK(options->json);
@@ -288,11 +288,11 @@ TEST_CASE("what is given to backup and restore arrives", "[cli]") {
   REQUIRE(regular);
   CHECK(regular->backup_interval_secs == 5400);
   CHECK(regular->backups_to_keep == 24);
-  CHECK(regular->argument == "folder");
+  CHECK(regular->positional_argument == "folder");
   const auto check = parsed("backup", {"verify", "verify"});
   REQUIRE(check);
-  CHECK((check->verify && check->argument == "verify"));
-  CHECK(parsed("backup", {"-"})->argument == "-");
+  CHECK((check->verify && check->positional_argument == "verify"));
+  CHECK(parsed("backup", {"-"})->positional_argument == "-");
   const auto into = parsed("restore", {"file", "--into", "h:1", "--force"});
   REQUIRE(into);
   CHECK((into->targets_running_cluster && into->force && into->address == HostPort{"h", 1}));
@@ -481,8 +481,8 @@ TEST_CASE("every subcommand explains itself, and --help of the daemon lists it",
     const Run help = run({name, "--help"});
     CHECK(help.code == cli::kDone);
     CHECK_THAT(help.out, StartsWith("usage: seshat " + name));
-    CHECK_THAT(cli::subcommand_list_help(), ContainsSubstring("\n  " + name + " "));
-    if (!subcommand.command.empty())
+    CHECK_THAT(cli::format_subcommand_list(), ContainsSubstring("\n  " + name + " "));
+    if (!subcommand.resp_command.empty())
       CHECK_THAT(help.out, ContainsSubstring("Exit codes:\n  0  done"));
     std::istringstream lines(help.out);
     for (std::string line; std::getline(lines, line);) CHECK(line.size() <= 100);
@@ -685,8 +685,8 @@ TEST_CASE("no cell breaks a table, an answer of another shape no program", "[cli
   for (const std::string_view reply : {"*1\r\n:1\r\n", "*1\r\n%1\r\n:1\r\n:2\r\n", "+OK\r\n",
                                        "*2\r\n*0\r\n_\r\n", "*1\r\n*1\r\n$5\r\ngroup\r\n"}) {
     const resp::Value value = value_of(reply);
-    CHECK_FALSE(cli::members_table(value).empty());
-    CHECK_FALSE(cli::status_table(value, false).empty());
+    CHECK_FALSE(cli::format_members_table(value).empty());
+    CHECK_FALSE(cli::format_status_table(value, false).empty());
     std::string json;
     cli::append_json(json, value);
     CHECK_FALSE(json.empty());
@@ -694,16 +694,16 @@ TEST_CASE("no cell breaks a table, an answer of another shape no program", "[cli
 }
 
 TEST_CASE("sizes and times are for people", "[cli]") {
-  CHECK(cli::size_text(0) == "0B");
-  CHECK(cli::size_text(999) == "999B");
-  CHECK(cli::size_text(1000) == "1.0kB");
-  CHECK(cli::size_text(999'999) == "999.9kB");
-  CHECK(cli::size_text(1'000'000) == "1.0MB");
-  CHECK(cli::size_text(123'456'789'000) == "123.4GB");
-  CHECK(cli::size_text(UINT64_MAX) == "18446.7PB");
-  CHECK(cli::time_text(0).empty());
-  CHECK(cli::time_text(1'795'305'181'999) == "2026-11-21T23:53:01Z");
-  CHECK(cli::time_text(UINT64_MAX).empty());
+  CHECK(cli::format_byte_size(0) == "0B");
+  CHECK(cli::format_byte_size(999) == "999B");
+  CHECK(cli::format_byte_size(1000) == "1.0kB");
+  CHECK(cli::format_byte_size(999'999) == "999.9kB");
+  CHECK(cli::format_byte_size(1'000'000) == "1.0MB");
+  CHECK(cli::format_byte_size(123'456'789'000) == "123.4GB");
+  CHECK(cli::format_byte_size(UINT64_MAX) == "18446.7PB");
+  CHECK(cli::format_iso8601_time(0).empty());
+  CHECK(cli::format_iso8601_time(1'795'305'181'999) == "2026-11-21T23:53:01Z");
+  CHECK(cli::format_iso8601_time(UINT64_MAX).empty());
 }
 
 TEST_CASE("JSON stays valid whatever a node sends", "[cli]") {

@@ -26,9 +26,9 @@ namespace seshat::config_test {
 using seshat::Arguments;
 using seshat::CommandLine;
 using seshat::Config;
+using seshat::ConfigDiagnostic;
 using seshat::Environment;
 using seshat::HostPort;
-using seshat::Problem;
 using seshat::config::SettingDefinition;
 using seshat::config::SettingType;
 using seshat::config::Value;
@@ -46,23 +46,23 @@ CommandLine load(const std::string& toml, Arguments flags = {}, const Environmen
   flags.insert(flags.begin(), {"--config", file});
   CommandLine line = seshat::parse_command_line(flags, variables);
   for (auto* list : {&line.problems, &line.warnings}) {
-    for (Problem& problem : *list) {
+    for (ConfigDiagnostic& problem : *list) {
       if (problem.source == file) problem.source = "seshat.toml";
     }
   }
   return line;
 }
 
-std::string lines_of(const std::vector<Problem>& problems) {
+std::string lines_of(const std::vector<ConfigDiagnostic>& problems) {
   std::string text;
-  for (const Problem& problem : problems) text += problem.text() + "\n";
+  for (const ConfigDiagnostic& problem : problems) text += problem.text() + "\n";
   return text;
 }
 
 // The messages of a refused file, one a line.
 std::string refusal(const std::string& toml) {
   const CommandLine line = load(toml);
-  CHECK(line.action == (line.problems.empty() ? Action::kRun : Action::kRefuse));
+  CHECK(line.action == (line.problems.empty() ? Action::kRun : Action::kReportErrors));
   return lines_of(line.problems);
 }
 
@@ -195,7 +195,7 @@ TEST_CASE("each integer takes both ends of its range and nothing beyond, from ev
   for (const SettingDefinition& key : seshat::config::setting_definitions()) {
     if (key.type != SettingType::kInteger) continue;
     const std::string path(key.path);
-    const std::string wanted = "must be " + seshat::config::valid_values_text(key);
+    const std::string wanted = "must be " + seshat::config::describe_valid_values(key);
     const auto complaints = [&](std::int64_t number) {
       const std::string text = std::to_string(number);
       const std::string name(key.name());
@@ -336,8 +336,8 @@ TEST_CASE("other programs' variables are left alone; a misspelled key of ours wa
 
 TEST_CASE("environ becomes a map; what has no '=' is skipped, the first '=' divides") {
   const std::array<const char*, 4> variables = {"A=1", "B=2=3", "nonsense", nullptr};
-  CHECK(seshat::environment_of(variables.data()) == Environment{{"A", "1"}, {"B", "2=3"}});
-  CHECK(seshat::environment_of(nullptr).empty());
+  CHECK(seshat::parse_environment(variables.data()) == Environment{{"A", "1"}, {"B", "2=3"}});
+  CHECK(seshat::parse_environment(nullptr).empty());
 }
 
 // ---- What the command line asks for ----------------------------------------------------------
@@ -352,7 +352,8 @@ TEST_CASE("--help and --version win over everything, also over problems") {
 
 TEST_CASE("--check-config validates all sources") {
   CHECK(seshat::parse_command_line({"--check-config"}, {}).action == Action::kCheckConfig);
-  CHECK(seshat::parse_command_line({"--check-config", "--id=0"}, {}).action == Action::kRefuse);
+  CHECK(seshat::parse_command_line({"--check-config", "--id=0"}, {}).action ==
+        Action::kReportErrors);
 }
 
 TEST_CASE("a flag of Redis, and a text without quotes, get a hint") {
@@ -583,15 +584,15 @@ TEST_CASE("a message shows what came from outside on one line") {
 // ---- Addresses -------------------------------------------------------------------------------
 
 TEST_CASE("an address is host:port, and IPv6 stands in brackets") {
-  using seshat::split_address;
-  CHECK(split_address("127.0.0.1:6379") == HostPort{"127.0.0.1", 6379});
-  CHECK(split_address("kv-store_1.example.org:1") == HostPort{"kv-store_1.example.org", 1});
-  CHECK(split_address("[::1]:65535") == HostPort{"::1", 65535});
-  CHECK(split_address("[fe80::1%eth0]:7379") == HostPort{"fe80::1%eth0", 7379});
+  using seshat::split_host_port;
+  CHECK(split_host_port("127.0.0.1:6379") == HostPort{"127.0.0.1", 6379});
+  CHECK(split_host_port("kv-store_1.example.org:1") == HostPort{"kv-store_1.example.org", 1});
+  CHECK(split_host_port("[::1]:65535") == HostPort{"::1", 65535});
+  CHECK(split_host_port("[fe80::1%eth0]:7379") == HostPort{"fe80::1%eth0", 7379});
   for (const std::string address : {"127.0.0.1:6379", "h:1", "[::1]:65535"}) {
-    const auto parts = split_address(address);
+    const auto parts = split_host_port(address);
     REQUIRE(parts);
-    CHECK(seshat::join_address(parts->host, parts->port) == address);
+    CHECK(seshat::join_host_port(parts->host, parts->port) == address);
   }
 }
 
@@ -601,8 +602,8 @@ TEST_CASE("what is no address is refused") {
       "h:1 ", "h:0x10", "::1:6379", "[::1]", "[::1]6379", "[]:1", "[h]:1", "[::1%]:1", "[::1%\n]:1",
       "a b:1", "a/b:1", "http://h:1", "1.2.3:1", "1.2.3.256:1", "1.2.3.4.5:1", "1..2.3:1", "a\n:1");
   CAPTURE(address);
-  CHECK_FALSE(seshat::split_address(address));
-  CHECK_FALSE(seshat::split_address(std::string(300, 'a') + ":1"));
+  CHECK_FALSE(seshat::split_host_port(address));
+  CHECK_FALSE(seshat::split_host_port(std::string(300, 'a') + ":1"));
 }
 
 TEST_CASE("wildcard and loopback hosts are known in their longer spellings") {
@@ -1125,8 +1126,8 @@ TEST_CASE("shares that an older configuration sets are lowered where they do not
   config.storage.memory_mb = 512;
   config.storage.block_cache_mb = 256;
   config.limits.max_memory_per_raft_log_mb = 512;
-  const seshat::config::GivenKeys given = {"storage.block_cache_mb",
-                                           "limits.max_memory_per_raft_log_mb"};
+  const seshat::config::ExplicitlySetKeys given = {"storage.block_cache_mb",
+                                                   "limits.max_memory_per_raft_log_mb"};
   const auto lowered = seshat::config::derive_memory_settings(config, given);
   REQUIRE(lowered.size() == 2);
   CHECK_THAT(lowered[1].what, ContainsSubstring("60 MB are used"));

@@ -65,9 +65,9 @@ TEST_CASE("a scanner finds the same messages however the stream is split", "[pgw
     std::string found;
     for (std::size_t at = 0; at < stream.size(); at += step) {
       for (std::string_view part = std::string_view(stream).substr(at, step);
-           scanner.read_next_message(part);) {
-        found +=
-            scanner.type() + std::string(scanner.body()) + (scanner.is_truncated() ? "...," : ",");
+           scanner.try_read_next_message(part);) {
+        found += scanner.type() + std::string(scanner.body()) +
+                 (scanner.is_body_truncated() ? "...," : ",");
       }
     }
     CHECK(found == "Da lo...,1,ZI,");

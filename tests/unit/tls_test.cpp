@@ -107,8 +107,8 @@ void talk(Side& client, Side& server, std::size_t step = 100'000) {
 
 TEST_CASE("two sides agree, whatever the pieces are that their bytes come in", "[tls]") {
   const Directory dir;
-  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kYes);
-  const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
+  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kRequired);
+  const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kRequired);
   const std::size_t step = GENERATE(1, 7, 100'000);
   Side server(of_server);
   Side client(of_client, "localhost");
@@ -131,8 +131,8 @@ TEST_CASE("two sides agree, whatever the pieces are that their bytes come in", "
 
 TEST_CASE("what came may lie where what it says is put", "[tls]") {
   const Directory dir;
-  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kNo);
-  const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
+  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kNone);
+  const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kRequired);
   Side server(of_server);
   Side client(of_client);
   talk(client, server);
@@ -154,7 +154,7 @@ TEST_CASE("what came may lie where what it says is put", "[tls]") {
 
 TEST_CASE("what breaks TLS ends it, with a reason for people", "[tls]") {
   const Directory dir;
-  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kYes);
+  const Context of_server = context(dir.files(), Role::kServer, PeerVerification::kRequired);
   Side server(of_server);
   SECTION("bytes as they are") {
     CHECK(server.take("*1\r\n$4\r\nPING\r\n") == Session::Status::kFailed);
@@ -167,7 +167,7 @@ TEST_CASE("what breaks TLS ends it, with a reason for people", "[tls]") {
   SECTION("no certificate") {
     PemFiles none = dir.files();
     none.certificate.path = none.private_key.path = "";
-    const Context of_client = context(none, Role::kClient, PeerVerification::kYes);
+    const Context of_client = context(none, Role::kClient, PeerVerification::kRequired);
     Side client(of_client);
     talk(client, server);
     CHECK(server.status == Session::Status::kFailed);
@@ -175,13 +175,14 @@ TEST_CASE("what breaks TLS ends it, with a reason for people", "[tls]") {
     CHECK(client.status == Session::Status::kFailed);
   }
   SECTION("a certificate of somebody else") {
-    const Context of_client = context(dir.other_files(), Role::kClient, PeerVerification::kYes);
+    const Context of_client =
+        context(dir.other_files(), Role::kClient, PeerVerification::kRequired);
     Side client(of_client);
     talk(client, server);
     CHECK_THAT(server.session.failure_reason(), StartsWith("its certificate was refused: self"));
   }
   SECTION("another host") {
-    const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
+    const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kRequired);
     Side client(of_client, GENERATE(as<std::string>(), "elsewhere", "127.0.0.1"));
     talk(client, server);
     CHECK(client.status == Session::Status::kFailed);
@@ -189,7 +190,7 @@ TEST_CASE("what breaks TLS ends it, with a reason for people", "[tls]") {
     CHECK(!server.session.is_established());
   }
   SECTION("a changed byte") {
-    const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kYes);
+    const Context of_client = context(dir.files(), Role::kClient, PeerVerification::kRequired);
     Side client(of_client);
     talk(client, server);
     std::string bytes = client.sealed("hello");
@@ -207,28 +208,32 @@ TEST_CASE("files that are of no use are named, with what is wrong", "[tls]") {
   const Directory dir;
   const auto fault = [](const PemFiles& files) {
     Context loaded;
-    return loaded.load(files, Role::kServer, PeerVerification::kYes).value_or(PemFileProblem{});
+    return loaded.load(files, Role::kServer, PeerVerification::kRequired)
+        .value_or(PemFileProblem{});
   };
   PemFiles files = dir.files();
   CHECK(fault(files).setting_name.empty());
   files.private_key.path = dir.write("b.key", kOtherKey);
   CHECK(fault(files).setting_name == "key");
-  CHECK(fault(files).what == "is not the key of the certificate in " + files.certificate.path);
+  CHECK(fault(files).description ==
+        "is not the key of the certificate in " + files.certificate.path);
   files.private_key.path = dir.write("empty", "");
-  CHECK(fault(files).what == "can't be read: it is empty");
+  CHECK(fault(files).description == "can't be read: it is empty");
   files = dir.files();
   files.ca_certificates.path = dir.write("text", "text");
   CHECK(fault(files).setting_name == "ca");
-  CHECK_THAT(fault(files).what, StartsWith("must be certificates of authorities in PEM form"));
+  CHECK_THAT(fault(files).description,
+             StartsWith("must be certificates of authorities in PEM form"));
   files.ca_certificates.path = "/nowhere";
-  CHECK(fault(files).what == "can't be read: No such file or directory");
+  CHECK(fault(files).description == "can't be read: No such file or directory");
 }
 
 TEST_CASE("a certificate that its authority has not signed is known before others see it",
           "[tls]") {
   const Directory dir;
-  CHECK(!context(dir.files(), Role::kServer, PeerVerification::kYes).why_not_signed_by_authority());
-  CHECK(context(dir.other_files(), Role::kServer, PeerVerification::kYes)
+  CHECK(!context(dir.files(), Role::kServer, PeerVerification::kRequired)
+             .why_not_signed_by_authority());
+  CHECK(context(dir.other_files(), Role::kServer, PeerVerification::kRequired)
             .why_not_signed_by_authority());
 }
 
@@ -240,9 +245,10 @@ TEST_CASE("a certificate that its authority has not signed is known before other
 
 TEST_CASE("without OpenSSL nothing is loaded, and that is said", "[tls]") {
   seshat::tls::Context context;
-  const auto fault = context.load({}, seshat::tls::Role::kServer, seshat::tls::Verify::kNo);
+  const auto fault =
+      context.load({}, seshat::tls::Role::kServer, seshat::tls::PeerVerification::kNone);
   REQUIRE(fault);
-  CHECK_THAT(fault->what, StartsWith("this program was built without TLS"));
+  CHECK_THAT(fault->description, StartsWith("this program was built without TLS"));
 }
 
 #endif

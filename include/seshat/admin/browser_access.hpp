@@ -56,7 +56,7 @@ class AccessTokens {
 
   // Derives `signing_key_` from `password`, unless that was done already. Returns false if the
   // password is empty or GnuTLS fails.
-  [[nodiscard]] bool derive_key(const std::string& password);
+  [[nodiscard]] bool try_derive_signing_key(const std::string& password);
   // Returns the HMAC-SHA256 of a token's expiry time as hex digits, or "" if GnuTLS fails.
   [[nodiscard]] std::string signature(std::string_view expiry) const;
 
@@ -65,7 +65,7 @@ class AccessTokens {
 };
 
 inline std::string AccessTokens::issue(const std::string& password, std::uint64_t now_secs) {
-  if (!derive_key(password)) return {};
+  if (!try_derive_signing_key(password)) return {};
   const std::string expiry = std::to_string(now_secs + kTokenLifetimeSecs);
   const std::string expiry_signature = signature(expiry);
   return expiry_signature.empty() ? std::string() : expiry + "." + expiry_signature;
@@ -76,7 +76,7 @@ inline std::string AccessTokens::issue(const std::string& password, std::uint64_
 inline bool AccessTokens::is_valid(std::string_view token, const std::string& password,
                                    std::uint64_t now_secs) {
   const std::size_t dot = token.find('.');
-  if (dot == std::string_view::npos || !derive_key(password)) return false;
+  if (dot == std::string_view::npos || !try_derive_signing_key(password)) return false;
   const std::string_view expiry = token.substr(0, dot);
   const std::string wanted = signature(expiry);
   if (wanted.empty() || !constant_time_equals(token.substr(dot + 1), wanted)) return false;
@@ -84,7 +84,7 @@ inline bool AccessTokens::is_valid(std::string_view token, const std::string& pa
   return expires_at_secs && now_secs <= *expires_at_secs + kMaxClockSkewSecs;
 }
 
-inline bool AccessTokens::derive_key(const std::string& password) {
+inline bool AccessTokens::try_derive_signing_key(const std::string& password) {
   if (password == password_) return !password.empty();
   const auto datum = [](std::string_view text) {
     return gnutls_datum_t{

@@ -127,7 +127,7 @@ class EventStreams {
     } else {
       return;
     }
-    resume_all();
+    resume_suspended_streams();
   }
 
   [[nodiscard]] std::optional<Clock::time_point> next_delivery_time() const {
@@ -137,12 +137,12 @@ class EventStreams {
 
   // Sets the deadline of every stream to now, so that the server disconnects them.
   void expire_all_streams() {
-    resume_all();
+    resume_suspended_streams();
     for (Stream& stream : streams_) stream.deadline = Clock::now();
   }
 
   // Resumes all suspended connections. libmicrohttpd requires this before its daemon stops.
-  void resume_all() {
+  void resume_suspended_streams() {
     for (Stream& stream : streams_) {
       if (std::exchange(stream.is_suspended, false)) MHD_resume_connection(stream.connection);
     }
@@ -226,7 +226,7 @@ class HttpServer final : public HttpEndpoint {
     if (thread_.joinable()) thread_.join();
     for (const Client* client : clients_awaiting_metrics_)
       MHD_resume_connection(client->connection);
-    streams_.resume_all();
+    streams_.resume_suspended_streams();
     if (daemon_ != nullptr) MHD_stop_daemon(daemon_);
     if (wake_fd_ >= 0) ::close(wake_fd_);
   }
@@ -258,7 +258,7 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void record_loop_activity(std::uint64_t now_ms) override {
-    loop_ran_at_ms_.store(now_ms, std::memory_order_relaxed);
+    last_loop_activity_at_ms_.store(now_ms, std::memory_order_relaxed);
   }
 
   void set_password(std::string password) override {
@@ -273,7 +273,7 @@ class HttpServer final : public HttpEndpoint {
     access_rules_.member_addresses = std::move(addresses);
   }
 
-  void set_tls(HttpsFiles tls) override {
+  void set_tls_files(HttpsCredentials tls) override {
     {
       const std::lock_guard lock(mutex_);
       new_tls_files_ = std::move(tls);
@@ -337,7 +337,7 @@ class HttpServer final : public HttpEndpoint {
                            "(ulimit -n)?"};
   }
 
-  // Restarts libmicrohttpd if set_tls() has supplied new TLS files. The caller of set_tls() has
+  // Restarts libmicrohttpd if set_tls_files() has supplied new TLS files. The caller of set_tls_files() has
   // validated the files. If the restart fails anyway, the endpoint stops.
   void apply_new_tls_files() {
     {
@@ -349,7 +349,7 @@ class HttpServer final : public HttpEndpoint {
     for (const Client* client : clients_awaiting_metrics_)
       MHD_resume_connection(client->connection);
     clients_awaiting_metrics_.clear();
-    streams_.resume_all();
+    streams_.resume_suspended_streams();
     listener_fd_ = MHD_quiesce_daemon(daemon_);
     MHD_stop_daemon(daemon_);
     if (start_daemon()) return;
@@ -360,7 +360,7 @@ class HttpServer final : public HttpEndpoint {
   void run() {
     name_this_thread("seshat-http");
     while (!is_stopping_) {
-      const bool has_waited = wait_for_activity();
+      const bool has_waited = try_wait_for_activity();
       apply_new_tls_files();
       if (is_stopping_) return;
       take_published_metrics();
@@ -377,7 +377,7 @@ class HttpServer final : public HttpEndpoint {
 
   // Waits for socket activity, wake() or a deadline. Without epoll, it returns false at once; the
   // caller must then wait inside libmicrohttpd, and notices wake() a little later.
-  [[nodiscard]] bool wait_for_activity() {
+  [[nodiscard]] bool try_wait_for_activity() {
 #if __has_include(<sys/eventfd.h>)
     const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
     if (epoll == nullptr || epoll->epoll_fd < 0 || wake_fd_ < 0) return false;
@@ -559,7 +559,7 @@ class HttpServer final : public HttpEndpoint {
     if (page != nullptr && page->is_event_stream() && !token.empty()) {
       request.has_valid_token = access_tokens_.is_valid(token, access.password, now_secs());
     }
-    if (const std::optional<PageResponse> refusal = check_request(request, page, access)) {
+    if (const std::optional<PageResponse> refusal = check_page_access(request, page, access)) {
       return queue_response(client, make_response(*refusal, pages::kTextContentType));
     }
     if (page->required_input != Page::RequiredInput::kMetrics) {
@@ -606,7 +606,7 @@ class HttpServer final : public HttpEndpoint {
   [[nodiscard]] const Response& render_with_metrics(const Page& page, bool has_metrics) {
     PageContext view;
     view.metrics = has_metrics ? latest_metrics_.metrics.get() : nullptr;
-    view.has_started = loop_ran_at_ms_.load(std::memory_order_relaxed) != 0;
+    view.has_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_metrics) {
       return no_metrics_response_ = make_response(page.render(view), page.content_type);
     }
@@ -619,8 +619,8 @@ class HttpServer final : public HttpEndpoint {
 
   [[nodiscard]] Response render_without_metrics(const Page& page, const HttpAccessRules& access) {
     PageContext view;
-    const std::uint64_t loop_ran_at_ms = loop_ran_at_ms_.load(std::memory_order_relaxed);
-    view.has_started = loop_ran_at_ms != 0;
+    const std::uint64_t loop_ran_at_ms = last_loop_activity_at_ms_.load(std::memory_order_relaxed);
+    view.has_loop_started = loop_ran_at_ms != 0;
     view.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
     if (page.required_input == Page::RequiredInput::kToken && !access.password.empty()) {
       view.token = access_tokens_.issue(access.password, now_secs());
@@ -662,7 +662,7 @@ class HttpServer final : public HttpEndpoint {
     add_header(response, "Connection", "close");
   }
 
-  // Adds the CORS headers that let `origin` read the response. check_request() has checked the
+  // Adds the CORS headers that let `origin` read the response. check_page_access() has checked the
   // origin. Browsers count client certificates as credentials, so Allow-Credentials is needed as
   // well.
   static void add_cors_headers(const Response& response, std::string_view origin) {
@@ -680,16 +680,16 @@ class HttpServer final : public HttpEndpoint {
   std::thread thread_;
   std::atomic<bool> is_stopping_{false};
   std::atomic<bool> has_new_password_{false};
-  std::atomic<std::uint64_t> loop_ran_at_ms_{0};  // 0: the event loop has not started yet
+  std::atomic<std::uint64_t> last_loop_activity_at_ms_{0};  // 0: the event loop has not started yet
 
   std::mutex mutex_;  // guards the next three members
   HttpAccessRules access_rules_;
   // Newly published metrics that have not been moved to `latest_metrics_` yet.
   PublishedMetrics incoming_metrics_;
-  std::optional<HttpsFiles> new_tls_files_;
+  std::optional<HttpsCredentials> new_tls_files_;
 
   // Only the server's thread uses the members below.
-  HttpsFiles tls_files_;
+  HttpsCredentials tls_files_;
   BootClock clock_;
   std::list<Client> clients_;
   UnauthenticatedConnections evictable_clients_;  // excludes streams and disconnected clients
@@ -705,7 +705,7 @@ class HttpServer final : public HttpEndpoint {
 };
 
 template <class>
-Result<std::unique_ptr<HttpEndpoint>> open_http(HttpEndpoint::Options options) {
+Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options options) {
   auto server = std::make_unique<HttpServer>(std::move(options));
   if (Result<void> started = server->start(); !started) return started.error();
   return std::unique_ptr<HttpEndpoint>(std::move(server));
@@ -714,7 +714,7 @@ Result<std::unique_ptr<HttpEndpoint>> open_http(HttpEndpoint::Options options) {
 #else
 
 template <class>
-Result<std::unique_ptr<HttpEndpoint>> open_http(HttpEndpoint::Options) {
+Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options) {
   return Error{"this seshat was built without libmicrohttpd"};
 }
 

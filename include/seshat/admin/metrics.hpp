@@ -93,7 +93,7 @@ inline constexpr std::size_t kMaxSeries = 5000;
 namespace admin_detail {
 
 // Appends a label value, escaping backslashes, quotes and newlines.
-inline void append_escaped(std::string& out, std::string_view text) {
+inline void append_escaped_label_value(std::string& out, std::string_view text) {
   for (const char c : text) {
     if (c == '\\' || c == '"') out += '\\';
     c == '\n' ? out += "\\n" : out += c;
@@ -171,7 +171,7 @@ class PrometheusWriter {
     const auto add = [&](std::string_view name, std::string_view text) {
       out_ += separator;
       out_.append(name).append("=\"");
-      append_escaped(out_, text);
+      append_escaped_label_value(out_, text);
       out_ += '"';
       separator = ',';
     };
@@ -221,8 +221,8 @@ struct LabeledMetrics {
 
 // Returns the `max_count` items with the largest `size`, plus the sum of the rest, labeled "other".
 template <class Metrics, class Size>
-std::vector<LabeledMetrics<Metrics>> keep_busiest(std::vector<LabeledMetrics<Metrics>> all,
-                                                  std::size_t max_count, Size size) {
+std::vector<LabeledMetrics<Metrics>> keep_busiest_and_sum_rest(
+    std::vector<LabeledMetrics<Metrics>> all, std::size_t max_count, Size size) {
   if (all.size() <= max_count) return all;
   std::ranges::stable_sort(all, std::greater(),
                            [&](const LabeledMetrics<Metrics>& one) { return size(one.metrics); });
@@ -234,18 +234,19 @@ std::vector<LabeledMetrics<Metrics>> keep_busiest(std::vector<LabeledMetrics<Met
 }
 
 // Writes a node's metrics in the Prometheus text format.
-class MetricsPage {
+class MetricsPageWriter {
  public:
-  MetricsPage(const ServerMetrics& metrics, std::string& out)
+  MetricsPageWriter(const ServerMetrics& metrics, std::string& out)
       : metrics_(metrics),
-        node_(metrics.node),
-        node_id_label_(std::to_string(node_.id.value)),
+        node_metrics_(metrics.node),
+        node_id_label_(std::to_string(node_metrics_.id.value)),
         writer_(out) {
-    for (const GroupMetrics& group : node_.groups) {
-      groups_.push_back({std::to_string(group.id.value), group});
+    for (const GroupMetrics& group : node_metrics_.groups) {
+      group_metrics_.push_back({std::to_string(group.id.value), group});
     }
-    groups_ = keep_busiest(std::move(groups_), kMaxLabeledGroups,
-                           [](const GroupMetrics& group) { return group.commit_index; });
+    group_metrics_ =
+        keep_busiest_and_sum_rest(std::move(group_metrics_), kMaxLabeledGroups,
+                                  [](const GroupMetrics& group) { return group.commit_index; });
   }
 
   void write() {
@@ -273,9 +274,9 @@ class MetricsPage {
                            &GroupMetrics::log_size_bytes);
     writer_.begin_metric("storage_num_keys", "gauge",
                          "Keys, including expired ones that were not removed yet");
-    for (const auto& [label, group] : groups_) {
+    for (const auto& [label, group] : group_metrics_) {
       if (label != "0")
-        writer_.write_sample({{"node_id", node_id_label_}, {"shard", label}}, group.keys);
+        writer_.write_sample({{"node_id", node_id_label_}, {"shard", label}}, group.key_count);
     }
   }
 
@@ -285,9 +286,9 @@ class MetricsPage {
     for (const CommandMetrics& command : metrics_.commands) {
       commands.push_back({std::string(command.name), command});
     }
-    commands =
-        keep_busiest(std::move(commands), kMaxLabeledCommands,
-                     [](const CommandMetrics& command) { return command.durations.count(); });
+    commands = keep_busiest_and_sum_rest(
+        std::move(commands), kMaxLabeledCommands,
+        [](const CommandMetrics& command) { return command.durations.count(); });
     writer_.begin_metric(
         "requests_total", "counter",
         "Answered requests; those refused before a command ran count as command=unknown");
@@ -315,40 +316,42 @@ class MetricsPage {
     write_counter("seshat_messages_delivered_total",
                   "Published messages, for each client that got one", metrics_.messages_delivered);
     write_counter("seshat_keys_expired_total",
-                  "Expired keys that this node has removed as the leader", node_.keys_expired);
+                  "Expired keys that this node has removed as the leader",
+                  node_metrics_.keys_expired);
   }
 
   void write_cluster_metrics() {
     write_gauge("cluster_nodes_healthy", "Members that this node reaches, and this node",
-                node_.reachable_members);
-    write_gauge("seshat_cluster_nodes", "Members of the cluster", node_.members);
-    write_gauge("cluster_shards_healthy", "Shards that have a leader", node_.shards_with_leader);
-    write_gauge("seshat_cluster_shards", "Shards that have keys", node_.shards);
+                node_metrics_.reachable_member_count);
+    write_gauge("seshat_cluster_nodes", "Members of the cluster", node_metrics_.member_count);
+    write_gauge("cluster_shards_healthy", "Shards that have a leader",
+                node_metrics_.shards_with_leader);
+    write_gauge("seshat_cluster_shards", "Shards that have keys", node_metrics_.shard_count);
     write_gauge("seshat_move_active", "1 while a reshard or a move of keys is under way",
-                node_.moves.is_active ? 1 : 0);
+                node_metrics_.move_status.is_active ? 1 : 0);
     write_gauge("seshat_move_waiting", "1 while it waits; seshat shards says why",
-                node_.moves.problem.empty() ? 0 : 1);
+                node_metrics_.move_status.problem.empty() ? 0 : 1);
     write_gauge("seshat_move_done_percent", "How many of its slots and databases have moved",
-                node_.moves.percent);
+                node_metrics_.move_status.percent);
     write_gauge("seshat_move_sent_bytes", "What its current step has copied",
-                node_.moves.sent_bytes);
+                node_metrics_.move_status.sent_bytes);
     write_gauge("seshat_prepared_transactions",
                 "Transactions over several shards that lock keys on this node",
-                node_.prepared_transactions);
+                node_metrics_.prepared_transactions);
     write_gauge("seshat_has_leader", "1 if this node knows a leader for each of its groups",
-                sum_over_groups(&GroupMetrics::has_leader) == node_.groups.size() ? 1 : 0);
+                sum_over_groups(&GroupMetrics::has_leader) == node_metrics_.groups.size() ? 1 : 0);
     write_counter("seshat_leader_changes_seen_total", "New leaders, of all groups together",
                   sum_over_groups(&GroupMetrics::leader_changes));
     write_counter("seshat_state_differences_total",
                   "How often other nodes had written other data than this node",
-                  node_.state_differences);
+                  node_metrics_.digest_mismatch_count);
     std::vector<LabeledMetrics<Histogram>> peers;
-    peers.reserve(node_.round_trips.size());
-    for (const auto& [peer, times] : node_.round_trips) {
+    peers.reserve(node_metrics_.round_trip_times.size());
+    for (const auto& [peer, times] : node_metrics_.round_trip_times) {
       peers.push_back({std::to_string(peer.value), times});
     }
-    peers = keep_busiest(std::move(peers), kMaxLabeledPeers,
-                         [](const Histogram& h) { return h.count(); });
+    peers = keep_busiest_and_sum_rest(std::move(peers), kMaxLabeledPeers,
+                                      [](const Histogram& h) { return h.count(); });
     writer_.begin_metric("seshat_peer_round_trip_time_seconds", "histogram",
                          "From a heartbeat of this leader to the reply of a peer");
     for (const auto& [label, times] : peers) writer_.write_histogram({{"to", label}}, times);
@@ -365,7 +368,7 @@ class MetricsPage {
                   "Writes that were refused, have timed out, or have an unknown outcome",
                   sum_over_groups(&GroupMetrics::failed_proposals));
     std::uint64_t lease_left_ms = 0;
-    for (const GroupMetrics& group : node_.groups) {
+    for (const GroupMetrics& group : node_metrics_.groups) {
       if (group.is_leader == 0) continue;
       lease_left_ms =
           lease_left_ms == 0 ? group.lease_left_ms : std::min(lease_left_ms, group.lease_left_ms);
@@ -378,7 +381,7 @@ class MetricsPage {
   }
 
   void write_storage_metrics() {
-    const StoreStats& store = node_.store;
+    const StoreStats& store = node_metrics_.store_stats;
     writer_.begin_metric("storage_db_size_bytes", "gauge",
                          "The size of all data, logs and snapshots");
     writer_.write_sample({{"node_id", node_id_label_}}, store.size_bytes);
@@ -397,10 +400,10 @@ class MetricsPage {
                 store.dead_bytes);
     write_gauge("seshat_disk_free_bytes", "Free disk space", store.free_disk_bytes);
     write_gauge("seshat_disk_low", "1 if less than limits.min_free_disk_mb is free",
-                node_.disk_low ? 1 : 0);
+                node_metrics_.disk_low ? 1 : 0);
     write_gauge("seshat_last_backup_timestamp_seconds",
                 "The moment of the last complete backup, since 1970; 0: none",
-                node_.last_backup_unix_secs);
+                node_metrics_.last_backup_unix_secs);
     write_counter("seshat_rocksdb_compactions_total", "Compactions that have ended",
                   store.compactions);
     writer_.write_unlabeled_metric(
@@ -456,7 +459,8 @@ class MetricsPage {
     write_counter("seshat_sql_failures_total",
                   "Failures of PostgreSQL, and of attempts to get a copy", sql.failures);
     write_gauge("seshat_sql_outbox_waiting",
-                "Transactions whose commands of at_commit have not run", sql.outbox_waiting);
+                "Transactions whose commands of at_commit have not run",
+                sql.pending_outbox_transactions);
     write_counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
                   sql.outbox_executed);
     write_counter("seshat_sql_outbox_failed_total",
@@ -464,17 +468,17 @@ class MetricsPage {
   }
 
   void write_process_metrics() {
-    const StoreStats& store = node_.store;
+    const StoreStats& store = node_metrics_.store_stats;
     write_gauge("seshat_memory_limit_bytes", "storage.memory_mb", metrics_.memory_limit_bytes);
     writer_.begin_metric("seshat_memory_bytes", "gauge",
                          "Memory by use; the rest is the program itself");
     writer_.write_sample({{"use", "row_cache"}}, store.row_cache_bytes);
     writer_.write_sample({{"use", "block_cache"}}, store.block_cache_bytes);
-    writer_.write_sample({{"use", "write_buffers"}}, store.write_buffers_bytes);
+    writer_.write_sample({{"use", "write_buffers"}}, store.memtable_bytes);
     writer_.write_sample({{"use", "write_behind"}}, store.write_behind_bytes);
     writer_.write_sample({{"use", "raft_log"}}, sum_over_groups(&GroupMetrics::log_memory_bytes));
     writer_.write_sample({{"use", "clients"}}, metrics_.client_memory_bytes);
-    const ProcessMemory memory = process_memory();
+    const ProcessMemoryUsage memory = process_memory_usage();
     write_gauge("seshat_memory_used_bytes", "Memory of this process, without cached files",
                 memory.used_bytes);
     write_gauge("process_resident_memory_bytes", "Memory of this process, with cached files",
@@ -499,14 +503,14 @@ class MetricsPage {
   void write_metric_per_group(std::string_view name, std::string_view type, std::string_view help,
                               std::uint64_t GroupMetrics::* value) {
     writer_.begin_metric(name, type, help);
-    for (const auto& [label, group] : groups_) {
+    for (const auto& [label, group] : group_metrics_) {
       writer_.write_sample({{"node_id", node_id_label_}, {"raft_group", label}}, group.*value);
     }
   }
 
   [[nodiscard]] std::uint64_t sum_over_groups(std::uint64_t GroupMetrics::* value) const {
     std::uint64_t sum = 0;
-    for (const GroupMetrics& group : node_.groups) sum += group.*value;
+    for (const GroupMetrics& group : node_metrics_.groups) sum += group.*value;
     return sum;
   }
 
@@ -519,9 +523,9 @@ class MetricsPage {
   }
 
   const ServerMetrics& metrics_;
-  const NodeMetrics& node_;
+  const NodeMetrics& node_metrics_;
   const std::string node_id_label_;
-  std::vector<LabeledMetrics<GroupMetrics>> groups_;
+  std::vector<LabeledMetrics<GroupMetrics>> group_metrics_;
   PrometheusWriter writer_;
 };
 
@@ -529,7 +533,7 @@ class MetricsPage {
 
 inline std::string render_metrics_page(const ServerMetrics& metrics) {
   std::string out;
-  admin_detail::MetricsPage(metrics, out).write();
+  admin_detail::MetricsPageWriter(metrics, out).write();
   return out;
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/admin/pages.hpp - the pages of the HTTP endpoint, and who may see them.
 //
-//   HttpRequest ──> find_page() ──> check_request() ──> Page::render(PageContext) ──> PageResponse
+//   HttpRequest ──> find_page() ──> check_page_access() ──> Page::render(PageContext) ──> PageResponse
 //
 //   /live      Does this process work? 503 if its event loop hangs: restart it.
 //   /health    Does this node reach a majority?
@@ -74,7 +74,7 @@ struct HttpAccessRules {
 // The data from which pages are rendered.
 struct PageContext {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
-  bool has_started = true;                 // whether the event loop has started
+  bool has_loop_started = true;            // whether the event loop has started
   std::uint64_t loop_inactive_ms = 0;      // time since the event loop last ran
   // The next three fields are filled in only if the requested page needs them
   // (Page::required_input).
@@ -105,9 +105,9 @@ struct Page {
 };
 
 // /live fails if the event loop has not run for this long. Normally it runs at least once a second.
-inline constexpr std::uint64_t kHangTimeoutMs = 10'000;
+inline constexpr std::uint64_t kEventLoopHangTimeoutMs = 10'000;
 // /ready fails if the node's replication lag reaches this limit.
-inline constexpr std::uint64_t kMaxReadyLagMs = 1000;
+inline constexpr std::uint64_t kReadinessLagLimitMs = 1000;
 // How long an access token for event streams is valid.
 inline constexpr std::uint64_t kTokenLifetimeSecs = 60;
 
@@ -127,14 +127,15 @@ inline constexpr std::string_view kEventStreamContentType = "text/event-stream";
 inline PageResponse unavailable_response(const std::string& why) { return {503, why + "\n"}; }
 
 inline PageResponse no_metrics_response(const PageContext& view) {
-  return unavailable_response(view.has_started ? "the event loop of this node does not answer"
-                                               : "this node is starting");
+  return unavailable_response(view.has_loop_started ? "the event loop of this node does not answer"
+                                                    : "this node is starting");
 }
 
 // Answers /live: 503 if the event loop hangs. A starting node counts as alive, because loading its
 // data may take long and a restart would not help.
 inline PageResponse render_liveness(const PageContext& view) {
-  if (!view.has_started || view.loop_inactive_ms < kHangTimeoutMs) return {200, "alive\n"};
+  if (!view.has_loop_started || view.loop_inactive_ms < kEventLoopHangTimeoutMs)
+    return {200, "alive\n"};
   return unavailable_response("the event loop of this node has not run for " +
                               std::to_string(view.loop_inactive_ms / 1000) + " s");
 }
@@ -156,8 +157,8 @@ inline PageResponse render_readiness(const PageContext& view) {
   const auto& sql = view.metrics->sql;
   if (sql && !sql->restart_blocked_reason.empty())
     return unavailable_response(sql->restart_blocked_reason);
-  const std::string behind = std::to_string(node.entries_behind) + " entries behind";
-  if (node.apply_lag_ms < kMaxReadyLagMs) return {200, "ready, " + behind + "\n"};
+  const std::string behind = std::to_string(node.unapplied_entry_count) + " entries behind";
+  if (node.apply_lag_ms < kReadinessLagLimitMs) return {200, "ready, " + behind + "\n"};
   return unavailable_response("this node is catching up: " + behind);
 }
 
@@ -225,7 +226,7 @@ inline std::string_view host_without_port(std::string_view header) {
 }
 
 // Returns whether the Host header `header` names an IP address or one of `names`.
-inline bool is_own_host(std::string_view header, const std::vector<std::string>& names) {
+inline bool is_allowed_host_header(std::string_view header, const std::vector<std::string>& names) {
   const std::string_view host = host_without_port(header);
   const bool is_address = host.starts_with('[') || config::detail::is_ipv4(host);
   return is_address || std::ranges::any_of(names, [&](const std::string& name) {
@@ -244,15 +245,15 @@ inline std::optional<HostPort> parse_origin(std::string_view origin) {
   const std::size_t scheme = origin.find("://");
   if (scheme == std::string_view::npos) return std::nullopt;
   const std::string address(origin.substr(scheme + 3));
-  if (auto complete = split_address(address)) return complete;
-  return split_address(address + (origin.starts_with("https:") ? ":443" : ":80"));
+  if (auto complete = split_host_port(address)) return complete;
+  return split_host_port(address + (origin.starts_with("https:") ? ":443" : ":80"));
 }
 
 // Returns whether `origin` is one of `members`. All loopback hosts count as equal.
 inline bool is_member_origin(std::string_view origin, const std::vector<std::string>& members) {
   const std::optional<HostPort> from = parse_origin(origin);
   return from && std::ranges::any_of(members, [&](const std::string& member) {
-           const std::optional<HostPort> address = split_address(member);
+           const std::optional<HostPort> address = split_host_port(member);
            return address && address->port == from->port &&
                   (equals_ignoring_case(address->host, from->host) ||
                    (is_loopback_host(address->host) && is_loopback_host(from->host)));
@@ -294,16 +295,16 @@ inline std::string decode_basic_auth(std::string_view header) {
 // is allowed. The Host header is checked to prevent DNS rebinding. A request without that header is
 // exempt, because browsers always send it. A request with the password is exempt too, because a
 // browser sends a password only to the site where the user entered it.
-[[nodiscard]] inline std::optional<PageResponse> check_request(const HttpRequest& request,
-                                                               const Page* page,
-                                                               const HttpAccessRules& access) {
+[[nodiscard]] inline std::optional<PageResponse> check_page_access(const HttpRequest& request,
+                                                                   const Page* page,
+                                                                   const HttpAccessRules& access) {
   if (request.method != "GET") return PageResponse{405, "only GET is allowed\n"};
   const bool knows_password =
       !access.password.empty() &&
       constant_time_equals(admin_detail::decode_basic_auth(request.authorization),
                            "default:" + access.password);
   if (!knows_password && !request.host.empty() &&
-      !admin_detail::is_own_host(request.host, access.host_names)) {
+      !admin_detail::is_allowed_host_header(request.host, access.host_names)) {
     return PageResponse{403,
                         "the request names a host that is not known as this node: use its address, "
                         "or the host of node.advertise_addr or node.advertise_client_addr\n"};

@@ -179,33 +179,33 @@ class AtomicFile {
     if (!is_locked) {
       return Error{partial + " is in use: another backup to the same file is under way"};
     }
-    created.partial_path_ = std::move(partial);
+    created.temporary_path_ = std::move(partial);
     (void)::fchmod(fd, 0600);  // a leftover file may have had other permissions
     if (::ftruncate(fd, 0) != 0)
-      return detail::file_error(created.partial_path_, "can't be written");
+      return detail::file_error(created.temporary_path_, "can't be written");
     return created;
   }
 
   AtomicFile(AtomicFile&& other) noexcept
       : path_(std::move(other.path_)),
-        partial_path_(std::exchange(other.partial_path_, {})),
+        temporary_path_(std::exchange(other.temporary_path_, {})),
         file_(std::move(other.file_)) {}
   AtomicFile& operator=(AtomicFile&&) = delete;
   ~AtomicFile() {
-    if (!partial_path_.empty()) ::unlink(partial_path_.c_str());
+    if (!temporary_path_.empty()) ::unlink(temporary_path_.c_str());
   }
 
   [[nodiscard]] Result<void> write(std::string_view bytes) {
-    return write_all(file_.fd(), bytes, partial_path_);
+    return write_all(file_.fd(), bytes, temporary_path_);
   }
 
   // Makes the file durable, and renames it to its final path.
   [[nodiscard]] Result<void> commit() {
-    if (!sync_file(file_.fd())) return detail::file_error(partial_path_, "can't be made durable");
-    if (::rename(partial_path_.c_str(), path_.c_str()) != 0) {
-      return detail::file_error(partial_path_, "can't be renamed to " + path_);
+    if (!sync_file(file_.fd())) return detail::file_error(temporary_path_, "can't be made durable");
+    if (::rename(temporary_path_.c_str(), path_.c_str()) != 0) {
+      return detail::file_error(temporary_path_, "can't be renamed to " + path_);
     }
-    partial_path_.clear();
+    temporary_path_.clear();
     return sync_directory(std::filesystem::path(path_).parent_path());
   }
 
@@ -213,7 +213,7 @@ class AtomicFile {
   explicit AtomicFile(std::string path) : path_(std::move(path)) {}
 
   std::string path_;
-  std::string partial_path_;  // the temporary path; empty: there is no file to remove
+  std::string temporary_path_;  // the temporary path; empty: there is no file to remove
   FileHandle file_;
 };
 
@@ -226,15 +226,15 @@ class TempFileBuffer {
       file_ = *std::move(file);
     }
     ::lseek(file_.fd(), static_cast<off_t>(size_bytes_), SEEK_SET);
-    Result<void> written = write_all(file_.fd(), bytes, kNameInErrors);
+    Result<void> written = write_all(file_.fd(), bytes, kFileNameForErrors);
     if (written) size_bytes_ += bytes.size();
     return written;
   }
   // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     ::lseek(file_.fd(), static_cast<off_t>(read_offset_), SEEK_SET);
-    Result<std::size_t> got =
-        read_up_to(file_.fd(), into, std::min<std::uint64_t>(size, unread_bytes()), kNameInErrors);
+    Result<std::size_t> got = read_up_to(
+        file_.fd(), into, std::min<std::uint64_t>(size, unread_bytes()), kFileNameForErrors);
     if (got) read_offset_ += *got;
     return got;
   }
@@ -243,7 +243,7 @@ class TempFileBuffer {
   [[nodiscard]] std::uint64_t unread_bytes() const { return size_bytes_ - read_offset_; }
 
  private:
-  static constexpr const char* kNameInErrors = "a temporary file (TMPDIR names its directory)";
+  static constexpr const char* kFileNameForErrors = "a temporary file (TMPDIR names its directory)";
 
   FileHandle file_;
   std::uint64_t size_bytes_ = 0;

@@ -15,7 +15,7 @@
 namespace seshat::backup {
 
 // The suffix of a backup's file name until its upload is complete.
-inline constexpr std::string_view kPartialSuffix = ".partial";
+inline constexpr std::string_view kPartialUploadSuffix = ".partial";
 
 // The source of a backup that is read: a file, a URL or stdin.
 class InputFile {
@@ -114,7 +114,7 @@ class OutputFile {
     OutputFile output;
     output.location_ = location;
     if (is_url(location)) {
-      auto rclone = Rclone::start({"rcat", location + std::string(kPartialSuffix)});
+      auto rclone = Rclone::start({"rcat", location + std::string(kPartialUploadSuffix)});
       if (!rclone) return Error{location + ": " + rclone.error().text};
       output.rclone_ = *std::move(rclone);
     } else if (location != "-") {
@@ -127,17 +127,17 @@ class OutputFile {
   }
 
   [[nodiscard]] Result<void> write(std::string_view bytes) {
-    if (rclone_) return with_location_in_error(rclone_->write(bytes));
+    if (rclone_) return prefix_error_with_location(rclone_->write(bytes));
     return file_ ? file_->write(bytes) : write_all(STDOUT_FILENO, bytes, "the standard output");
   }
 
   // Finishes writing the backup, and gives the file its final name.
   [[nodiscard]] Result<void> commit() {
     if (!rclone_) return file_ ? file_->commit() : Result<void>();
-    if (Result<void> sent = rclone_->finish(); !sent) return with_location_in_error(sent);
+    if (Result<void> sent = rclone_->finish(); !sent) return prefix_error_with_location(sent);
     const auto moved = Rclone::run(
-        {"moveto", "--ignore-times", location_ + std::string(kPartialSuffix), location_});
-    return moved ? Result<void>() : with_location_in_error(moved.error());
+        {"moveto", "--ignore-times", location_ + std::string(kPartialUploadSuffix), location_});
+    return moved ? Result<void>() : prefix_error_with_location(moved.error());
   }
 
  private:
@@ -157,7 +157,7 @@ class OutputFile {
     return Error{path + " exists, and is no backup: choose another name, or delete it"};
   }
 
-  [[nodiscard]] Result<void> with_location_in_error(const Result<void>& done) const {
+  [[nodiscard]] Result<void> prefix_error_with_location(const Result<void>& done) const {
     return done ? done : Error{location_ + ": " + done.error().text};
   }
 

@@ -176,45 +176,46 @@ inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
 class ListpackBuilder {
  public:
   void add_string(std::string_view string) {
-    const std::size_t before = elements_.size();
+    const std::size_t before = encoded_elements_.size();
     const std::size_t size = string.size();
     if (size < 64) {
-      elements_ += static_cast<char>(0x80 | size);
+      encoded_elements_ += static_cast<char>(0x80 | size);
     } else if (size < 4096) {
-      elements_ += static_cast<char>(0xe0 | size >> 8);
-      elements_ += static_cast<char>(size);
+      encoded_elements_ += static_cast<char>(0xe0 | size >> 8);
+      encoded_elements_ += static_cast<char>(size);
     } else {
-      elements_ += '\xf0';
-      append_little_endian(elements_, size, 4);
+      encoded_elements_ += '\xf0';
+      append_little_endian(encoded_elements_, size, 4);
     }
-    elements_ += string;
-    append_backlen(elements_.size() - before);
+    encoded_elements_ += string;
+    append_backlen(encoded_elements_.size() - before);
   }
 
   void add_integer(std::int64_t number) {
-    const std::size_t before = elements_.size();
+    const std::size_t before = encoded_elements_.size();
     if (number >= 0 && number < 128) {
-      elements_ += static_cast<char>(number);
+      encoded_elements_ += static_cast<char>(number);
     } else {
-      elements_ += '\xf4';
-      append_little_endian(elements_, static_cast<std::uint64_t>(number), 8);
+      encoded_elements_ += '\xf4';
+      append_little_endian(encoded_elements_, static_cast<std::uint64_t>(number), 8);
     }
-    append_backlen(elements_.size() - before);
+    append_backlen(encoded_elements_.size() - before);
   }
 
   // Appends all elements of `other`.
   void append(const ListpackBuilder& other) {
-    elements_ += other.elements_;
-    count_ += other.count_;
+    encoded_elements_ += other.encoded_elements_;
+    element_count_ += other.element_count_;
   }
 
   [[nodiscard]] std::string serialize() const {
     constexpr std::size_t kHeaderBytes = 6;
     constexpr std::uint64_t kMaxStoredCount = 65'535;  // a larger count is stored as this value
     std::string bytes;
-    append_little_endian(bytes, kHeaderBytes + elements_.size() + 1, 4);
-    append_little_endian(bytes, count_ < kMaxStoredCount ? count_ : kMaxStoredCount, 2);
-    bytes += elements_;
+    append_little_endian(bytes, kHeaderBytes + encoded_elements_.size() + 1, 4);
+    append_little_endian(bytes, element_count_ < kMaxStoredCount ? element_count_ : kMaxStoredCount,
+                         2);
+    bytes += encoded_elements_;
     return bytes += '\xff';
   }
 
@@ -226,13 +227,13 @@ class ListpackBuilder {
     const int bytes = backlen_size_bytes(size_bytes);
     for (int i = bytes - 1; i >= 0; --i) {
       const std::size_t bits = size_bytes >> (7 * i) & 127;
-      elements_ += static_cast<char>(i == bytes - 1 ? bits : bits | 128);
+      encoded_elements_ += static_cast<char>(i == bytes - 1 ? bits : bits | 128);
     }
-    ++count_;
+    ++element_count_;
   }
 
-  std::string elements_;
-  std::uint64_t count_ = 0;
+  std::string encoded_elements_;
+  std::uint64_t element_count_ = 0;
 };
 
 // ---- Strings ------------------------------------------------------------------------------------
@@ -278,10 +279,10 @@ class ListpackBuilder {
 class RdbInput {
  public:
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
-  using Read = std::function<Result<std::size_t>(char* into, std::size_t size)>;
+  using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
   // Returns a Read function over `bytes`, which must outlive it.
-  [[nodiscard]] static Read make_memory_reader(std::string_view bytes) {
+  [[nodiscard]] static ReadCallback make_memory_reader(std::string_view bytes) {
     return [bytes](char* into, std::size_t size) mutable {
       const std::size_t got = bytes.copy(into, size);
       bytes.remove_prefix(got);
@@ -294,7 +295,7 @@ class RdbInput {
 
   // Creates a reader that gets its bytes from `read`. A string longer than `max_string_size_bytes`,
   // compressed or not, is treated as corruption.
-  explicit RdbInput(Read read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
+  explicit RdbInput(ReadCallback read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
       : read_callback_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
   [[nodiscard]] bool is_valid() const { return !first_error_; }
@@ -307,30 +308,31 @@ class RdbInput {
   }
 
   void report_corruption(std::string_view why) {
-    fail(Error{"the file is damaged near byte " + std::to_string(buffer_offset_ + consumed_bytes_) +
-               ": " + std::string(why) + "; use another copy of it, or make a new dump"});
+    fail(Error{"the file is damaged near byte " +
+               std::to_string(buffer_offset_in_input_ + consumed_bytes_) + ": " + std::string(why) +
+               "; use another copy of it, or make a new dump"});
   }
 
   // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
   // A small input may unpack to many elements, so reading fails once the total cost exceeds the
   // limit set by set_work_limit().
   static constexpr std::uint64_t kWorkPerElement = 60;
-  // Makes reading fail once its CPU cost, as counted by count_work(), exceeds `max_bytes`.
+  // Makes reading fail once its CPU cost, as counted by charge_work(), exceeds `max_bytes`.
   void set_work_limit(std::uint64_t max_bytes) { max_work_units_ = max_bytes; }
   // Adds `bytes` to the cost of decoding. Reading fails once the cost exceeds the work limit.
-  void count_work(std::uint64_t bytes) {
-    work_units_ += bytes;
-    if (work_units_ > max_work_units_) fail(Error{"it takes too long to read"});
+  void charge_work(std::uint64_t bytes) {
+    used_work_units_ += bytes;
+    if (used_work_units_ > max_work_units_) fail(Error{"it takes too long to read"});
   }
-  [[nodiscard]] std::uint64_t work_units() const { return work_units_; }
+  [[nodiscard]] std::uint64_t used_work_units() const { return used_work_units_; }
   // Decodes `packed` (a listpack, ziplist, intset or zipmap) with `format`, and appends its
   // elements to `out`. Returns false if `packed` is damaged or the work limit is exceeded.
   [[nodiscard]] bool unpack_elements(void (*format)(Unpacker&, std::vector<std::string>&),
                                      std::string_view packed, std::vector<std::string>& out) {
     if (!is_valid()) return false;
-    Unpacker in(packed, (max_work_units_ - work_units_) / kWorkPerElement);
+    Unpacker in(packed, (max_work_units_ - used_work_units_) / kWorkPerElement);
     format(in, out);
-    count_work(kWorkPerElement * in.read_count());
+    charge_work(kWorkPerElement * in.number_of_reads());
     return !in.is_damaged() && in.is_at_end();
   }
 
@@ -435,7 +437,7 @@ class RdbInput {
     if (size_bytes > max_string_size_bytes_) {
       return report_corruption("a string has an impossible length");
     }
-    count_work(2 * size_bytes);
+    charge_work(2 * size_bytes);
     std::string compressed;
     read_bytes(compressed_size_bytes, compressed);
     if (is_valid() && !decompress_lzf(compressed, size_bytes, out)) {
@@ -447,10 +449,11 @@ class RdbInput {
   // until the next read from this input.
   [[nodiscard]] std::string_view read_chunk(std::uint64_t at_most) {
     constexpr std::uint64_t kWorkPerRead = 20;
-    count_work(kWorkPerRead);
+    charge_work(kWorkPerRead);
     if (is_valid() && consumed_bytes_ == buffer_.size()) refill_buffer();
     if (is_valid() && buffer_.empty()) {
-      fail(Error{"the file is incomplete: it ends after " + std::to_string(buffer_offset_) +
+      fail(Error{"the file is incomplete: it ends after " +
+                 std::to_string(buffer_offset_in_input_) +
                  " bytes; use another copy of it, or make a new dump"});
     }
     if (!is_valid()) return {};
@@ -462,7 +465,7 @@ class RdbInput {
   // Replaces the contents of `buffer_` with the next bytes of the input.
   void refill_buffer() {
     (void)checksum();
-    buffer_offset_ += buffer_.size();
+    buffer_offset_in_input_ += buffer_.size();
     buffer_.resize(kBufferSizeBytes);
     Result<std::size_t> got = read_callback_(buffer_.data(), buffer_.size());
     buffer_.resize(got ? *got : 0);
@@ -471,16 +474,16 @@ class RdbInput {
     if (!got) fail(got.error());
   }
 
-  Read read_callback_;
+  ReadCallback read_callback_;
   const std::uint64_t max_string_size_bytes_;
   std::optional<Error> first_error_;
   std::string buffer_;
   std::size_t consumed_bytes_ = 0;     // bytes of `buffer_` that were consumed
   std::size_t checksummed_bytes_ = 0;  // bytes of `buffer_` that `checksum_` covers
   std::uint64_t checksum_ = 0;
-  std::uint64_t buffer_offset_ = 0;  // offset of `buffer_` in the input
+  std::uint64_t buffer_offset_in_input_ = 0;  // offset of `buffer_` in the input
   // The CPU cost of reading so far, in the units of base/budget.hpp.
-  std::uint64_t work_units_ = 0;
+  std::uint64_t used_work_units_ = 0;
   std::uint64_t max_work_units_ = ~std::uint64_t{0};
 };
 

@@ -73,7 +73,7 @@ inline constexpr std::uint8_t kRdbTypeModule = 7;
 inline constexpr std::uint8_t kRdbTypeArray = 28;
 
 // Skips `count` integers in RDB's length encoding.
-inline void skip_lengths(RdbInput& input, int count) {
+inline void skip_length_encoded_ints(RdbInput& input, int count) {
   for (; count > 0; --count) (void)input.read_length();
 }
 
@@ -86,7 +86,7 @@ inline void skip_module_data(RdbInput& input) {
         return;
       case 1:
       case 2:
-        skip_lengths(input, 1);
+        skip_length_encoded_ints(input, 1);
         break;
       case 3:
         input.skip_bytes(sizeof(float));
@@ -116,9 +116,9 @@ inline std::string module_type_name(std::uint64_t id) {
 // an index, a kind, and either an 8-byte number or a string.
 inline void skip_array(RdbInput& input) {
   std::uint64_t left = input.read_length();
-  if (input.read_length() != 0) skip_lengths(input, 1);
+  if (input.read_length() != 0) skip_length_encoded_ints(input, 1);
   for (; left > 0 && input.is_valid(); --left) {
-    skip_lengths(input, 1);
+    skip_length_encoded_ints(input, 1);
     const std::uint64_t kind = input.read_length();
     kind == 1 || kind == 2 ? input.skip_bytes(8) : input.skip_string();
   }
@@ -135,7 +135,7 @@ class RdbReader final : public RecordSource {
  public:
   // Opens an RDB file and reads its header. Error messages say "the file"; the caller adds its
   // name.
-  [[nodiscard]] static Result<std::unique_ptr<RdbReader>> open(RdbInput::Read read) {
+  [[nodiscard]] static Result<std::unique_ptr<RdbReader>> open(RdbInput::ReadCallback read) {
     std::unique_ptr<RdbReader> reader(new RdbReader(std::move(read)));
     reader->read_header();
     if (!reader->input_.is_valid()) return reader->input_.first_error();
@@ -159,18 +159,18 @@ class RdbReader final : public RecordSource {
           peeked_opcode_ ? *std::exchange(peeked_opcode_, std::nullopt) : input_.read_byte();
       if (!input_.is_valid()) break;
       if (code == detail::kLibrary) {
-        input_.read_string(value_);
+        input_.read_string(current_value_);
         if (!input_.is_valid()) break;
-        record = {0, RecordType::kLibrary, {}, value_};
+        record = {0, RecordType::kLibrary, {}, current_value_};
         return true;
       }
       if (code >= detail::kFirstOpcode) {
         read_opcode_data(code);
         continue;
       }
-      input_.read_string(key_);
+      input_.read_string(current_key_);
       const std::optional<std::uint64_t> expires_at_ms =
-          std::exchange(expires_at_ms_, std::nullopt);
+          std::exchange(next_key_expires_at_ms_, std::nullopt);
       if (RdbElementReader::collection_type_of(code, rdb_version_)) {
         element_reader_.emplace(input_, code, rdb_version_);
         collection_expires_at_ms_ = expires_at_ms;
@@ -180,9 +180,9 @@ class RdbReader final : public RecordSource {
         skip_unsupported_value(code);
         continue;
       }
-      input_.read_string(value_);
+      input_.read_string(current_value_);
       if (!input_.is_valid()) break;
-      record = {database_, RecordType::kString, key_, value_, expires_at_ms};
+      record = {database_, RecordType::kString, current_key_, current_value_, expires_at_ms};
       return true;
     }
     if (!input_.is_valid()) return input_.first_error();
@@ -190,11 +190,11 @@ class RdbReader final : public RecordSource {
   }
   // Describes the keys of unsupported types seen so far. Returns "" if there are none.
   [[nodiscard]] std::string describe_unsupported_keys() const override {
-    return unsupported_types_.summary();
+    return unsupported_key_counts_.summary();
   }
 
  private:
-  explicit RdbReader(RdbInput::Read read) : input_(std::move(read)) {}
+  explicit RdbReader(RdbInput::ReadCallback read) : input_(std::move(read)) {}
 
   void read_header() {
     constexpr std::size_t kHeaderBytes = 9;
@@ -220,13 +220,15 @@ class RdbReader final : public RecordSource {
   }
 
   void read_aux_field() {
-    input_.read_string(key_);
-    input_.read_string(value_);
-    if (key_ == "redis-ver" || key_ == "valkey-ver" || key_ == "seshat-ver") info_.version = value_;
-    if (key_ != "ctime") return;
+    input_.read_string(current_key_);
+    input_.read_string(current_value_);
+    if (current_key_ == "redis-ver" || current_key_ == "valkey-ver" || current_key_ == "seshat-ver")
+      info_.version = current_value_;
+    if (current_key_ != "ctime") return;
     constexpr std::uint64_t kMaxTimestampSecs = std::uint64_t{1} << 40;
     std::uint64_t made_at_secs = 0;
-    (void)std::from_chars(value_.data(), value_.data() + value_.size(), made_at_secs);
+    (void)std::from_chars(current_value_.data(), current_value_.data() + current_value_.size(),
+                          made_at_secs);
     if (made_at_secs < kMaxTimestampSecs) info_.taken_at_ms = made_at_secs * 1000;
   }
 
@@ -245,24 +247,25 @@ class RdbReader final : public RecordSource {
       }
       case detail::kExpirySecs: {
         const auto time = static_cast<std::int32_t>(input_.read_little_endian(4));
-        expires_at_ms_ = detail::to_expiry_ms(time, 1000);
+        next_key_expires_at_ms_ = detail::to_expiry_ms(time, 1000);
         return;
       }
       case detail::kExpiryMs: {
         const auto time = static_cast<std::int64_t>(input_.read_little_endian(8));
-        expires_at_ms_ = detail::to_expiry_ms(time, 1);
+        next_key_expires_at_ms_ = detail::to_expiry_ms(time, 1);
         return;
       }
       case detail::kTableSizes:
-        return detail::skip_lengths(input_, 2);
+        return detail::skip_length_encoded_ints(input_, 2);
       case detail::kSlotSize:
-        return detail::skip_lengths(input_, 3);
+        return detail::skip_length_encoded_ints(input_, 3);
       case detail::kIdleTime:
-        return detail::skip_lengths(input_, 1);
+        return detail::skip_length_encoded_ints(input_, 1);
       case detail::kUseFrequency:
         return input_.skip_bytes(1);
       case detail::kModuleAux:
-        detail::skip_lengths(input_, 3);  // the module's id, and when it loads this data
+        detail::skip_length_encoded_ints(input_,
+                                         3);  // the module's id, and when it loads this data
         return detail::skip_module_data(input_);
       case detail::kEndOfFile:
         return verify_trailer();
@@ -293,24 +296,25 @@ class RdbReader final : public RecordSource {
   // Empty collections are skipped, as in Redis.
   [[nodiscard]] bool read_element_batch(Record& record) {
     const std::uint64_t before = element_reader_->elements_read();
-    const bool has_more = element_reader_->next_record_value(value_);
+    const bool has_more = element_reader_->encode_next_batch(current_value_);
     const bool has_any = element_reader_->elements_read() != before;
-    record = {database_, element_reader_->type(), key_, value_, collection_expires_at_ms_};
+    record = {database_, element_reader_->type(), current_key_, current_value_,
+              collection_expires_at_ms_};
     if (!has_more) element_reader_.reset();
     return input_.is_valid() && has_any;
   }
 
   void skip_unsupported_value(std::uint8_t type) {
     if (type == detail::kRdbTypeModule) {
-      unsupported_types_.add(detail::module_type_name(input_.read_length()), key_);
+      unsupported_key_counts_.add(detail::module_type_name(input_.read_length()), current_key_);
       return detail::skip_module_data(input_);
     }
     if (type == detail::kRdbTypeArray && rdb_version_ < kFirstValkeyRdbVersion) {
-      unsupported_types_.add("array", key_);
+      unsupported_key_counts_.add("array", current_key_);
       return detail::skip_array(input_);
     }
     input_.fail(
-        Error{"the value of " + quoted_key(key_) + " has type " + std::to_string(type) +
+        Error{"the value of " + quoted_key(current_key_) + " has type " + std::to_string(type) +
               ", which this version of seshat does not know: delete such keys in Redis, and "
               "make a new dump"});
   }
@@ -320,21 +324,23 @@ class RdbReader final : public RecordSource {
   unsigned rdb_version_ = 0;
   std::optional<std::uint8_t> peeked_opcode_;  // an opcode or type byte that was read ahead
   std::uint32_t database_ = 0;
-  std::optional<std::uint64_t> expires_at_ms_;  // expiry time of the next key
-  std::string key_;
-  std::string value_;
+  std::optional<std::uint64_t> next_key_expires_at_ms_;  // expiry time of the next key
+  std::string current_key_;
+  std::string current_value_;
   std::optional<RdbElementReader> element_reader_;  // set while the current key has unread elements
   std::optional<std::uint64_t> collection_expires_at_ms_;
-  UnsupportedTypes unsupported_types_;
+  UnsupportedKeyCounts unsupported_key_counts_;
   bool has_read_eof_ = false;
 };
 
 class RdbWriter final : public RecordSink {
  public:
-  using Write = std::function<Result<void>(std::string_view bytes)>;
+  using WriteCallback = std::function<Result<void>(std::string_view bytes)>;
 
-  RdbWriter(const BackupInfo& info, Write write)
-      : write_callback_(std::move(write)), buffer_("REDIS0010"), backup_time_ms_(info.taken_at_ms) {
+  RdbWriter(const BackupInfo& info, WriteCallback write)
+      : write_callback_(std::move(write)),
+        buffer_("REDIS0010"),
+        backup_taken_at_ms_(info.taken_at_ms) {
     append_aux_field("seshat-ver", info.version);
     append_aux_field("ctime", std::to_string(info.taken_at_ms / 1000));
   }
@@ -405,7 +411,8 @@ class RdbWriter final : public RecordSink {
     ElementReader parts(record);
     if (!record.is_continuation()) {
       begin_key(record);
-      stream_writer_.emplace(kStreamOfRedis7, parts.total_elements(), backup_time_ms_, buffer_);
+      stream_writer_.emplace(kRdbTypeStreamRedis7, parts.total_elements(), backup_taken_at_ms_,
+                             buffer_);
     }
     for (Element part; parts.next(part);) {
       if (!stream_writer_ || !stream_writer_->add(part.name, buffer_))
@@ -437,13 +444,13 @@ class RdbWriter final : public RecordSink {
     return written;
   }
 
-  Write write_callback_;
+  WriteCallback write_callback_;
   std::string buffer_;
   std::uint64_t checksum_ = 0;  // CRC-64 of all flushed bytes
   std::optional<std::uint32_t> database_;
   std::uint64_t elements_left_ = 0;               // elements still expected for the current key
   std::optional<RdbStreamWriter> stream_writer_;  // set if the current key is a stream
-  const std::uint64_t backup_time_ms_;
+  const std::uint64_t backup_taken_at_ms_;
 };
 
 }  // namespace seshat::backup

@@ -68,15 +68,16 @@ namespace seshat::backup {
 
 // The RDB type numbers of streams, named after the Redis release that introduced each.
 enum RdbStreamType : std::uint8_t {
-  kStreamOfRedis5 = 15,
-  kStreamOfRedis7 = 19,
-  kStreamOfRedis72 = 21,
-  kStreamOfRedis86 = 26,
-  kStreamOfRedis88 = 27,
+  kRdbTypeStreamRedis5 = 15,
+  kRdbTypeStreamRedis7 = 19,
+  kRdbTypeStreamRedis72 = 21,
+  kRdbTypeStreamRedis86 = 26,
+  kRdbTypeStreamRedis88 = 27,
 };
-[[nodiscard]] constexpr bool is_rdb_stream(std::uint8_t type) {
-  return type == kStreamOfRedis5 || type == kStreamOfRedis7 || type == kStreamOfRedis72 ||
-         type == kStreamOfRedis86 || type == kStreamOfRedis88;
+[[nodiscard]] constexpr bool is_rdb_stream_type(std::uint8_t type) {
+  return type == kRdbTypeStreamRedis5 || type == kRdbTypeStreamRedis7 ||
+         type == kRdbTypeStreamRedis72 || type == kRdbTypeStreamRedis86 ||
+         type == kRdbTypeStreamRedis88;
 }
 
 namespace rdb_stream_detail {
@@ -117,18 +118,18 @@ class StreamNodeCursor {
 
 enum EntryFlag : std::uint8_t { kDeleted = 1, kSameFields = 2 };
 
-inline void append_raw_entry_id(const EntryId& id, std::string& out) {
+inline void append_raw_entry_id(const StreamEntryId& id, std::string& out) {
   append_big_endian(out, id.time_ms, 8);
   append_big_endian(out, id.sequence, 8);
 }
 
 // Parses a stream entry id that is stored as two 8-byte big-endian numbers.
-inline EntryId parse_raw_entry_id(std::string_view bytes) {
+inline StreamEntryId parse_raw_entry_id(std::string_view bytes) {
   return {read_big_endian(bytes.substr(0, 8)),
           read_big_endian(bytes.substr(std::min<std::size_t>(8, bytes.size()), 8))};
 }
 
-inline void append_entry_id(const EntryId& id, std::string& out) {
+inline void append_entry_id(const StreamEntryId& id, std::string& out) {
   append_rdb_length(id.time_ms, out);
   append_rdb_length(id.sequence, out);
 }
@@ -142,17 +143,17 @@ inline void append_entry_id(const EntryId& id, std::string& out) {
 class RdbStreamReader {
  public:
   RdbStreamReader(RdbInput& input, std::uint8_t type)
-      : input_(input), rdb_type_(type), nodes_left_(input.read_length()) {}
+      : input_(input), rdb_type_(type), stream_nodes_left_(input.read_length()) {}
 
   // Reads the next item of the stream, such as an entry or a consumer group, into `part` as a
   // serialized StreamPart. Returns false at the end of the stream or after an error.
   [[nodiscard]] bool next(std::string& part) {
     while (queued_parts_.empty() && input_.is_valid()) {
-      if (node_ && !node_->is_at_end()) {
-        read_entry(*node_);
-      } else if (nodes_left_ > 0) {
-        --nodes_left_;
-        read_node();
+      if (node_cursor_ && !node_cursor_->is_at_end()) {
+        read_entry(*node_cursor_);
+      } else if (stream_nodes_left_ > 0) {
+        --stream_nodes_left_;
+        read_stream_node();
       } else if (!has_read_metadata_) {
         read_metadata();
       } else if (pending_entries_left_ > 0) {
@@ -161,14 +162,14 @@ class RdbStreamReader {
       } else if (consumers_left_ > 0) {
         --consumers_left_;
         read_consumer();
-      } else if (std::exchange(has_unread_nacks_, false)) {
+      } else if (std::exchange(has_xnack_list_to_read_, false)) {
         consumer_name_.clear();  // entries released by XNACK have no consumer name, as in XPENDING
         pending_entries_left_ = input_.read_length();
       } else if (groups_left_ > 0) {
         --groups_left_;
-        read_group();
-      } else if (std::exchange(has_unread_producers_, false)) {
-        skip_producers();
+        read_consumer_group();
+      } else if (std::exchange(has_producer_state_to_skip_, false)) {
+        skip_idempotent_producers();
       } else {
         return false;
       }
@@ -181,14 +182,14 @@ class RdbStreamReader {
 
  private:
   // Reads the stream's next node (a listpack of entries), and parses the node's header.
-  void read_node() {
+  void read_stream_node() {
     std::string bytes;
     input_.read_string(bytes);
     node_first_id_ = rdb_stream_detail::parse_raw_entry_id(bytes);
     input_.read_string(bytes);
     std::vector<std::string> elements;
     if (!input_.unpack_elements(unpack_listpack, bytes, elements)) return report_corruption();
-    rdb_stream_detail::StreamNodeCursor& in = node_.emplace(std::move(elements));
+    rdb_stream_detail::StreamNodeCursor& in = node_cursor_.emplace(std::move(elements));
     (void)in.read_integer();  // skip the number of entries
     (void)in.read_integer();  // skip the number of deleted entries
     shared_field_names_.resize(in.read_count());
@@ -200,9 +201,10 @@ class RdbStreamReader {
   void read_entry(rdb_stream_detail::StreamNodeCursor& in) {
     const std::uint64_t flags = in.read_integer();
     const std::uint64_t time_ms = in.read_integer();
-    const EntryId id{node_first_id_.time_ms + time_ms, node_first_id_.sequence + in.read_integer()};
+    const StreamEntryId id{node_first_id_.time_ms + time_ms,
+                           node_first_id_.sequence + in.read_integer()};
     const std::string id_text = format_entry_id(id);
-    StreamPart part = stream_entry_part(id_text);
+    StreamPart part = make_stream_entry_part(id_text);
     const bool has_same_fields = (flags & rdb_stream_detail::kSameFields) != 0;
     const std::uint64_t count = has_same_fields ? shared_field_names_.size() : in.read_count();
     for (std::uint64_t i = 0; i < count; ++i) {
@@ -213,7 +215,7 @@ class RdbStreamReader {
     if (in.has_failed()) return report_corruption();
     if ((flags & rdb_stream_detail::kDeleted) != 0) return;
     if (id <= last_id_ || part.size() < 4) return report_corruption();
-    queue_part(part);
+    enqueue_stream_part(part);
     last_id_ = id;
     ++entry_count_;
   }
@@ -222,10 +224,10 @@ class RdbStreamReader {
   void read_metadata() {
     has_read_metadata_ = true;
     const std::uint64_t length = input_.read_length();
-    const EntryId last_id = read_entry_id();
+    const StreamEntryId last_id = read_entry_id();
     std::string deleted_id = "0-0";
     std::uint64_t added = length;
-    if (rdb_type_ != kStreamOfRedis5) {
+    if (rdb_type_ != kRdbTypeStreamRedis5) {
       (void)read_entry_id();  // skip the id of the first entry
       deleted_id = format_entry_id(read_entry_id());
       added = input_.read_length();
@@ -233,52 +235,53 @@ class RdbStreamReader {
     groups_left_ = input_.read_length();
     if (!input_.is_valid()) return;
     if (length != entry_count_ || last_id < last_id_) return report_corruption();
-    if (length == 0) queue_part(empty_stream_part());
-    queue_part(stream_metadata_part(format_entry_id(last_id), std::to_string(added), deleted_id));
+    if (length == 0) enqueue_stream_part(make_part_for_empty_stream());
+    enqueue_stream_part(
+        make_stream_metadata_part(format_entry_id(last_id), std::to_string(added), deleted_id));
   }
 
   // Reads a consumer group: its name, position, pending entries and number of consumers.
-  void read_group() {
+  void read_consumer_group() {
     input_.read_string(group_name_);
     const std::string last_id = format_entry_id(read_entry_id());
     std::string entries_read = "-1";
-    if (rdb_type_ != kStreamOfRedis5) {
+    if (rdb_type_ != kRdbTypeStreamRedis5) {
       entries_read = std::to_string(static_cast<std::int64_t>(input_.read_length()));
     }
     if (!seen_group_names_.insert(group_name_).second) return report_corruption();
-    queue_part(stream_group_part(group_name_, last_id, entries_read));
+    enqueue_stream_part(make_consumer_group_part(group_name_, last_id, entries_read));
     pending_entries_.clear();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
-      const EntryId id = read_raw_entry_id();
+      const StreamEntryId id = read_raw_entry_id();
       const std::uint64_t delivered_ms = input_.read_little_endian(8);
       pending_entries_[id] = {delivered_ms, input_.read_length()};
     }
     consumers_left_ = input_.read_length();
-    has_unread_nacks_ = rdb_type_ >= kStreamOfRedis88;
+    has_xnack_list_to_read_ = rdb_type_ >= kRdbTypeStreamRedis88;
   }
 
   void read_consumer() {
     input_.read_string(consumer_name_);
-    const std::string seen_ms = read_timestamp_text();
-    queue_part(
-        stream_consumer_part(group_name_, consumer_name_, seen_ms,
-                             rdb_type_ >= kStreamOfRedis72 ? read_timestamp_text() : seen_ms));
+    const std::string seen_ms = read_timestamp_as_text();
+    enqueue_stream_part(make_stream_consumer_part(
+        group_name_, consumer_name_, seen_ms,
+        rdb_type_ >= kRdbTypeStreamRedis72 ? read_timestamp_as_text() : seen_ms));
     pending_entries_left_ = input_.read_length();
   }
 
   void read_pending_entry() {
-    const EntryId id = read_raw_entry_id();
+    const StreamEntryId id = read_raw_entry_id();
     const auto entry = pending_entries_.find(id);
     if (entry == pending_entries_.end()) return report_corruption();
-    queue_part(stream_pending_entry_part(group_name_, consumer_name_, format_entry_id(id),
-                                         std::to_string(entry->second.delivered_ms),
-                                         std::to_string(entry->second.deliveries)));
+    enqueue_stream_part(make_pending_entry_part(group_name_, consumer_name_, format_entry_id(id),
+                                                std::to_string(entry->second.delivered_at_ms),
+                                                std::to_string(entry->second.delivery_count)));
   }
 
   // Skips the stream's state for idempotent producers (XADD IDMP). It consists of two limits, a
   // list of producers, and two counters. Each producer has a name and a list of (string, entry id)
   // pairs.
-  void skip_producers() {
+  void skip_idempotent_producers() {
     (void)read_entry_id();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
       input_.skip_string();
@@ -291,18 +294,20 @@ class RdbStreamReader {
   }
 
   // Reads a 64-bit timestamp and returns it as decimal text. A negative timestamp becomes "0".
-  [[nodiscard]] std::string read_timestamp_text() {
+  [[nodiscard]] std::string read_timestamp_as_text() {
     return std::to_string(
         std::max<std::int64_t>(0, static_cast<std::int64_t>(input_.read_little_endian(8))));
   }
-  void queue_part(const StreamPart& part) {
+  void enqueue_stream_part(const StreamPart& part) {
     queued_parts_.push_back(serialize_stream_part(part));
-    input_.count_work(RdbInput::kWorkPerElement * part.size() + queued_parts_.back().size());
+    input_.charge_work(RdbInput::kWorkPerElement * part.size() + queued_parts_.back().size());
   }
-  [[nodiscard]] EntryId read_entry_id() { return {input_.read_length(), input_.read_length()}; }
+  [[nodiscard]] StreamEntryId read_entry_id() {
+    return {input_.read_length(), input_.read_length()};
+  }
 
   // Reads a stream entry id in its fixed-size, 16-byte encoding.
-  [[nodiscard]] EntryId read_raw_entry_id() {
+  [[nodiscard]] StreamEntryId read_raw_entry_id() {
     std::string bytes;
     input_.read_bytes(16, bytes);
     return rdb_stream_detail::parse_raw_entry_id(bytes);
@@ -312,29 +317,29 @@ class RdbStreamReader {
 
   // A stream entry that was delivered to a consumer, but not acknowledged.
   struct PendingEntry {
-    std::uint64_t delivered_ms;
-    std::uint64_t deliveries;
+    std::uint64_t delivered_at_ms;
+    std::uint64_t delivery_count;
   };
 
   RdbInput& input_;
   const std::uint8_t rdb_type_;
   // The number of stream nodes (listpacks of entries) that are still unread.
-  std::uint64_t nodes_left_;
+  std::uint64_t stream_nodes_left_;
   // The stream node (a listpack of entries) that is being read
-  std::optional<rdb_stream_detail::StreamNodeCursor> node_;
-  EntryId node_first_id_;
+  std::optional<rdb_stream_detail::StreamNodeCursor> node_cursor_;
+  StreamEntryId node_first_id_;
   std::vector<std::string_view> shared_field_names_;  // views into `node_`
   std::uint64_t entry_count_ = 0;
-  EntryId last_id_;
+  StreamEntryId last_id_;
   std::set<std::string> seen_group_names_;
   bool has_read_metadata_ = false;
-  bool has_unread_producers_ = rdb_type_ >= kStreamOfRedis86;  // the XADD IDMP state
+  bool has_producer_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // the XADD IDMP state
   // Whether the consumer group's list of entries released by XNACK is still to be read.
-  bool has_unread_nacks_ = false;
+  bool has_xnack_list_to_read_ = false;
   std::uint64_t groups_left_ = 0;
   // State of the consumer group and the consumer that are being read
   std::string group_name_;
-  std::map<EntryId, PendingEntry> pending_entries_;
+  std::map<StreamEntryId, PendingEntry> pending_entries_;
   std::uint64_t consumers_left_ = 0;
   std::string consumer_name_;
   std::uint64_t pending_entries_left_ = 0;
@@ -359,8 +364,8 @@ class RdbStreamWriter {
     const std::optional<StreamPart> part = parse_stream_part(bytes);
     if (!part) return false;
     if (part->front() == "XADD") return (*part)[1] == "MAXLEN" || add_entry(*part, out);
-    if (part->front() == "XSETID") return set_metadata(*part);
-    return add_to_consumer_group(*part);
+    if (part->front() == "XSETID") return parse_metadata_part(*part);
+    return add_consumer_group_part(*part);
   }
 
   // Appends the stream's metadata and consumer groups to `out`. Call it after the last add().
@@ -369,13 +374,13 @@ class RdbStreamWriter {
     if (!last_id_) return false;
     append_rdb_length(stream_length_, out);
     rdb_stream_detail::append_entry_id(*last_id_, out);
-    if (rdb_type_ != kStreamOfRedis5) {
+    if (rdb_type_ != kRdbTypeStreamRedis5) {
       rdb_stream_detail::append_entry_id(first_id_, out);
       rdb_stream_detail::append_entry_id(max_deleted_id_, out);
       append_rdb_length(entries_added_, out);
     }
-    append_rdb_length(groups_.size(), out);
-    for (const auto& [name, group] : groups_) write_group(name, group, out);
+    append_rdb_length(consumer_groups_.size(), out);
+    for (const auto& [name, group] : consumer_groups_) write_consumer_group(name, group, out);
     return true;
   }
 
@@ -384,41 +389,42 @@ class RdbStreamWriter {
   static constexpr std::uint64_t kEntriesPerNode = 100;
 
   struct PendingEntry {
-    std::uint64_t delivered_ms = 0;
-    std::uint64_t deliveries = 0;
+    std::uint64_t delivered_at_ms = 0;
+    std::uint64_t delivery_count = 0;
   };
   struct ConsumerGroup {
-    EntryId last_id;
+    StreamEntryId last_id;
     std::uint64_t entries_read = 0;  // 2^64 - 1: unknown
-    std::map<EntryId, PendingEntry> pending_entries;
-    std::map<std::string, std::vector<EntryId>, std::less<>> consumers;
+    std::map<StreamEntryId, PendingEntry> pending_entries;
+    std::map<std::string, std::vector<StreamEntryId>, std::less<>> consumers;
   };
 
   [[nodiscard]] bool add_entry(const StreamPart& part, std::string& out) {
-    const std::optional<EntryId> id = parse_entry_id(part[1]);
+    const std::optional<StreamEntryId> id = parse_entry_id(part[1]);
     if (!id || part.size() % 2 != 0 || entry_count_ == stream_length_ || last_id_) return false;
     if (entry_count_ == 0) first_id_ = *id;
     if (node_entry_count_ == 0) node_first_id_ = *id;
     const std::uint64_t fields = part.size() / 2 - 1;
-    node_.add_integer(0);  // flags
-    node_.add_integer(static_cast<std::int64_t>(id->time_ms - node_first_id_.time_ms));
-    node_.add_integer(static_cast<std::int64_t>(id->sequence - node_first_id_.sequence));
-    node_.add_integer(static_cast<std::int64_t>(fields));
-    for (std::size_t i = 2; i < part.size(); ++i) node_.add_string(part[i]);
-    node_.add_integer(static_cast<std::int64_t>(4 + 2 * fields));
+    node_listpack_.add_integer(0);  // flags
+    node_listpack_.add_integer(static_cast<std::int64_t>(id->time_ms - node_first_id_.time_ms));
+    node_listpack_.add_integer(static_cast<std::int64_t>(id->sequence - node_first_id_.sequence));
+    node_listpack_.add_integer(static_cast<std::int64_t>(fields));
+    for (std::size_t i = 2; i < part.size(); ++i) node_listpack_.add_string(part[i]);
+    node_listpack_.add_integer(static_cast<std::int64_t>(4 + 2 * fields));
     ++entry_count_;
-    if (++node_entry_count_ == kEntriesPerNode || entry_count_ == stream_length_) write_node(out);
+    if (++node_entry_count_ == kEntriesPerNode || entry_count_ == stream_length_)
+      write_stream_node(out);
     return true;
   }
 
   // Appends the buffered entries to `out` as one stream node (a listpack). The node's header
   // (Redis' master entry) is built here, because it contains the entry count. The header's list of
   // shared field names is left empty.
-  void write_node(std::string& out) {
+  void write_stream_node(std::string& out) {
     ListpackBuilder node;
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
     for (int i = 0; i < 3; ++i) node.add_integer(0);
-    node.append(std::exchange(node_, {}));
+    node.append(std::exchange(node_listpack_, {}));
     std::string id;
     rdb_stream_detail::append_raw_entry_id(node_first_id_, id);
     append_rdb_string(id, out);
@@ -426,30 +432,31 @@ class RdbStreamWriter {
     node_entry_count_ = 0;
   }
 
-  [[nodiscard]] bool set_metadata(const StreamPart& part) {
+  [[nodiscard]] bool parse_metadata_part(const StreamPart& part) {
     if (part.size() != 6 || entry_count_ != stream_length_) return false;
     last_id_ = parse_entry_id(part[1]);
     const auto added = parse_number<std::uint64_t>(part[3]);
     const auto deleted_id = parse_entry_id(part[5]);
     entries_added_ = added.value_or(0);
-    max_deleted_id_ = deleted_id.value_or(EntryId{});
+    max_deleted_id_ = deleted_id.value_or(StreamEntryId{});
     return last_id_ && added && deleted_id;
   }
 
   // Adds a consumer group, a consumer or a pending entry. Returns false if `part` is invalid.
-  [[nodiscard]] bool add_to_consumer_group(const StreamPart& part) {
+  [[nodiscard]] bool add_consumer_group_part(const StreamPart& part) {
     const bool is_pending = part.front() == "XCLAIM";
     if (!is_pending && part[1] == "CREATE") {
       const auto last_id = parse_entry_id(part[3]);
       if (!last_id || part.size() != 6) return false;
       const auto entries_read = parse_number<std::uint64_t>(part[5]);
-      groups_[std::string(part[2])] = {*last_id, entries_read.value_or(~std::uint64_t{0}), {}, {}};
+      consumer_groups_[std::string(part[2])] = {
+          *last_id, entries_read.value_or(~std::uint64_t{0}), {}, {}};
       return true;
     }
-    const auto group = groups_.find(part[is_pending ? 1 : 2]);
-    if (group == groups_.end()) return false;
+    const auto group = consumer_groups_.find(part[is_pending ? 1 : 2]);
+    if (group == consumer_groups_.end()) return false;
     const std::string consumer(part[is_pending ? 2 : 3]);
-    std::vector<EntryId>& ids = group->second.consumers[consumer];
+    std::vector<StreamEntryId>& ids = group->second.consumers[consumer];
     if (!is_pending) return true;
     if (part.size() != 11) return false;
     const auto id = parse_entry_id(part[4]);
@@ -461,23 +468,24 @@ class RdbStreamWriter {
     return true;
   }
 
-  void write_group(const std::string& name, const ConsumerGroup& group, std::string& out) const {
+  void write_consumer_group(const std::string& name, const ConsumerGroup& group,
+                            std::string& out) const {
     append_rdb_string(name, out);
     rdb_stream_detail::append_entry_id(group.last_id, out);
-    if (rdb_type_ != kStreamOfRedis5) append_rdb_length(group.entries_read, out);
+    if (rdb_type_ != kRdbTypeStreamRedis5) append_rdb_length(group.entries_read, out);
     append_rdb_length(group.pending_entries.size(), out);
     for (const auto& [id, entry] : group.pending_entries) {
       rdb_stream_detail::append_raw_entry_id(id, out);
-      append_little_endian(out, entry.delivered_ms, 8);
-      append_rdb_length(entry.deliveries, out);
+      append_little_endian(out, entry.delivered_at_ms, 8);
+      append_rdb_length(entry.delivery_count, out);
     }
     append_rdb_length(group.consumers.size(), out);
     for (const auto& [consumer, ids] : group.consumers) {
       append_rdb_string(consumer, out);
       append_little_endian(out, consumer_seen_at_ms_, 8);
-      if (rdb_type_ == kStreamOfRedis72) append_little_endian(out, consumer_seen_at_ms_, 8);
+      if (rdb_type_ == kRdbTypeStreamRedis72) append_little_endian(out, consumer_seen_at_ms_, 8);
       append_rdb_length(ids.size(), out);
-      for (const EntryId& id : ids) rdb_stream_detail::append_raw_entry_id(id, out);
+      for (const StreamEntryId& id : ids) rdb_stream_detail::append_raw_entry_id(id, out);
     }
   }
 
@@ -485,14 +493,15 @@ class RdbStreamWriter {
   const std::uint64_t stream_length_;
   const std::uint64_t consumer_seen_at_ms_;
   std::uint64_t entry_count_ = 0;  // number of entries added so far
-  ListpackBuilder node_;
-  EntryId node_first_id_;  // id of the first entry in `node_`
+  ListpackBuilder node_listpack_;
+  StreamEntryId node_first_id_;  // id of the first entry in `node_`
   std::uint64_t node_entry_count_ = 0;
-  EntryId first_id_;
-  std::optional<EntryId> last_id_;  // the stream's last id; nullopt until set_metadata()
-  EntryId max_deleted_id_;
+  StreamEntryId first_id_;
+  std::optional<StreamEntryId>
+      last_id_;  // the stream's last id; nullopt until parse_metadata_part()
+  StreamEntryId max_deleted_id_;
   std::uint64_t entries_added_ = 0;
-  std::map<std::string, ConsumerGroup, std::less<>> groups_;
+  std::map<std::string, ConsumerGroup, std::less<>> consumer_groups_;
 };
 
 // ---- All types ----------------------------------------------------------------------------------
@@ -507,13 +516,13 @@ struct RdbEncoding {
 };
 
 // The type bytes of values in an RDB file.
-inline constexpr std::uint8_t kSortedSetWithTextScores = 3;
-inline constexpr std::uint8_t kSortedSetWithBinaryScores = 5;
+inline constexpr std::uint8_t kRdbTypeZsetTextScores = 3;
+inline constexpr std::uint8_t kRdbTypeZsetBinaryScores = 5;
 inline constexpr std::uint8_t kRdbTypeQuicklist = 14;
 inline constexpr std::uint8_t kRdbTypeQuicklist2 = 18;
-inline constexpr std::uint8_t kHashWithExpiringFields = 22;
+inline constexpr std::uint8_t kRdbTypeHashWithFieldTtls = 22;
 // From this RDB type on, a hash begins with a base time for the expiry times of its fields.
-inline constexpr std::uint8_t kFirstTypeWithBaseTime = 24;
+inline constexpr std::uint8_t kFirstTypeWithExpiryBase = 24;
 // The highest RDB type byte that means the same in Redis and Valkey.
 inline constexpr std::uint8_t kLastTypeSharedWithValkey = 21;
 // RDB format versions from this number on belong to Valkey.
@@ -521,28 +530,28 @@ inline constexpr std::uint64_t kFirstValkeyRdbVersion = 80;
 inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
     {1, RecordType::kList},
     {2, RecordType::kSet},
-    {kSortedSetWithTextScores, RecordType::kSortedSet},
+    {kRdbTypeZsetTextScores, RecordType::kSortedSet},
     {4, RecordType::kHash},
-    {kSortedSetWithBinaryScores, RecordType::kSortedSet},
+    {kRdbTypeZsetBinaryScores, RecordType::kSortedSet},
     {9, RecordType::kHash, unpack_zipmap},
     {10, RecordType::kList, unpack_ziplist},
     {11, RecordType::kSet, unpack_intset},
     {12, RecordType::kSortedSet, unpack_ziplist},
     {13, RecordType::kHash, unpack_ziplist},
     {kRdbTypeQuicklist, RecordType::kList, unpack_ziplist},
-    {kStreamOfRedis5, RecordType::kStream},
+    {kRdbTypeStreamRedis5, RecordType::kStream},
     {16, RecordType::kHash, unpack_listpack},
     {17, RecordType::kSortedSet, unpack_listpack},
     {kRdbTypeQuicklist2, RecordType::kList, unpack_listpack},
-    {kStreamOfRedis7, RecordType::kStream},
+    {kRdbTypeStreamRedis7, RecordType::kStream},
     {20, RecordType::kSet, unpack_listpack},
-    {kStreamOfRedis72, RecordType::kStream},
-    {kHashWithExpiringFields, RecordType::kExpiringHash},
+    {kRdbTypeStreamRedis72, RecordType::kStream},
+    {kRdbTypeHashWithFieldTtls, RecordType::kExpiringHash},
     {23, RecordType::kExpiringHash, unpack_listpack},
     {24, RecordType::kExpiringHash},
     {25, RecordType::kExpiringHash, unpack_listpack},
-    {kStreamOfRedis86, RecordType::kStream},
-    {kStreamOfRedis88, RecordType::kStream},
+    {kRdbTypeStreamRedis86, RecordType::kStream},
+    {kRdbTypeStreamRedis88, RecordType::kStream},
 });
 
 // Reads the elements of an RDB collection or stream, one at a time.
@@ -553,22 +562,22 @@ class RdbElementReader {
   RdbElementReader(RdbInput& input, std::uint8_t type, std::uint64_t version)
       : input_(input),
         encoding_(find_encoding(type).value_or(RdbEncoding{type, RecordType::kString})),
-        is_valkey_(version >= kFirstValkeyRdbVersion) {
+        is_valkey_format_(version >= kFirstValkeyRdbVersion) {
     if (encoding_.type == RecordType::kStream) {
       stream_reader_.emplace(input, type);
       return;
     }
-    if (type >= kFirstTypeWithBaseTime) expiry_base_ms_ = input_.read_little_endian(8);
+    if (type >= kFirstTypeWithExpiryBase) expiry_base_ms_ = input_.read_little_endian(8);
     const bool has_count =
         encoding_.unpack == nullptr || type == kRdbTypeQuicklist || type == kRdbTypeQuicklist2;
-    items_left_ = has_count ? input_.read_length() : 1;
+    elements_or_containers_left_ = has_count ? input_.read_length() : 1;
   }
 
   // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
   [[nodiscard]] static std::optional<RecordType> collection_type_of(std::uint8_t number,
                                                                     std::uint64_t version) {
     if (version >= kFirstValkeyRdbVersion && number > kLastTypeSharedWithValkey &&
-        number != kHashWithExpiringFields)
+        number != kRdbTypeHashWithFieldTtls)
       return std::nullopt;
     const std::optional<RdbEncoding> encoding = find_encoding(number);
     return encoding ? std::optional(encoding->type) : std::nullopt;
@@ -586,13 +595,14 @@ class RdbElementReader {
       return true;
     }
     const bool has_time = type() == RecordType::kExpiringHash;
-    const bool is_time_first = has_time && encoding_.unpack == nullptr && !is_valkey_;
-    const std::uint64_t after_base_ms = is_time_first && items_left_ > 0 ? input_.read_length() : 0;
+    const bool is_time_first = has_time && encoding_.unpack == nullptr && !is_valkey_format_;
+    const std::uint64_t after_base_ms =
+        is_time_first && elements_or_containers_left_ > 0 ? input_.read_length() : 0;
     if (!next_string(element_name_)) return false;
     element = {element_name_};
     if (is_hash(type())) {
-      if (!next_string(value_)) report_corruption();
-      element.value = value_;
+      if (!next_string(element_value_)) report_corruption();
+      element.value = element_value_;
     }
     if (after_base_ms != 0) element.expires_at_ms = expiry_base_ms_ + after_base_ms - 1;
     if (has_time && !is_time_first) element.expires_at_ms = read_field_expiry_ms();
@@ -603,7 +613,7 @@ class RdbElementReader {
 
   // Encodes the next batch of elements into `value`, in the format of Record::value. Returns false
   // after an error, or if this batch is the last one. The last batch may be empty.
-  [[nodiscard]] bool next_record_value(std::string& value) {
+  [[nodiscard]] bool encode_next_batch(std::string& value) {
     value.clear();
     append_elements_header(elements_read_, 0, value);
     for (Element element; value.size() < kTargetRecordSizeBytes; ++elements_read_) {
@@ -613,7 +623,7 @@ class RdbElementReader {
     return true;
   }
 
-  // Returns how many elements next_record_value() has read so far.
+  // Returns how many elements encode_next_batch() has read so far.
   [[nodiscard]] std::uint64_t elements_read() const { return elements_read_; }
 
  private:
@@ -624,25 +634,25 @@ class RdbElementReader {
   // Reads the collection's next string into `out`. Returns false at the end or after an error.
   [[nodiscard]] bool next_string(std::string& out) {
     while (input_.is_valid()) {
-      if (unpacked_index_ < unpacked_elements_.size()) {
-        out = std::move(unpacked_elements_[unpacked_index_++]);
+      if (next_unpacked_index_ < unpacked_elements_.size()) {
+        out = std::move(unpacked_elements_[next_unpacked_index_++]);
         return true;
       }
-      if (items_left_ == 0) return false;
+      if (elements_or_containers_left_ == 0) return false;
       if (encoding_.unpack == nullptr) {
         const bool is_field = is_hash(type()) && &out == &element_name_;
-        if (!is_field) --items_left_;  // a field and its value are one element
+        if (!is_field) --elements_or_containers_left_;  // a field and its value are one element
         input_.read_string(out);
         return input_.is_valid();
       }
-      --items_left_;
+      --elements_or_containers_left_;
       unpack_next_container();
     }
     return false;
   }
 
   [[nodiscard]] std::uint64_t read_field_expiry_ms() {
-    if (is_valkey_) {
+    if (is_valkey_format_) {
       const auto ms = static_cast<std::int64_t>(input_.read_little_endian(8));
       return ms == -1 ? 0 : static_cast<std::uint64_t>(std::max<std::int64_t>(ms, 1));
     }
@@ -653,9 +663,9 @@ class RdbElementReader {
   }
 
   [[nodiscard]] double next_score() {
-    if (encoding_.type_byte == kSortedSetWithBinaryScores)
+    if (encoding_.type_byte == kRdbTypeZsetBinaryScores)
       return std::bit_cast<double>(input_.read_little_endian(8));
-    if (encoding_.type_byte == kSortedSetWithTextScores) {
+    if (encoding_.type_byte == kRdbTypeZsetTextScores) {
       constexpr std::uint8_t kNanMarker = 253;
       constexpr std::uint8_t kInfinityMarker = 254;
       const std::uint8_t size_bytes = input_.read_byte();
@@ -664,14 +674,14 @@ class RdbElementReader {
         const double infinity = std::numeric_limits<double>::infinity();
         return size_bytes == kInfinityMarker ? infinity : -infinity;
       }
-      value_.clear();
-      input_.read_bytes(size_bytes, value_);
-    } else if (!next_string(value_)) {
+      element_value_.clear();
+      input_.read_bytes(size_bytes, element_value_);
+    } else if (!next_string(element_value_)) {
       report_corruption();
     }
     double score = 0;
-    const char* const end = value_.data() + value_.size();
-    const auto [stopped, error] = read_double(value_, score);
+    const char* const end = element_value_.data() + element_value_.size();
+    const auto [stopped, error] = read_double(element_value_, score);
     if (error != std::errc() || stopped != end) report_corruption();
     return score;
   }
@@ -679,32 +689,33 @@ class RdbElementReader {
   // Reads the next packed string, such as a listpack, and puts its elements into
   // `unpacked_elements_`.
   void unpack_next_container() {
-    unpacked_index_ = 0;
+    next_unpacked_index_ = 0;
     unpacked_elements_.clear();
     constexpr std::uint64_t kPlainQuicklistNode = 1;
     const bool is_single =
         encoding_.type_byte == kRdbTypeQuicklist2 && input_.read_length() == kPlainQuicklistNode;
-    input_.read_string(value_);
-    if (is_single) return unpacked_elements_.push_back(value_);
-    if (!input_.unpack_elements(encoding_.unpack, value_, unpacked_elements_)) report_corruption();
+    input_.read_string(element_value_);
+    if (is_single) return unpacked_elements_.push_back(element_value_);
+    if (!input_.unpack_elements(encoding_.unpack, element_value_, unpacked_elements_))
+      report_corruption();
   }
 
   void report_corruption() { input_.report_corruption("a value can't be read"); }
 
   RdbInput& input_;
   const RdbEncoding encoding_;
-  const bool is_valkey_;
+  const bool is_valkey_format_;
   // The time to which the stored expiry times of hash fields are relative.
   std::uint64_t expiry_base_ms_ = 1;
   // Number of items still to be read from `input_`. An item is one element, or a container of
   // elements such as a listpack.
-  std::uint64_t items_left_ = 0;
+  std::uint64_t elements_or_containers_left_ = 0;
   std::uint64_t elements_read_ = 0;
   // The decoded elements of the current listpack, ziplist, intset or zipmap
   std::vector<std::string> unpacked_elements_;
-  std::size_t unpacked_index_ = 0;
+  std::size_t next_unpacked_index_ = 0;
   std::string element_name_;
-  std::string value_;
+  std::string element_value_;
   std::optional<RdbStreamReader> stream_reader_;
 };
 
@@ -722,7 +733,7 @@ class RdbElementReader {
 }
 
 // Counts, by type, the keys that an import skips because Seshat does not support their type.
-class UnsupportedTypes {
+class UnsupportedKeyCounts {
  public:
   void add(std::string_view type, std::string_view key) {
     const auto found = skipped_by_type_.find(type);

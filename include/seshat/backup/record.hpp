@@ -50,12 +50,12 @@ enum class RecordType : std::uint8_t {
 
 // Returns whether records of this type hold a Redis key, rather than a function library or an ACL
 // user.
-[[nodiscard]] constexpr bool is_redis_key(RecordType type) {
+[[nodiscard]] constexpr bool holds_redis_key(RecordType type) {
   return type != RecordType::kLibrary && type != RecordType::kUser;
 }
 // Returns whether values of `type` consist of elements. Streams count as collections.
 [[nodiscard]] constexpr bool is_collection(RecordType type) {
-  return type != RecordType::kString && is_redis_key(type);
+  return type != RecordType::kString && holds_redis_key(type);
 }
 
 inline constexpr std::uint32_t kMaxDatabaseCount = 1024;
@@ -75,17 +75,19 @@ struct Record {
     return is_collection(type) && !value.empty() && value.front() != '\0';
   }
   // Returns whether this is the first or only record of a Redis key.
-  [[nodiscard]] bool is_first_of_key() const { return is_redis_key(type) && !is_continuation(); }
+  [[nodiscard]] bool is_first_record_of_key() const {
+    return holds_redis_key(type) && !is_continuation();
+  }
   friend bool operator==(const Record&, const Record&) = default;
 };
 
 // The position of a backup in one shard's Raft log: the last entry that the backup includes.
-struct ShardPosition {
+struct ShardLogPosition {
   std::uint64_t shard = 0;
   std::uint64_t index = 0;
   std::uint64_t term = 0;
 
-  friend bool operator==(const ShardPosition&, const ShardPosition&) = default;
+  friend bool operator==(const ShardLogPosition&, const ShardLogPosition&) = default;
 };
 
 // The metadata of a backup: where and when it was taken. Unknown values are 0 or empty.
@@ -97,7 +99,7 @@ struct BackupInfo {
   std::uint64_t key_count = 0;    // approximate number of keys
   std::string version = {};       // version of the program that made the backup
   // The log position of each shard. A sharded cluster uses it instead of `index` and `term`.
-  std::vector<ShardPosition> shards = {};
+  std::vector<ShardLogPosition> shard_log_positions = {};
   // Whether the SQL database is in a separate file, as in backups of release 1.0
   // (backup/sql_file.hpp).
   bool has_sql_file = false;
@@ -118,7 +120,7 @@ class RecordSource {
   [[nodiscard]] virtual Result<bool> next(Record& record) = 0;
   // Makes next() skip keys of types that Seshat does not support. By default, such keys make next()
   // return an error at the end of the input.
-  void skip_unsupported_types() { skips_unsupported_types_ = true; }
+  void skip_unsupported_types() { should_skip_unsupported_types_ = true; }
   // Describes the keys of unsupported types seen so far, for users. Returns "" if there are none.
   [[nodiscard]] virtual std::string describe_unsupported_keys() const { return {}; }
 
@@ -126,13 +128,13 @@ class RecordSource {
   // Returns what next() must return after the last record. This is false, or an error if the source
   // has values of unsupported types and may not skip them.
   [[nodiscard]] Result<bool> end_of_input_result() const {
-    if (skips_unsupported_types_ || describe_unsupported_keys().empty()) return false;
+    if (should_skip_unsupported_types_ || describe_unsupported_keys().empty()) return false;
     return Error{"there are types of values that seshat lacks: " + describe_unsupported_keys() +
                  "; --skip-unsupported leaves these keys out"};
   }
 
  private:
-  bool skips_unsupported_types_ = false;
+  bool should_skip_unsupported_types_ = false;
 };
 
 // A consumer of backup records, such as a backup file or a new data directory.
@@ -156,7 +158,7 @@ class RecordSink {
     if (!more) return more.error();
     if (!*more) break;
     if (Result<void> added = sink.add(record); !added) return added.error();
-    if (record.is_first_of_key()) ++count;
+    if (record.is_first_record_of_key()) ++count;
     if (on_record) on_record(count);
   }
   if (Result<void> finished = sink.finish(); !finished) return finished.error();
@@ -270,7 +272,7 @@ inline void append_record(const Record& record, std::string& out) {
 //   XCLAIM group consumer 0 id TIME ms RETRYCOUNT number FORCE JUSTID      a pending entry
 //
 // The parts come in this order. XSETID can't create a stream, so an empty stream begins with a
-// dummy XADD (see empty_stream_part()). SESHAT.XRESTORE creates a stream from its parts. A part is
+// dummy XADD (see make_part_for_empty_stream()). SESHAT.XRESTORE creates a stream from its parts. A part is
 // serialized as a varint word count, followed by the size-prefixed words.
 // ---- Parts of streams ---------------------------------------------------------------------------
 
@@ -280,32 +282,33 @@ using StreamPart = std::vector<std::string_view>;
 
 // Returns the start of the XADD command that recreates a stream entry. The caller appends the
 // entry's fields and values.
-[[nodiscard]] inline StreamPart stream_entry_part(std::string_view id) { return {"XADD", id}; }
+[[nodiscard]] inline StreamPart make_stream_entry_part(std::string_view id) { return {"XADD", id}; }
 // Returns the XADD command that creates an empty stream: MAXLEN 0 removes the entry that it adds.
-[[nodiscard]] inline StreamPart empty_stream_part() {
+[[nodiscard]] inline StreamPart make_part_for_empty_stream() {
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
 }
-[[nodiscard]] inline StreamPart stream_metadata_part(std::string_view last_id,
-                                                     std::string_view added,
-                                                     std::string_view deleted_id) {
+[[nodiscard]] inline StreamPart make_stream_metadata_part(std::string_view last_id,
+                                                          std::string_view added,
+                                                          std::string_view deleted_id) {
   return {"XSETID", last_id, "ENTRIESADDED", added, "MAXDELETEDID", deleted_id};
 }
-[[nodiscard]] inline StreamPart stream_group_part(std::string_view group, std::string_view last_id,
-                                                  std::string_view entries_read) {
+[[nodiscard]] inline StreamPart make_consumer_group_part(std::string_view group,
+                                                         std::string_view last_id,
+                                                         std::string_view entries_read) {
   return {"XGROUP", "CREATE", group, last_id, "ENTRIESREAD", entries_read};
 }
 // Returns the command that recreates a consumer of a stream's consumer group.
-[[nodiscard]] inline StreamPart stream_consumer_part(std::string_view group,
-                                                     std::string_view consumer,
-                                                     std::string_view seen_ms,
-                                                     std::string_view active_ms) {
+[[nodiscard]] inline StreamPart make_stream_consumer_part(std::string_view group,
+                                                          std::string_view consumer,
+                                                          std::string_view seen_ms,
+                                                          std::string_view active_ms) {
   return {"XGROUP", "CREATECONSUMER", group, consumer, seen_ms, active_ms};
 }
-[[nodiscard]] inline StreamPart stream_pending_entry_part(std::string_view group,
-                                                          std::string_view consumer,
-                                                          std::string_view id,
-                                                          std::string_view delivered_ms,
-                                                          std::string_view deliveries) {
+[[nodiscard]] inline StreamPart make_pending_entry_part(std::string_view group,
+                                                        std::string_view consumer,
+                                                        std::string_view id,
+                                                        std::string_view delivered_ms,
+                                                        std::string_view deliveries) {
   return {"XCLAIM",     group,        consumer,   "0",     id,      "TIME",
           delivered_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID"};
 }
@@ -334,24 +337,24 @@ using StreamPart = std::vector<std::string_view>;
 }
 
 // The id of a stream entry, such as 1700000000000-0.
-struct EntryId {
+struct StreamEntryId {
   std::uint64_t time_ms = 0;
   std::uint64_t sequence = 0;
 
-  friend auto operator<=>(const EntryId&, const EntryId&) = default;
+  friend auto operator<=>(const StreamEntryId&, const StreamEntryId&) = default;
 };
 
-[[nodiscard]] inline std::string format_entry_id(const EntryId& id) {
+[[nodiscard]] inline std::string format_entry_id(const StreamEntryId& id) {
   return std::to_string(id.time_ms) + "-" + std::to_string(id.sequence);
 }
 
 // Parses a stream entry id of the form "time-sequence". Returns nullopt for anything else.
-[[nodiscard]] inline std::optional<EntryId> parse_entry_id(std::string_view text) {
+[[nodiscard]] inline std::optional<StreamEntryId> parse_entry_id(std::string_view text) {
   const std::size_t dash = std::min(text.find('-'), text.size());
   const auto time_ms = parse_number<std::uint64_t>(text.substr(0, dash));
   const auto sequence = parse_number<std::uint64_t>(text.substr(std::min(dash + 1, text.size())));
   if (!time_ms || !sequence) return std::nullopt;
-  return EntryId{*time_ms, *sequence};
+  return StreamEntryId{*time_ms, *sequence};
 }
 
 // ---- Elements -----------------------------------------------------------------------------------
@@ -402,7 +405,7 @@ class Unpacker {
   explicit Unpacker(std::string_view packed, std::uint64_t max_reads = ~std::uint64_t{0})
       : unread_bytes_(packed), max_reads_(max_reads) {}
   // Returns how often read_bytes() was called, as a measure of work.
-  [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
+  [[nodiscard]] std::uint64_t number_of_reads() const { return number_of_reads_; }
   [[nodiscard]] bool is_damaged() const { return is_damaged_; }
   [[nodiscard]] bool is_at_end() const { return unread_bytes_.empty(); }
   void mark_damaged() { is_damaged_ = true; }
@@ -410,7 +413,7 @@ class Unpacker {
   // Consumes and returns the next `size` bytes. On failure, returns "" and marks the input as
   // damaged.
   [[nodiscard]] std::string_view read_bytes(std::uint64_t size) {
-    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++read_count_ > max_reads_;
+    is_damaged_ = is_damaged_ || size > unread_bytes_.size() || ++number_of_reads_ > max_reads_;
     if (is_damaged_) return {};
     const std::string_view bytes = unread_bytes_.substr(0, size);
     unread_bytes_.remove_prefix(size);
@@ -437,7 +440,7 @@ class Unpacker {
   std::string_view unread_bytes_;
   // The maximum number of reads from the input. Input that needs more reads counts as damaged.
   std::uint64_t max_reads_;
-  std::uint64_t read_count_ = 0;
+  std::uint64_t number_of_reads_ = 0;
   bool is_damaged_ = false;
 };
 
@@ -446,32 +449,33 @@ class ElementReader {
  public:
   explicit ElementReader(const Record& record)
       : type_(record.type),
-        in_(record.value),
-        first_element_index_(in_.read_varint()),
-        total_elements_(in_.read_varint()) {}
+        unpacker_(record.value),
+        first_element_index_(unpacker_.read_varint()),
+        total_elements_(unpacker_.read_varint()) {}
 
   // Returns how many elements of the collection were in earlier records.
   [[nodiscard]] std::uint64_t first_element_index() const { return first_element_index_; }
   [[nodiscard]] std::uint64_t total_elements() const { return total_elements_; }
-  [[nodiscard]] bool is_damaged() const { return in_.is_damaged(); }
+  [[nodiscard]] bool is_damaged() const { return unpacker_.is_damaged(); }
 
   // Reads the next element, whose views point into the record. Returns false at the end, or if the
   // record is damaged.
   [[nodiscard]] bool next(Element& element) {
-    if (in_.is_at_end() || is_damaged()) return false;
-    element = {in_.read_bytes(in_.read_varint())};
+    if (unpacker_.is_at_end() || is_damaged()) return false;
+    element = {unpacker_.read_bytes(unpacker_.read_varint())};
     element.is_stream_part = type_ == RecordType::kStream;
-    if (is_hash(type_)) element.value = in_.read_bytes(in_.read_varint());
-    if (type_ == RecordType::kExpiringHash) element.expires_at_ms = in_.read_varint();
+    if (is_hash(type_)) element.value = unpacker_.read_bytes(unpacker_.read_varint());
+    if (type_ == RecordType::kExpiringHash) element.expires_at_ms = unpacker_.read_varint();
     if (type_ == RecordType::kSortedSet) {
-      element.score = std::bit_cast<double>(read_little_endian(in_.read_bytes(sizeof(double))));
+      element.score =
+          std::bit_cast<double>(read_little_endian(unpacker_.read_bytes(sizeof(double))));
     }
     return !is_damaged();
   }
 
  private:
   RecordType type_;
-  Unpacker in_;
+  Unpacker unpacker_;
   std::uint64_t first_element_index_;
   std::uint64_t total_elements_;
 };
@@ -514,7 +518,7 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
     }
   }
   contents.longest_value_bytes = std::max(contents.longest_value_bytes, longest_bytes);
-  if (record.is_first_of_key()) ++contents.key_count;
+  if (record.is_first_record_of_key()) ++contents.key_count;
 }
 
 // Reads all records and returns their statistics. Use it to validate a source before

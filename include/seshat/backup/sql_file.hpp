@@ -26,10 +26,10 @@
 
 namespace seshat::backup {
 
-inline constexpr std::string_view kSqlSuffix = ".sql.tar";
+inline constexpr std::string_view kSqlBackupFileSuffix = ".sql.tar";
 // Name of the tar file that `seshat restore` wrote to the directory `sql` in release 1.0. A node
 // that finds this file creates its SQL database from it.
-inline constexpr std::string_view kRestoredSqlFile = "restored.tar";
+inline constexpr std::string_view kRestoredSqlFileName = "restored.tar";
 // Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
 inline constexpr std::string_view kSqlTrailerFileName = "seshat-backup";
 // Name of the first file in the tar archive of an SQL backup. That file records the backup's folder

@@ -70,19 +70,19 @@ class Acceptors {
   // returns whether it may be accepted now.
   void start(const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
     can_accept_ = std::move(make_room);
-    for (Listener& listener : listeners_) await_connection(listener);
+    for (Listener& listener : listeners_) async_wait_for_connection(listener);
     thread_ = std::thread([this, thread_name] {
       name_this_thread(thread_name);
-      io_.run();
+      io_context_.run();
     });
   }
   // Closes the listening sockets. No callback runs afterwards.
   void stop() {
-    io_.stop();
+    io_context_.stop();
     if (thread_.joinable()) thread_.join();
     listeners_.clear();
   }
-  [[nodiscard]] asio::io_context& io_context() { return io_; }
+  [[nodiscard]] asio::io_context& io_context() { return io_context_; }
 
   // Converts the local_endpoint() or remote_endpoint() of a TCP socket to a TCP endpoint.
   [[nodiscard]] static asio::ip::tcp::endpoint to_tcp_endpoint(const Protocol::endpoint& any) {
@@ -100,14 +100,14 @@ class Acceptors {
 
   [[nodiscard]] asio::error_code listen(const Protocol::endpoint& address,
                                         const OnAccept& on_accept);
-  void await_connection(Listener& listener) {
+  void async_wait_for_connection(Listener& listener) {
     listener.acceptor.async_wait(Socket::wait_read, [this, &listener](asio::error_code error) {
       if (error != asio::error::operation_aborted) accept(listener);
     });
   }
   void accept(Listener& listener);
 
-  asio::io_context io_{1};
+  asio::io_context io_context_{1};
   std::list<Listener> listeners_;
   std::function<bool()> can_accept_;
   std::thread thread_;
@@ -122,7 +122,7 @@ class Acceptors {
 inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
                                                    const OnAccept& on_accept) {
   asio::error_code error = asio::error::host_not_found;
-  asio::ip::tcp::resolver resolver(io_);
+  asio::ip::tcp::resolver resolver(io_context_);
   std::uint16_t number = 0;
   std::list<asio::ip::tcp::endpoint> tried;
   for (const auto& found : resolver.resolve(host, port, asio::ip::tcp::resolver::passive, error)) {
@@ -139,14 +139,14 @@ inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, cons
 inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
                                           const OnAccept& on_accept) {
   try {
-    asio::basic_socket_acceptor<Protocol> acceptor(io_, address.protocol());
+    asio::basic_socket_acceptor<Protocol> acceptor(io_context_, address.protocol());
     (void)::fcntl(acceptor.native_handle(), F_SETFD, FD_CLOEXEC);
     acceptor.set_option(Socket::reuse_address(true));
     if (address.protocol().family() == AF_INET6) acceptor.set_option(asio::ip::v6_only(false));
     acceptor.bind(address);
     acceptor.listen();
     acceptor.non_blocking(true);
-    listeners_.push_back({std::move(acceptor), asio::steady_timer(io_), on_accept});
+    listeners_.push_back({std::move(acceptor), asio::steady_timer(io_context_), on_accept});
     return {};
   } catch (const std::system_error& failure) {
     return failure.code();
@@ -156,18 +156,18 @@ inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,
 // Accepts one connection, and waits for the next. If accepting fails, the connection stays queued.
 // The retry is then delayed by 1 ms to avoid a busy loop.
 inline void Acceptors::accept(Listener& listener) {
-  Socket socket(io_);
+  Socket socket(io_context_);
   asio::error_code error = asio::error::no_descriptors;
   if (can_accept_()) listener.acceptor.accept(socket, error);
   if (!error) {
     (void)::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
     socket.native_non_blocking(false, error);  // some systems inherit O_NONBLOCK from the listener
     listener.on_accept(listener.acceptor.native_handle(), socket);
-    return await_connection(listener);
+    return async_wait_for_connection(listener);
   }
   listener.retry_timer.expires_after(std::chrono::milliseconds(1));
   listener.retry_timer.async_wait([this, &listener](asio::error_code aborted) {
-    if (!aborted) await_connection(listener);
+    if (!aborted) async_wait_for_connection(listener);
   });
 }
 

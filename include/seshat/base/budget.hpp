@@ -46,15 +46,15 @@ struct Budget {
 
   // The memory limit. It applies to a command's reply, the elements that the command holds, and the
   // rows that a log entry changes.
-  std::uint64_t memory_bytes = 256U << 20;
+  std::uint64_t max_memory_bytes = 256U << 20;
   // The CPU limit. One unit is the time to read one byte, about a nanosecond.
-  std::uint64_t work_units = kUnlimited;
+  std::uint64_t max_work_units = kUnlimited;
   // Whether the calling thread may spend only about a millisecond. A command that would take longer
   // fails, and is retried on another thread.
   bool must_finish_quickly = false;
   // Memory charged for each changed row, in addition to its key and value. If this is 0, keys are
   // not charged either, only values.
-  std::uint64_t change_overhead_bytes = 0;
+  std::uint64_t changed_row_overhead_bytes = 0;
 };
 
 // A wrapper around `Rows` (OrderedMap or Batch) that charges each lookup to a budget. Lookups fail
@@ -69,7 +69,7 @@ class BudgetedRows : public Rows {
   [[nodiscard]] std::uint64_t used_work_units() const { return used_work_units_; }
 
   [[nodiscard]] std::uint64_t remaining_work_units() const {
-    return budget_.work_units - std::min(used_work_units_, budget_.work_units);
+    return budget_.max_work_units - std::min(used_work_units_, budget_.max_work_units);
   }
 
   // Looks up `key` and charges the budget. A value whose size exceeds the budget is still returned;
@@ -82,7 +82,7 @@ class BudgetedRows : public Rows {
     return lookup;
   }
   // Charges `bytes` of work to the budget. Returns false if the budget is exceeded.
-  [[nodiscard]] bool count_work(std::uint64_t bytes) const final { return charge_work(bytes); }
+  [[nodiscard]] bool try_charge_work(std::uint64_t bytes) const final { return charge_work(bytes); }
   // Scans without charging the budget, because scans have their own limits.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const OrderedMap::VisitOrSkip& visit) const final {
@@ -98,7 +98,7 @@ class BudgetedRows : public Rows {
   // Adds `bytes` to the work done. Returns false once the budget is exceeded.
   bool charge_work(std::uint64_t bytes) const {
     used_work_units_ += bytes;
-    if (used_work_units_ > budget_.work_units) is_over_budget_ = true;
+    if (used_work_units_ > budget_.max_work_units) is_over_budget_ = true;
     return !is_over_budget_;
   }
 
@@ -112,7 +112,7 @@ class BudgetedRows : public Rows {
 class BudgetedMap final : public BudgetedRows<const OrderedMap> {
  public:
   BudgetedMap(const OrderedMap& map, std::uint64_t max_work_units)
-      : BudgetedRows(map, {.work_units = max_work_units}) {}
+      : BudgetedRows(map, {.max_work_units = max_work_units}) {}
 
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
                                 const VisitRow& visit) const override {
@@ -145,31 +145,31 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   }
   // Charges the memory for changing the row `key`: the key and a fixed overhead, but not the value.
   void charge_row_overhead(std::string_view key) {
-    if (budget_.change_overhead_bytes != 0)
-      (void)charge_memory(budget_.change_overhead_bytes + key.size());
+    if (budget_.changed_row_overhead_bytes != 0)
+      (void)charge_memory(budget_.changed_row_overhead_bytes + key.size());
   }
   void mark_over_budget() { is_over_budget_ = true; }
   void set_budget(const Budget& budget) { budget_ = budget; }
   // Returns the total size of the current values of all changed rows.
-  [[nodiscard]] std::uint64_t changed_bytes() const { return changed_bytes_; }
+  [[nodiscard]] std::uint64_t changed_value_bytes() const { return changed_value_bytes_; }
 
   void put(std::string_view key, std::string_view value) override {
-    const auto [changed, is_first] = changed_row_sizes_.try_emplace(row_hash(key));
+    const auto [changed, is_first] = changed_row_sizes_.try_emplace(hash_row_key(key));
     std::size_t& size_bytes = changed->second;
     (void)charge_work(is_first ? kWorkPerChangedRow + value.size()
                                : kWorkPerLookup + value.size() / 4);
     if (is_first) charge_row_overhead(key);
-    changed_bytes_ += value.size();
-    changed_bytes_ -= size_bytes;
+    changed_value_bytes_ += value.size();
+    changed_value_bytes_ -= size_bytes;
     size_bytes = value.size();
     // Skip the write once the budget is exceeded. The log entry's changes will be discarded anyway,
     // and buffering them could take much memory.
     if (check_memory_limit()) rows_.put(key, value);
   }
   void erase(std::string_view key) override {
-    if (const auto changed = changed_row_sizes_.find(row_hash(key));
+    if (const auto changed = changed_row_sizes_.find(hash_row_key(key));
         changed != changed_row_sizes_.end()) {
-      changed_bytes_ -= changed->second;
+      changed_value_bytes_ -= changed->second;
       changed_row_sizes_.erase(changed);
     }
     (void)charge_work(kWorkPerChangedRow);
@@ -178,29 +178,31 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   }
   void roll_back() override {
     changed_row_sizes_.clear();
-    changed_bytes_ = 0;
+    changed_value_bytes_ = 0;
     rows_.roll_back();
   }
 
  private:
   [[nodiscard]] std::uint64_t extra_lookup_cost(std::string_view key,
                                                 Lookup lookup) const override {
-    return changed_row_sizes_.contains(row_hash(key)) ? 0 : unchanged_row_read_cost(lookup);
+    return changed_row_sizes_.contains(hash_row_key(key)) ? 0 : unchanged_row_read_cost(lookup);
   }
   // Returns the hash that identifies a row in `changed_row_sizes_`. Rows with the same hash count
   // as one. The SipHash key is fixed, so all replicas see the same collisions. FNV-1a would be too
   // weak: a client could make thousands of rows collide.
-  [[nodiscard]] static std::uint64_t row_hash(std::string_view key) { return sip_hash(key, {}); }
+  [[nodiscard]] static std::uint64_t hash_row_key(std::string_view key) {
+    return sip_hash(key, {});
+  }
   // Marks the budget as exceeded if too much memory is used. Returns false once it is exceeded.
   bool check_memory_limit() {
     is_over_budget_ =
-        is_over_budget_ || changed_bytes_ + extra_memory_bytes_ > budget_.memory_bytes;
+        is_over_budget_ || changed_value_bytes_ + extra_memory_bytes_ > budget_.max_memory_bytes;
     return !is_over_budget_;
   }
 
   // The value size of each changed row, indexed by the hash of the row's key.
   HashMap<std::uint64_t, std::size_t> changed_row_sizes_;
-  std::uint64_t changed_bytes_ = 0;
+  std::uint64_t changed_value_bytes_ = 0;
   // The memory that charge_memory() has charged, in addition to the changed rows.
   std::uint64_t extra_memory_bytes_ = 0;
 };

@@ -82,18 +82,19 @@ class RateLimiter {
 //          same lock never decrease.
 class PauseIgnoringClock {
  public:
-  using Steady = std::chrono::steady_clock;
+  using SteadyClock = std::chrono::steady_clock;
 
   // Starts the clock at 0. It advances by at most `step_ms` between two reads.
-  explicit PauseIgnoringClock(std::uint64_t step_ms, Steady::time_point now = Steady::now())
+  explicit PauseIgnoringClock(std::uint64_t step_ms,
+                              SteadyClock::time_point now = SteadyClock::now())
       : max_advance_per_read_(step_ms), last_read_at_(now) {}
 
   // Returns the time since construction, not counting pauses of the process. If `now` is earlier
   // than in a previous call, as can happen when threads race, the clock does not advance.
-  std::uint64_t now_ms(Steady::time_point now = Steady::now()) {
+  std::uint64_t now_ms(SteadyClock::time_point now = SteadyClock::now()) {
     const std::lock_guard lock(mutex_);
     if (now > last_read_at_) {
-      elapsed_ += std::min<Steady::duration>(now - last_read_at_, max_advance_per_read_);
+      elapsed_ += std::min<SteadyClock::duration>(now - last_read_at_, max_advance_per_read_);
       last_read_at_ = now;
     }
     return to_us(elapsed_) / 1000;
@@ -102,8 +103,8 @@ class PauseIgnoringClock {
  private:
   const std::chrono::milliseconds max_advance_per_read_;
   std::mutex mutex_;  // guards the members below
-  Steady::time_point last_read_at_;
-  Steady::duration elapsed_{0};
+  SteadyClock::time_point last_read_at_;
+  SteadyClock::duration elapsed_{0};
 };
 
 }  // namespace seshat

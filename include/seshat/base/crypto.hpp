@@ -143,15 +143,15 @@ inline void process_block(std::string_view block, Sha256& state) {
 // bits (FIPS 180-4 §5.1.1).
 template <class State>
 State pad_and_hash(std::string_view bytes, State state) {
-  constexpr std::size_t kLengthBytes = 8;
+  constexpr std::size_t kLengthFieldBytes = 8;
   std::string_view rest = bytes;
   for (; rest.size() >= kBlockBytes; rest.remove_prefix(kBlockBytes)) {
     process_block(rest.substr(0, kBlockBytes), state);
   }
   std::string last(rest);
   last += '\x80';
-  while (last.size() % kBlockBytes != kBlockBytes - kLengthBytes) last += '\0';
-  append_big_endian(last, std::uint64_t{bytes.size()} * 8, kLengthBytes);
+  while (last.size() % kBlockBytes != kBlockBytes - kLengthFieldBytes) last += '\0';
+  append_big_endian(last, std::uint64_t{bytes.size()} * 8, kLengthFieldBytes);
   for (std::size_t i = 0; i < last.size(); i += kBlockBytes) {
     process_block(std::string_view(last).substr(i, kBlockBytes), state);
   }

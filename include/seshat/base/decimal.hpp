@@ -33,10 +33,10 @@ class Decimal {
   // else, including NaN.
   [[nodiscard]] static std::optional<Decimal> parse(std::string_view text);
   // Returns `left` + `right`, or nullopt if the sum is not finite.
-  friend std::optional<Decimal> sum(const Decimal& left, const Decimal& right);
+  friend std::optional<Decimal> checked_sum(const Decimal& left, const Decimal& right);
   // Returns whether parse() got the value wrong, because the exponent is huge, as in 1e-9999999999.
   // Log entries of release 1.0 still need that value.
-  [[nodiscard]] bool is_misread() const { return is_misread_; }
+  [[nodiscard]] bool has_exponent_overflow() const { return has_exponent_overflow_; }
   // Formats the number without an exponent and without trailing zeros.
   [[nodiscard]] std::string to_string() const;
 
@@ -45,16 +45,16 @@ class Decimal {
 
   static constexpr int kDecimalPlaces = 17;
   // Numbers below this magnitude are stored exactly. The sum of two of them fits in 128 bits.
-  static constexpr double kExactValueLimit = 1e20;
+  static constexpr double kFixedPointMagnitudeLimit = 1e20;
 
   // Returns `digits` times 10^exponent in units of 10^-17, or nullopt on overflow.
   [[nodiscard]] static std::optional<FixedPoint> to_fixed_point(std::string_view digits,
                                                                 int exponent);
 
-  bool is_exact_ = true;  // false: only `double_value_` is valid
+  bool has_fixed_point_value_ = true;  // false: only `double_value_` is valid
   FixedPoint fixed_point_value_ = 0;
   double double_value_ = 0;
-  bool is_misread_ = false;
+  bool has_exponent_overflow_ = false;
 };
 
 // =================================================================================================
@@ -103,21 +103,21 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
     decimal.double_value_ = 0;  // too small for a double
   }
   if (std::isnan(decimal.double_value_)) return std::nullopt;
-  decimal.is_exact_ = !is_hex && decimal.double_value_ < kExactValueLimit;
-  if (decimal.is_exact_) {
+  decimal.has_fixed_point_value_ = !is_hex && decimal.double_value_ < kFixedPointMagnitudeLimit;
+  if (decimal.has_fixed_point_value_) {
     const std::size_t e = std::min({rest.find('e'), rest.find('E'), rest.size()});
     int exponent = 0;
     if (e < rest.size()) {
       std::string_view power = rest.substr(e + 1);
       if (power.starts_with('+')) power.remove_prefix(1);
-      decimal.is_misread_ =
+      decimal.has_exponent_overflow_ =
           std::from_chars(power.data(), power.data() + power.size(), exponent).ec != std::errc();
     }
     const bool is_huge = exponent < -400 || exponent > 400;
-    if (is_huge && decimal.double_value_ != 0) decimal.is_misread_ = true;
+    if (is_huge && decimal.double_value_ != 0) decimal.has_exponent_overflow_ = true;
     const std::optional<FixedPoint> units =
         is_huge ? std::optional<FixedPoint>(0) : to_fixed_point(rest.substr(0, e), exponent);
-    decimal.is_exact_ = units.has_value();
+    decimal.has_fixed_point_value_ = units.has_value();
     decimal.fixed_point_value_ = units.value_or(0);
   }
   if (negative) {
@@ -127,19 +127,19 @@ inline std::optional<Decimal> Decimal::parse(std::string_view text) {
   return decimal;
 }
 
-inline std::optional<Decimal> sum(const Decimal& left, const Decimal& right) {
+inline std::optional<Decimal> checked_sum(const Decimal& left, const Decimal& right) {
   Decimal total;
   total.double_value_ = left.double_value_ + right.double_value_;
   if (!std::isfinite(total.double_value_)) return std::nullopt;
-  total.is_exact_ = left.is_exact_ && right.is_exact_ &&
-                    std::abs(total.double_value_) < Decimal::kExactValueLimit;
-  if (total.is_exact_)
+  total.has_fixed_point_value_ = left.has_fixed_point_value_ && right.has_fixed_point_value_ &&
+                                 std::abs(total.double_value_) < Decimal::kFixedPointMagnitudeLimit;
+  if (total.has_fixed_point_value_)
     total.fixed_point_value_ = left.fixed_point_value_ + right.fixed_point_value_;
   return total;
 }
 
 inline std::string Decimal::to_string() const {
-  if (!is_exact_) {
+  if (!has_fixed_point_value_) {
     std::array<char, 512> buffer{};
     const auto [end, error] = std::to_chars(buffer.data(), buffer.data() + buffer.size(),
                                             double_value_, std::chars_format::fixed);

@@ -44,7 +44,7 @@ class GlobMatcher {
 
  private:
   // The fixed cost of starting a match, in steps.
-  static constexpr std::uint64_t kSetupSteps = 4;
+  static constexpr std::uint64_t kSetupStepsPerMatch = 4;
 
   std::uint64_t max_steps_;
   std::uint64_t steps_used_ = 0;
@@ -61,10 +61,10 @@ inline constexpr std::string_view kPatternTooSlowError =
 
 // is_cheap_to_match() accepts a pattern with at most this many bytes after its first '*'.
 // Backtracking repeats only those bytes, so the limit bounds the comparisons per byte of text.
-inline constexpr std::size_t kMaxBytesAfterStar = 256;
+inline constexpr std::size_t kMaxPatternBytesAfterStar = 256;
 [[nodiscard]] constexpr bool is_cheap_to_match(std::string_view pattern) {
   const std::size_t star = pattern.find('*');
-  return star == pattern.npos || pattern.size() - star - 1 <= kMaxBytesAfterStar;
+  return star == pattern.npos || pattern.size() - star - 1 <= kMaxPatternBytesAfterStar;
 }
 
 // =================================================================================================
@@ -102,8 +102,8 @@ constexpr bool char_class_matches(std::string_view pattern, std::size_t& at, cha
 
 // Returns whether `c` matches the pattern element at `at`: '?', a [set] or a literal character.
 // Moves `at` past that element.
-constexpr bool element_matches(std::string_view pattern, std::size_t& at, char c,
-                               CaseSensitivity letter_case) {
+constexpr bool pattern_element_matches(std::string_view pattern, std::size_t& at, char c,
+                                       CaseSensitivity letter_case) {
   const char folded = fold_case(c, letter_case);
   switch (pattern[at++]) {
     case '?':
@@ -127,7 +127,7 @@ constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view t
   std::size_t i = 0;
   std::size_t star = kNoStar;  // pattern position after the last star seen
   std::size_t star_i = 0;      // end of the text that the last star matches
-  steps_used_ += kSetupSteps;
+  steps_used_ += kSetupStepsPerMatch;
   while (!is_over_step_limit()) {
     if (at < pattern.size() && pattern[at] == '*') {
       star = ++at;
@@ -138,8 +138,8 @@ constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view t
     }
     if (i == text.size()) return at == pattern.size();
     const std::size_t from = at;
-    const bool is_same =
-        at < pattern.size() && glob_detail::element_matches(pattern, at, text[i], letter_case);
+    const bool is_same = at < pattern.size() &&
+                         glob_detail::pattern_element_matches(pattern, at, text[i], letter_case);
     steps_used_ += at - from;
     if (is_same) {
       ++i;

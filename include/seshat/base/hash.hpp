@@ -52,13 +52,13 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
 // data in several chunks, pass the previous result as `hash`.
 [[nodiscard]] inline std::uint64_t fast_hash(std::string_view bytes, std::uint64_t hash = 0) {
   // Mixing constants: odd, and with as many 1 bits as 0 bits.
-  constexpr std::uint64_t kMix1 = 0x2d358dccaa6c78a5;
-  constexpr std::uint64_t kMix2 = 0x8bb84b93962eacc9;
+  constexpr std::uint64_t kMixingConstant1 = 0x2d358dccaa6c78a5;
+  constexpr std::uint64_t kMixingConstant2 = 0x8bb84b93962eacc9;
   const auto word_at = [](const char* at) { return load_little_endian<std::uint64_t>(at); };
   const char* at = bytes.data();
   std::size_t left = bytes.size();
   // Mix in the size, because the two loads of the final bytes may overlap.
-  hash = (hash ^ kMix2) + bytes.size() * kMix1;
+  hash = (hash ^ kMixingConstant2) + bytes.size() * kMixingConstant1;
   if (left > 16) {
     using Words = std::uint64_t __attribute__((vector_size(16)));  // a SIMD pair of words
     Words sum{};
@@ -69,8 +69,8 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
     };
     for (; left > 64; left -= 64, at += 64) add(at), add(at + 16), add(at + 32), add(at + 48);
     for (; left > 16; left -= 16, at += 16) add(at);
-    hash = folded_multiply(sum[0] ^ kMix1, sum[1] ^ hash);
-    hash = folded_multiply(sums[0] ^ kMix1, sums[1] ^ hash);
+    hash = folded_multiply(sum[0] ^ kMixingConstant1, sum[1] ^ hash);
+    hash = folded_multiply(sums[0] ^ kMixingConstant1, sums[1] ^ hash);
   }
   std::uint64_t low = 0;
   std::uint64_t high = 0;
@@ -83,7 +83,7 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
   } else {
     low = read_big_endian({at, left});
   }
-  return folded_multiply(low ^ kMix1, high ^ hash);
+  return folded_multiply(low ^ kMixingConstant1, high ^ hash);
 }
 
 }  // namespace seshat

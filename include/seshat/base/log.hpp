@@ -190,17 +190,17 @@ class Logger {
   LogComponent component_ = LogComponent::kServer;
   LogFormat format_;
   LogSink sink_;
-  std::string fixed_fields_;  // the fields from with_fields(), already formatted
+  std::string preformatted_fields_;  // the fields from with_fields(), already formatted
 };
 
 [[nodiscard]] inline std::string_view log_level_name(LogLevel level) {
-  constexpr std::array<std::string_view, 4> kNames = {"debug", "info", "warn", "error"};
-  return kNames.at(static_cast<std::size_t>(level));
+  constexpr std::array<std::string_view, 4> kLevelNames = {"debug", "info", "warn", "error"};
+  return kLevelNames.at(static_cast<std::size_t>(level));
 }
 
 // Appends `text` in double quotes, with JSON escapes. Invalid UTF-8 becomes U+FFFD, one per byte.
 // Control characters, including U+0080 to U+009F, become \u00XX.
-void append_quoted(std::string& out, std::string_view text);
+void append_json_string(std::string& out, std::string_view text);
 
 // Appends `time` in UTC, such as 2026-11-21T17:04:26.123Z, truncated to milliseconds.
 void append_timestamp(std::string& out, std::chrono::system_clock::time_point time);
@@ -290,7 +290,7 @@ inline void append_field_value(std::string& out, const LogField& field, LogForma
       if (format == LogFormat::kText && can_omit_quotes(value)) {
         out += value;
       } else {
-        append_quoted(out, value);
+        append_json_string(out, value);
       }
     } else {
       out += std::to_string(value);
@@ -303,7 +303,7 @@ inline void append_fields(std::string& out, LogFields fields, LogFormat format) 
   for (const LogField& field : fields) {
     if (format == LogFormat::kJson) {
       out += ',';
-      append_quoted(out, field.key);
+      append_json_string(out, field.key);
       out += ':';
     } else {
       out += ' ';
@@ -317,8 +317,9 @@ inline void append_fields(std::string& out, LogFields fields, LogFormat format) 
 inline void append_text_line_start(std::string& out, std::chrono::system_clock::time_point time,
                                    LogLevel level, std::string_view message) {
   append_timestamp(out, time);
-  constexpr std::array<std::string_view, 4> kNames = {" DEBUG ", " INFO  ", " WARN  ", " ERROR "};
-  out += kNames.at(static_cast<std::size_t>(level));
+  constexpr std::array<std::string_view, 4> kPaddedLevelNames = {" DEBUG ", " INFO  ", " WARN  ",
+                                                                 " ERROR "};
+  out += kPaddedLevelNames.at(static_cast<std::size_t>(level));
   append_escaped(out, message, QuoteEscaping::kKept);
 }
 
@@ -332,9 +333,9 @@ inline void append_json_line_start(std::string& out, std::chrono::system_clock::
   out += "\",\"target\":\"";
   out += kLogComponentNames.at(static_cast<std::size_t>(component));
   out += "\",\"thread\":";
-  append_quoted(out, this_thread_name());
+  append_json_string(out, this_thread_name());
   out += ",\"message\":";
-  append_quoted(out, message);
+  append_json_string(out, message);
 }
 
 }  // namespace log_detail
@@ -345,7 +346,7 @@ inline void write_to_stderr(std::string_view line) {
 
 inline Logger Logger::with_fields(LogFields fields) const {
   Logger logger = *this;
-  log_detail::append_fields(logger.fixed_fields_, fields, format_);
+  log_detail::append_fields(logger.preformatted_fields_, fields, format_);
   return logger;
 }
 
@@ -394,13 +395,13 @@ inline void Logger::write_line(LogLevel level, LogComponent component, std::stri
   } else {
     log_detail::append_text_line_start(line, now, level, message);
   }
-  line += fixed_fields_;
+  line += preformatted_fields_;
   log_detail::append_fields(line, fields, format_);
   line += json ? "}\n" : "\n";
   sink_(line);
 }
 
-inline void append_quoted(std::string& out, std::string_view text) {
+inline void append_json_string(std::string& out, std::string_view text) {
   out += '"';
   log_detail::append_escaped(out, text, log_detail::QuoteEscaping::kEscaped);
   out += '"';

@@ -49,7 +49,7 @@ class LogQueue {
  public:
   // A function that writes `text` and returns the number of bytes written. It may block
   // indefinitely. A short count means that the remaining bytes cannot be written.
-  using Write = std::function<std::size_t(std::string_view text)>;
+  using WriteCallback = std::function<std::size_t(std::string_view text)>;
 
   static constexpr std::size_t kMaxQueuedBytes = 1024 * 1024;
   static constexpr int kFlushTimeoutMs = 1000;
@@ -57,38 +57,38 @@ class LogQueue {
   // Starts a queue that writes to a duplicate of the current stderr. `format` is used for the line
   // that reports lost lines.
   explicit LogQueue(LogFormat format);
-  LogQueue(LogFormat format, Write write) : state_(std::make_shared<State>()) {
-    state_->format = format;
-    state_->write = std::move(write);
+  LogQueue(LogFormat format, WriteCallback write) : shared_state_(std::make_shared<SharedState>()) {
+    shared_state_->format = format;
+    shared_state_->write = std::move(write);
     // The thread is detached, because a write to a pipe that nobody reads may block forever.
-    std::thread([state = state_] { run_writer_thread(*state); }).detach();
+    std::thread([state = shared_state_] { run_writer_thread(*state); }).detach();
   }
   LogQueue(const LogQueue&) = delete;
   LogQueue& operator=(const LogQueue&) = delete;
   ~LogQueue() {
     flush();
-    const std::lock_guard lock(state_->mutex);
-    state_->is_closing = true;
-    state_->queue_changed.notify_all();
+    const std::lock_guard lock(shared_state_->mutex);
+    shared_state_->is_closing = true;
+    shared_state_->queue_changed.notify_all();
   }
 
   // Returns a sink that adds lines to this queue. A sink that outlives the queue drops its lines.
   [[nodiscard]] LogSink sink() const {
-    return [state = state_](std::string_view line) { push(*state, line); };
+    return [state = shared_state_](std::string_view line) { push(*state, line); };
   }
 
   // Waits until all lines are written, at most kFlushTimeoutMs. Returns false after a timeout.
-  bool flush() const { return wait_until_idle(*state_); }
+  bool flush() const { return wait_until_idle(*shared_state_); }
 
   // Installs signal handlers that flush this queue if the process crashes. Only one queue per
   // process can use this.
-  void flush_on_crash() const;
+  void install_crash_flush_handler() const;
 
  private:
   // The queue's data, which is shared with the log thread and the crash handler.
-  struct State {
+  struct SharedState {
     LogFormat format = LogFormat::kText;
-    Write write;
+    WriteCallback write;
     std::mutex mutex;
     std::condition_variable queue_changed;
     std::string queued_lines;         // complete lines that are not written yet
@@ -98,11 +98,11 @@ class LogQueue {
     std::atomic<bool> is_idle = true;
   };
 
-  static void push(State& state, std::string_view line);
-  static void run_writer_thread(State& state);
+  static void push(SharedState& state, std::string_view line);
+  static void run_writer_thread(SharedState& state);
   // Waits until all lines are written, and returns false after kFlushTimeoutMs. It polls, because
   // the crash handler may not use a condition variable.
-  static bool wait_until_idle(const State& state) {
+  static bool wait_until_idle(const SharedState& state) {
     for (int waited_ms = 0; !state.is_idle; ++waited_ms) {
       if (waited_ms == kFlushTimeoutMs) return false;
       (void)::poll(nullptr, 0, 1);
@@ -111,7 +111,7 @@ class LogQueue {
   }
   static void handle_crash(int signal, siginfo_t* info, void* context);
 
-  std::shared_ptr<State> state_;
+  std::shared_ptr<SharedState> shared_state_;
 };
 
 // Makes stderr non-blocking for code that writes to it directly, such as a library or a failed
@@ -154,7 +154,7 @@ inline std::uint64_t count_lines(std::string_view text) {
 inline constexpr std::array kCrashSignals = {SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGSEGV};
 
 struct CrashHandlerState {
-  std::shared_ptr<const void> queue;  // points to the LogQueue::State to flush
+  std::shared_ptr<const void> queue;  // points to the LogQueue::SharedState to flush
   std::array<struct sigaction, kCrashSignals.size()> previous_actions{};
 };
 // Returns the crash handler's global state. It is never destroyed, because a process may crash
@@ -172,7 +172,7 @@ inline LogQueue::LogQueue(LogFormat format)
         return log_detail::write_to_file(file, text);
       }) {}
 
-inline void LogQueue::push(State& state, std::string_view line) {
+inline void LogQueue::push(SharedState& state, std::string_view line) {
   const std::lock_guard lock(state.mutex);
   if (state.is_closing) return;
   // Drop the line if the queue is full. After one drop, keep dropping until the queue is empty, so
@@ -190,7 +190,7 @@ inline void LogQueue::push(State& state, std::string_view line) {
 
 // Runs the log thread: writes queued lines until the queue closes. Lost lines are reported before
 // the next line that can be written.
-inline void LogQueue::run_writer_thread(State& state) {
+inline void LogQueue::run_writer_thread(SharedState& state) {
   name_this_thread("seshat-log");
   std::uint64_t lost = 0;
   bool ended_mid_line = false;
@@ -217,9 +217,9 @@ inline void LogQueue::run_writer_thread(State& state) {
   }
 }
 
-inline void LogQueue::flush_on_crash() const {
+inline void LogQueue::install_crash_flush_handler() const {
   log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
-  handling.queue = state_;
+  handling.queue = shared_state_;
   struct sigaction action{};
   action.sa_sigaction = &handle_crash;
   action.sa_flags = SA_SIGINFO;
@@ -234,7 +234,7 @@ inline void LogQueue::flush_on_crash() const {
 // here.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
-  (void)wait_until_idle(*static_cast<const State*>(handling.queue.get()));
+  (void)wait_until_idle(*static_cast<const SharedState*>(handling.queue.get()));
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
     (void)::sigaction(log_detail::kCrashSignals.at(i), &handling.previous_actions.at(i), nullptr);
   }

@@ -37,7 +37,7 @@ class Mailbox {
     {
       const std::lock_guard lock(mutex_);
       items_.push_back(std::move(item));
-      must_wake = claim_wake_up_locked();
+      must_wake = try_claim_wake_up_locked();
     }
     if (must_wake) wake_();
   }
@@ -53,13 +53,13 @@ class Mailbox {
       } else {
         std::move(items.begin(), items.end(), std::back_inserter(items_));
       }
-      must_wake = claim_wake_up_locked();
+      must_wake = try_claim_wake_up_locked();
     }
     items.clear();
     if (must_wake) wake_();
   }
 
-  // Adds an item without waking the consumer thread. Call claim_wake_up() afterwards.
+  // Adds an item without waking the consumer thread. Call try_claim_wake_up() afterwards.
   void push_without_wake(Item item) {
     const std::lock_guard lock(mutex_);
     items_.push_back(std::move(item));
@@ -75,9 +75,9 @@ class Mailbox {
   }
   // Returns true if the caller must wake the consumer thread. That is the case if items are queued
   // and nobody has claimed the wake-up since the last take_all().
-  [[nodiscard]] bool claim_wake_up() {
+  [[nodiscard]] bool try_claim_wake_up() {
     const std::lock_guard lock(mutex_);
-    return claim_wake_up_locked();
+    return try_claim_wake_up_locked();
   }
 
   // Moves all items into `items`, whose memory is reused.
@@ -92,7 +92,7 @@ class Mailbox {
  private:
   // Returns true if the caller must wake the consumer: items are queued, and no other caller has
   // taken on the wake-up yet. The caller must hold the mutex.
-  [[nodiscard]] bool claim_wake_up_locked() {
+  [[nodiscard]] bool try_claim_wake_up_locked() {
     return !items_.empty() && !std::exchange(is_wake_up_claimed_, true);
   }
 
@@ -109,7 +109,7 @@ class Mailbox {
 // A lock whose holder also does the work of other threads.
 //
 //   owner           lock() ── works ── unlock() ──> true: another thread has left work
-//   other threads   run_or_delegate(work) ──> runs the work now, or leaves it to the lock's holder
+//   other threads   run_or_delegate_to_holder(work) ──> runs the work now, or leaves it to the lock's holder
 //
 // Only one designated thread, the owner, ever waits for the lock. Another thread that finds it
 // locked sets a flag instead. unlock() reports that flag, and the holder must then do the work. A
@@ -119,7 +119,7 @@ template <class Mutex = std::mutex>
 class CombiningLock {
  public:
   // Acquires the lock, waiting if necessary. Only one designated thread, the owner, may call this.
-  // Other threads use run_or_delegate().
+  // Other threads use run_or_delegate_to_holder().
   void lock() {
     is_owner_waiting_ = true;
     mutex_.lock();
@@ -135,7 +135,7 @@ class CombiningLock {
   // Returns true if another thread has left more work in the meantime, which the caller must now
   // run.
   template <class Work>
-  [[nodiscard]] bool run_or_delegate(const Work& work) {
+  [[nodiscard]] bool run_or_delegate_to_holder(const Work& work) {
     // Set the flag before try_lock(). The lock's holder checks the flag after unlocking, so either
     // the holder sees the flag, or it has already unlocked when try_lock() runs.
     has_pending_work_.exchange(true);

@@ -27,7 +27,7 @@ enum class Lookup : std::uint8_t {
   kNotInMemory,  // the row is not cached: retry with a map that may block on the disk
   kFailed,       // the disk has failed, or its data is damaged
   // The key has expired by the leader's clock, but not yet by the time recorded in the Raft log.
-  // The read must wait for a new log entry (see ReadTimes).
+  // The read must wait for a new log entry (see ExpiryCheckTimes).
   kExpiryPending,
   // The key is locked, or has moved to another shard (see kv/shards/access_state.hpp).
   kLockedOrMoved,
@@ -77,7 +77,7 @@ class OrderedMap {
   // Charges CPU work, such as searching within a row, to the request's budget. The amount is given
   // as the number of bytes that could be read in the same time. Returns false if the budget
   // (base/budget.hpp) is exceeded and the request must stop.
-  [[nodiscard]] virtual bool count_work(std::uint64_t /*bytes*/) const { return true; }
+  [[nodiscard]] virtual bool try_charge_work(std::uint64_t /*bytes*/) const { return true; }
 };
 
 // Calls get() for each key. This default suits only maps that do not change during the call.
@@ -123,10 +123,10 @@ struct ChangedRow {
 using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
 // Scans the map `below` as if a batch's changes were already applied to it. Batches use this
 // function to implement scan_with_skips().
-[[nodiscard]] inline Lookup scan_with_changes(const OrderedMap& below,
-                                              const FindFirstChange& first_change,
-                                              std::string_view from, std::string_view to,
-                                              const OrderedMap::VisitOrSkip& visit) {
+[[nodiscard]] inline Lookup scan_with_changes_applied(const OrderedMap& below,
+                                                      const FindFirstChange& first_change,
+                                                      std::string_view from, std::string_view to,
+                                                      const OrderedMap::VisitOrSkip& visit) {
   std::string next(from);  // all rows before this key were visited or skipped
   bool should_continue = true;
   std::optional<ChangedRow> change = first_change(next);

@@ -61,7 +61,7 @@ namespace seshat {
 }
 
 // Raises the soft limit on open files towards `wanted`. Also raises the hard limit if permitted.
-inline void raise_file_limit([[maybe_unused]] std::size_t wanted) {
+inline void raise_open_file_limit([[maybe_unused]] std::size_t wanted) {
 #if __has_include(<sys/resource.h>)
   rlimit limit{};
   if (getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur >= wanted) return;
@@ -74,7 +74,7 @@ inline void raise_file_limit([[maybe_unused]] std::size_t wanted) {
 
 // Makes `path` accessible only to its owner (chmod go-rwx). Does nothing if `path` is missing or
 // belongs to another user, or if its file system has no permissions.
-inline void restrict_to_owner(const std::string& path) {
+inline void restrict_permissions_to_owner(const std::string& path) {
   struct stat status{};
   if (::stat(path.c_str(), &status) != 0 || (status.st_mode & (S_IRWXG | S_IRWXO)) == 0) return;
   (void)::chmod(path.c_str(), status.st_mode & (S_IRWXU | S_ISGID));
@@ -91,13 +91,13 @@ inline constexpr std::uint64_t kUnlimitedMemory = std::numeric_limits<std::uint6
 // Tests pass a `root` that contains their own /proc and /sys.
 [[nodiscard]] std::uint64_t cgroup_memory_limit_bytes(const std::string& root = "");
 
-struct ProcessMemory {
+struct ProcessMemoryUsage {
   std::uint64_t resident_bytes = 0;
   std::uint64_t used_bytes = 0;  // resident memory without file-backed pages
 };
 
 // Returns this process' current memory use on Linux. Other systems report the peak use, or zeros.
-[[nodiscard]] inline ProcessMemory process_memory() {
+[[nodiscard]] inline ProcessMemoryUsage process_memory_usage() {
   std::ifstream statm("/proc/self/statm");
   std::uint64_t total_pages = 0;
   std::uint64_t resident_pages = 0;
@@ -202,7 +202,7 @@ struct CgroupMount {
 
 // Reads the effective limit from a memory.stat file of cgroup v1. It includes the limits of all
 // ancestors, even those that a container can't see.
-[[nodiscard]] inline std::uint64_t read_hierarchical_limit(const std::string& path) {
+[[nodiscard]] inline std::uint64_t read_hierarchical_memory_limit(const std::string& path) {
   std::ifstream file(path);
   std::string name;
   for (std::uint64_t value = 0; file >> name >> value;) {
@@ -221,7 +221,7 @@ struct CgroupMount {
   }
   while (group.ends_with('/')) group.pop_back();
   const std::string root_cgroup = root + mount.path;
-  std::uint64_t limit_bytes = read_hierarchical_limit(root_cgroup + group + "/memory.stat");
+  std::uint64_t limit_bytes = read_hierarchical_memory_limit(root_cgroup + group + "/memory.stat");
   while (true) {
     // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
     for (const char* name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {

@@ -41,15 +41,15 @@ inline void name_this_thread([[maybe_unused]] const char* name) {
 
 // The nice value of low-priority threads. On a busy core, they get about a third as much CPU time
 // as a normal thread; on a free core, they run at full speed.
-inline constexpr int kLowPriorityNice = 5;
+inline constexpr int kLowPriorityNiceValue = 5;
 
 // Lowers the priority of the calling thread permanently; raising it again needs privileges. Works
 // only on Linux, because other systems have no per-thread nice value.
 inline void lower_thread_priority() {
 #if defined(__linux__)
   const auto self = static_cast<id_t>(syscall(SYS_gettid));
-  if (getpriority(PRIO_PROCESS, self) < kLowPriorityNice) {
-    setpriority(PRIO_PROCESS, self, kLowPriorityNice);
+  if (getpriority(PRIO_PROCESS, self) < kLowPriorityNiceValue) {
+    setpriority(PRIO_PROCESS, self, kLowPriorityNiceValue);
   }
 #endif
 }

@@ -46,7 +46,7 @@ class ThreadPool {
       const std::lock_guard lock(mutex_);
       is_stopping_ = true;
     }
-    work_or_stop_signal_.notify_all();
+    work_or_stop_condition_.notify_all();
     for (std::thread& thread : threads_) thread.join();
     threads_.clear();
   }
@@ -59,7 +59,7 @@ class ThreadPool {
       const std::lock_guard lock(mutex_);
       queue_.push_back(std::move(work));
     }
-    work_or_stop_signal_.notify_one();
+    work_or_stop_condition_.notify_one();
   }
   // Puts `work` at the front of the queue. Use it for short work that other work depends on.
   void post_to_front(Work work) {
@@ -67,7 +67,7 @@ class ThreadPool {
       const std::lock_guard lock(mutex_);
       queue_.push_front(std::move(work));
     }
-    work_or_stop_signal_.notify_one();
+    work_or_stop_condition_.notify_one();
   }
 
  private:
@@ -75,7 +75,7 @@ class ThreadPool {
     name_this_thread(name);
     for (;;) {
       std::unique_lock lock(mutex_);
-      work_or_stop_signal_.wait(lock, [this] { return is_stopping_ || !queue_.empty(); });
+      work_or_stop_condition_.wait(lock, [this] { return is_stopping_ || !queue_.empty(); });
       if (queue_.empty()) return;
       const Work work = std::move(queue_.front());
       queue_.pop_front();
@@ -87,7 +87,7 @@ class ThreadPool {
   std::mutex mutex_;  // guards queue_ and is_stopping_
   std::deque<Work> queue_;
   bool is_stopping_ = false;
-  std::condition_variable work_or_stop_signal_;
+  std::condition_variable work_or_stop_condition_;
   std::size_t thread_count_ = 0;
   std::vector<std::thread> threads_;  // accessed only by the owner of the pool
 };
@@ -100,18 +100,18 @@ class ConcurrencyLimit {
 
   void lock() {
     std::unique_lock lock(mutex_);
-    permit_freed_signal_.wait(lock, [this] { return free_permits_ > 0; });
+    permit_freed_condition_.wait(lock, [this] { return free_permits_ > 0; });
     --free_permits_;
   }
   void unlock() {
     const std::lock_guard lock(mutex_);
     ++free_permits_;
-    permit_freed_signal_.notify_one();
+    permit_freed_condition_.notify_one();
   }
 
  private:
   std::mutex mutex_;
-  std::condition_variable permit_freed_signal_;
+  std::condition_variable permit_freed_condition_;
   std::size_t free_permits_;
 };
 
@@ -132,7 +132,7 @@ class PeriodicThread {
     thread_ = std::thread([this, name, pause, work = std::move(work)] {
       name_this_thread(name);
       std::unique_lock lock(mutex_);
-      while (!stop_signal_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
+      while (!stop_condition_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
     });
   }
   // Stops the thread. A sleeping thread ends at once; if `work` is running, stop() waits for it.
@@ -141,13 +141,13 @@ class PeriodicThread {
       const std::lock_guard lock(mutex_);
       is_stopping_ = true;
     }
-    stop_signal_.notify_all();
+    stop_condition_.notify_all();
     if (thread_.joinable()) thread_.join();
   }
 
  private:
   std::mutex mutex_;
-  std::condition_variable stop_signal_;
+  std::condition_variable stop_condition_;
   bool is_stopping_ = false;
   std::thread thread_;
 };

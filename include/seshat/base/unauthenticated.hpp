@@ -29,7 +29,8 @@ class UnauthenticatedConnections {
   using Id = std::uint64_t;
 
   void add(Id id, std::string_view host) {
-    const Hosts::iterator host_entry = connections_by_host_.try_emplace(std::string(host)).first;
+    const ConnectionsByHost::iterator host_entry =
+        connections_by_host_.try_emplace(std::string(host)).first;
     std::set<Id>& ids = host_entry->second;
     if (!ids.empty()) eviction_order_.erase(eviction_rank(ids));
     ids.insert(id);
@@ -60,20 +61,20 @@ class UnauthenticatedConnections {
   [[nodiscard]] std::size_t size() const { return host_by_connection_.size(); }
 
  private:
-  using Hosts = std::map<std::string, std::set<Id>>;
+  using ConnectionsByHost = std::map<std::string, std::set<Id>>;
   // A host's position in the eviction order: (negated connection count, id of its oldest
   // connection).
-  using Rank = std::pair<std::ptrdiff_t, Id>;
+  using EvictionRank = std::pair<std::ptrdiff_t, Id>;
 
   // Returns the eviction sort key of a host that has the connections `ids`. The host with the most
   // connections sorts first; the oldest connection breaks ties.
-  [[nodiscard]] static Rank eviction_rank(const std::set<Id>& ids) {
+  [[nodiscard]] static EvictionRank eviction_rank(const std::set<Id>& ids) {
     return {-static_cast<std::ptrdiff_t>(ids.size()), *ids.begin()};
   }
 
-  Hosts connections_by_host_;
-  std::map<Id, Hosts::iterator> host_by_connection_;
-  std::set<Rank> eviction_order_;
+  ConnectionsByHost connections_by_host_;
+  std::map<Id, ConnectionsByHost::iterator> host_by_connection_;
+  std::set<EvictionRank> eviction_order_;
 };
 
 }  // namespace seshat

@@ -22,7 +22,7 @@ namespace seshat::cli {
 
 // The result of checking a WAL archive with check_archive().
 struct ArchiveReport {
-  std::string text;  // lists the time ranges that the archived WAL covers
+  std::string restorable_ranges_text;  // lists the time ranges that the archived WAL covers
   std::vector<std::string> problems;
 };
 
@@ -37,11 +37,11 @@ inline void check_wal_history(const std::string& history, postgres::WalArchiveRe
     std::uint64_t to_us = 0;
     sql::Lsn end = 0;
     for (auto record = first; record; record = wal.read_record(end)) {
-      if (from_us == 0) from_us = record->commit_us;
-      to_us = std::max(to_us, record->commit_us);
+      if (from_us == 0) from_us = record->committed_at_us;
+      to_us = std::max(to_us, record->committed_at_us);
       end = record->next;
     }
-    report.text +=
+    report.restorable_ranges_text +=
         to_us == 0 ? "  WAL without a commit\n"
                    : "  from " + format_iso_time(from_us) + " to " + format_iso_time(to_us) + "\n";
     for (const std::string& file : wal.damaged_files(first->begin, end))
@@ -65,11 +65,11 @@ inline void check_wal_history(const std::string& history, postgres::WalArchiveRe
   for (const std::string& name : *names) {
     if (name.find_first_not_of("0123456789-") != name.npos) continue;
     const std::string history = backup::join_path(directory, name);
-    const auto folders = postgres::node_folders(history);
+    const auto folders = postgres::list_node_archive_folders(history);
     auto wal = folders ? postgres::WalArchiveReader::open(*folders) : folders.error();
     if (!wal) return wal.error();
-    report.text += "history " + name + ": " + std::to_string(folders->size()) +
-                   (folders->size() == 1 ? " folder\n" : " folders\n");
+    report.restorable_ranges_text += "history " + name + ": " + std::to_string(folders->size()) +
+                                     (folders->size() == 1 ? " folder\n" : " folders\n");
     if (!wal->find_record_after(0)) report.problems.push_back(history + " has no readable WAL");
     detail::check_wal_history(history, *wal, report);
   }
@@ -93,12 +93,12 @@ inline void check_wal_history(const std::string& history, postgres::WalArchiveRe
     return refuse("name a directory, or a --config FILE with sql.archive_dir", kBadUsage);
   const Result<ArchiveReport> report = check_archive(directory);
   if (!report) return refuse(report.error().text, kRefused);
-  if (report->text.empty())
+  if (report->restorable_ranges_text.empty())
     return refuse(directory +
                       " has no WAL: it is not the directory of sql.archive_dir, or no node has "
                       "written to it yet",
                   kRefused);
-  out << report->text
+  out << report->restorable_ranges_text
       << "A backup from within such a range can be restored to any later time in it.\n";
   for (const std::string& problem : report->problems) out << "PROBLEM: " << problem << "\n";
   return report->problems.empty() ? kDone : kRefused;

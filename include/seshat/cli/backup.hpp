@@ -80,7 +80,7 @@ class NodeBackupReader final : public backup::RecordSource {
       const auto number = [&](const char* name) {
         return detail::field_as_number(shard, name).value_or(0);
       };
-      info_.shards.push_back({number("shard"), number("index"), number("term")});
+      info_.shard_log_positions.push_back({number("shard"), number("index"), number("term")});
     }
   }
 
@@ -99,7 +99,7 @@ class NodeBackupReader final : public backup::RecordSource {
 
  private:
   [[nodiscard]] Result<void> read_chunk() {
-    const std::string address = join_address(options_.address.host, options_.address.port);
+    const std::string address = join_host_port(options_.address.host, options_.address.port);
     Result<resp::Value> reply = client_->call({"SESHAT.BACKUP", "READ"},
                                               detail::deadline_after_ms(options_.reply_timeout_ms));
     if (!reply) {
@@ -156,30 +156,32 @@ class UserCountingSink final : public backup::RecordSink {
   const backup::BackupInfo& info = summary.info;
   if (!as_json) {
     std::string text = summary.file + ": " + describe_backup_contents(summary) + ", " +
-                       size_text(summary.size_bytes) + ", taken at " + time_text(info.taken_at_ms);
+                       format_byte_size(summary.size_bytes) + ", taken at " +
+                       format_iso8601_time(info.taken_at_ms);
     if (info.index != 0) {  // a Redis RDB file has no Raft log index
       text += " after log entry " + std::to_string(info.index) + " of term " +
               std::to_string(info.term);
     }
-    if (!info.shards.empty()) text += " from " + std::to_string(info.shards.size()) + " shards";
+    if (!info.shard_log_positions.empty())
+      text += " from " + std::to_string(info.shard_log_positions.size()) + " shards";
     return text + "\n";
   }
-  std::string line = json_line({{"ok", true},
-                                {"file", summary.file},
-                                {"keys", summary.key_count},
-                                {"bytes", summary.size_bytes},
-                                {"taken_at_ms", info.taken_at_ms},
-                                {"index", info.index},
-                                {"term", info.term},
-                                {"cluster", info.cluster_id},
-                                {"users", summary.user_count}});
+  std::string line = format_json_line({{"ok", true},
+                                       {"file", summary.file},
+                                       {"keys", summary.key_count},
+                                       {"bytes", summary.size_bytes},
+                                       {"taken_at_ms", info.taken_at_ms},
+                                       {"index", info.index},
+                                       {"term", info.term},
+                                       {"cluster", info.cluster_id},
+                                       {"users", summary.user_count}});
   if (summary.sql_size_bytes == 0) return line;
   return line.insert(line.rfind('}'), ",\"sql_bytes\":" + std::to_string(summary.sql_size_bytes));
 }
 
 namespace detail {
 
-inline CommandOutcome refused_outcome(std::string problem) {
+inline CommandOutcome make_refusal_outcome(std::string problem) {
   return {kRefused, std::move(problem), {}};
 }
 
@@ -188,12 +190,12 @@ inline CommandOutcome refused_outcome(std::string problem) {
 inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& sql,
                                             std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
-  if (Result<void> paused = sql.copy_and_pause_outbox(err); !paused)
-    return refused_outcome(paused.error().text);
+  if (Result<void> paused = sql.copy_database_then_pause_outbox(err); !paused)
+    return make_refusal_outcome(paused.error().text);
   CommandOutcome begin_reply = call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
   if (begin_reply.exit_code != kDone) return begin_reply;
   const Result<void> finished = sql.resume_outbox_and_finish();
-  return finished ? begin_reply : refused_outcome(finished.error().text);
+  return finished ? begin_reply : make_refusal_outcome(finished.error().text);
 }
 
 // Sends SESHAT.BACKUP with the subcommand `step`, and retries after temporary errors.
@@ -233,9 +235,10 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
   if (location == "-" && ::isatty(STDOUT_FILENO) == 1)
     return {kBadUsage, "a backup is not text: redirect the output, or name a file"};
   auto file = backup::OutputFile::create(
-      location,
-      options.backup_interval_secs == 0 ? "" : backup::join_path(options.argument, "next.partial"));
-  if (!file) return refused_outcome(file.error().text);
+      location, options.backup_interval_secs == 0
+                    ? ""
+                    : backup::join_path(options.positional_argument, "next.partial"));
+  if (!file) return make_refusal_outcome(file.error().text);
   const auto write = [&](std::string_view bytes) {
     summary.size_bytes += bytes.size();
     return file->write(bytes);
@@ -254,7 +257,7 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
     SqlBackup sql(options, writer);
     begin_reply = begin_backup_with_sql(options, sql, connection, err);
     if (begin_reply.exit_code != kDone) return begin_reply;
-    summary.sql_size_bytes = sql.size_bytes();
+    summary.sql_size_bytes = sql.copied_bytes();
   }
 
   const std::shared_ptr<Client> client = std::move(connection);
@@ -263,7 +266,7 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
   if (const Result<void> users_requested =
           has_users ? send_backup_subcommand(options, *client, "USERS") : Result<void>();
       !users_requested)
-    return refused_outcome("the ACL users can't be copied: " + users_requested.error().text);
+    return make_refusal_outcome("the ACL users can't be copied: " + users_requested.error().text);
   NodeBackupReader records(client, begin_reply.reply, options);
   writer.set_info(summary.info = records.info());
   std::optional<backup::RdbWriter> rdb;
@@ -271,7 +274,7 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
       is_rdb ? copy_records_with_progress(records, rdb.emplace(summary.info, write), err, summary)
              : copy_records_with_progress(records, writer, err, summary);
   if (done) done = file->commit();
-  if (!done) return refused_outcome(done.error().text);
+  if (!done) return make_refusal_outcome(done.error().text);
   if (!has_users && !is_rdb)
     err << "seshat: this backup has no ACL users, because the node runs 1.0\n";
   const bool is_full_backup = has_users && has_sql == (summary.sql_size_bytes != 0);
@@ -285,7 +288,7 @@ inline int report_backup_result(const Options& options, const CommandOutcome& an
                                 const BackupSummary& summary, std::ostream& out,
                                 std::ostream& err) {
   const bool out_has_backup =
-      options.subcommand->is_backup && !options.verify && options.argument == "-";
+      options.subcommand->is_backup && !options.verify && options.positional_argument == "-";
   std::ostream& to = out_has_backup ? err : out;
   if (answer.exit_code != kDone) return report_failure(options, answer, to, err);
   to << format_backup_summary(summary, options.json) << std::flush;
@@ -303,7 +306,7 @@ inline void report_skipped_keys(const backup::RecordSource& source, std::ostream
 [[nodiscard]] inline int run_backup(const Options& options, std::ostream& out, std::ostream& err) {
   BackupSummary summary;
   const detail::CommandOutcome answer =
-      detail::make_backup(options, options.argument, err, summary);
+      detail::make_backup(options, options.positional_argument, err, summary);
   return detail::report_backup_result(options, answer, summary, out, err);
 }
 

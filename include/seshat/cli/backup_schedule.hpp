@@ -30,7 +30,8 @@ using WallClock = std::chrono::system_clock;
 // `series` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
 inline std::string backup_file_name(WallClock::time_point at, const std::string& series = {}) {
   const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
-  std::string time = time_text(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
+  std::string time =
+      format_iso8601_time(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
   std::erase(time, ':');
   return "seshat-" + time + series + ".backup";
 }
@@ -42,8 +43,8 @@ inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name
 // Returns the suffix of a scheduled backup's name, which identifies the cluster.
 // Seshat 1.0 wrote no suffix, so then the cluster id is read from the file. Returns nullopt if
 // `name` is not a scheduled backup.
-inline std::optional<std::string> cluster_suffix_of(const std::string& folder,
-                                                    const std::string& name) {
+inline std::optional<std::string> read_backup_cluster_suffix(const std::string& folder,
+                                                             const std::string& name) {
   const std::size_t plain_bytes = backup_file_name({}).size();
   if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
       !parse_backup_time_us(name))
@@ -90,7 +91,7 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
     return location;
   std::map<std::string, std::string> newest;  // cluster suffix -> name of its newest backup
   for (const std::string& name : *names) {
-    const auto series = cluster_suffix_of(location, name);
+    const auto series = read_backup_cluster_suffix(location, name);
     if (series && (!until_us || parse_backup_time_us(name) <= until_us)) newest[*series] = name;
   }
   if (newest.size() == 1) return backup::join_path(location, newest.begin()->second);
@@ -110,22 +111,24 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
 inline Result<void> prune_wal_archive(const std::string& archive, const std::string& oldest) {
   Result<backup::InputFile> file = backup::InputFile::open(oldest);
   if (!file) return file.error();
-  std::optional<postgres::BackupOrigin> origin;
+  std::optional<postgres::BackupWalOrigin> origin;
   (void)backup::Reader::open(
       std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first) {
         if (first.starts_with(backup::kWalOriginFileName) && first.size() > 512)
-          origin = postgres::BackupOrigin::parse(first.substr(512));
+          origin = postgres::BackupWalOrigin::parse(first.substr(512));
         return Result<void>(Error{"the rest is not needed"});
       });
   if (!origin) return {};
-  const auto folders = postgres::node_folders(backup::join_path(archive, origin->history_name));
+  const auto folders =
+      postgres::list_node_archive_folders(backup::join_path(archive, origin->history_name));
   if (!folders) return folders.error();
   if (folders->empty()) return Error{archive + " has no WAL of this cluster: check --archive"};
   for (const std::string& folder : *folders) {
     const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
-      if (postgres::segment_start(name).value_or(origin->start_lsn) >= origin->start_lsn) continue;
+      if (postgres::parse_segment_start_lsn(name).value_or(origin->start_lsn) >= origin->start_lsn)
+        continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder, name)); !removed)
         return removed;
     }
@@ -161,9 +164,9 @@ class BackupScheduler {
       const auto next_check = Clock::now() + std::min(interval_, std::chrono::seconds(60));
       do {
         std::this_thread::sleep_for(std::chrono::seconds(1));
-      } while (
-          Clock::now() < next_check &&
-          (code != kDone || detail::has_recent_backup(own_backup_names_, Clock::now(), interval_)));
+      } while (Clock::now() < next_check &&
+               (code != kDone ||
+                detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)));
     }
   }
 
@@ -171,7 +174,7 @@ class BackupScheduler {
   using Clock = detail::WallClock;
 
   [[nodiscard]] int report_failure(const std::string& why) const {
-    return detail::report_failure(options_, detail::refused_outcome(why), out_, err_);
+    return detail::report_failure(options_, detail::make_refusal_outcome(why), out_, err_);
   }
 
   // Makes a backup if one is due, trying each known node until one succeeds, and then deletes old
@@ -207,7 +210,7 @@ class BackupScheduler {
     }
     cluster_suffix_ = "-" + id.substr(0, 8) + (options_.without_sql ? "-keys" : "");
     return answer.exit_code == kDone && id.empty()
-               ? detail::refused_outcome("the cluster is still being founded")
+               ? detail::make_refusal_outcome("the cluster is still being founded")
                : answer;
   }
 
@@ -216,67 +219,68 @@ class BackupScheduler {
       return detail::report_failure(options_, discovered, out_, err_);
     auto names = backup::list_folder(folder_);
     if (!names) return report_failure(names.error().text);
-    own_backup_names_ = all_file_names_ = *std::move(names);
-    std::erase_if(own_backup_names_,
-                  [this](const std::string& name) { return !has_own_cluster_suffix(name); });
-    if (detail::has_recent_backup(own_backup_names_, Clock::now(), interval_)) {
+    cluster_backup_names_ = file_names_in_folder_ = *std::move(names);
+    std::erase_if(cluster_backup_names_,
+                  [this](const std::string& name) { return !is_backup_of_this_cluster(name); });
+    if (detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) {
       if (options_.runs_once && !options_.json)
         out_ << "no backup is due; the newest is "
-             << backup::join_path(folder_, own_backup_names_.back()) << "\n";
+             << backup::join_path(folder_, cluster_backup_names_.back()) << "\n";
       return kDone;
     }
     BackupSummary summary;
     const std::string name = detail::backup_file_name(Clock::now(), cluster_suffix_);
     const detail::CommandOutcome answer =
         detail::make_backup(options_, backup::join_path(folder_, name), err_, summary);
-    if (answer.exit_code == kDone) own_backup_names_.push_back(name);
+    if (answer.exit_code == kDone) cluster_backup_names_.push_back(name);
     return detail::report_backup_result(options_, answer, summary, out_, err_);
   }
 
   // Returns whether the file `name` is a scheduled backup with this schedule's cluster suffix.
-  [[nodiscard]] bool has_own_cluster_suffix(const std::string& name) const {
-    return detail::cluster_suffix_of(folder_, name) == cluster_suffix_;
+  [[nodiscard]] bool is_backup_of_this_cluster(const std::string& name) const {
+    return detail::read_backup_cluster_suffix(folder_, name) == cluster_suffix_;
   }
 
   // Deletes all but the newest --keep backups, along with the separate SQL files that Seshat 1.0
   // wrote. Also deletes partial uploads older than a day and, with --archive, obsolete WAL.
   [[nodiscard]] Result<void> delete_old_backups() {
-    std::vector<std::string> old = detail::sorted_oldest_first(own_backup_names_, Clock::now());
+    std::vector<std::string> old = detail::sorted_oldest_first(cluster_backup_names_, Clock::now());
     const auto first_kept = old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
                                             options_.backups_to_keep, old.size()));
     const std::string oldest = *std::min_element(first_kept, old.end());
     old.erase(first_kept, old.end());
     const std::string yesterday = detail::backup_file_name(Clock::now() - std::chrono::hours(24));
-    for (const std::string& name : all_file_names_) {
+    for (const std::string& name : file_names_in_folder_) {
       const std::string stem = name.substr(0, name.find('.')) + ".backup";
-      const bool is_old = std::ranges::count(old, stem) != 0 &&
-                          (name == stem || name == stem + std::string(backup::kSqlSuffix));
-      const bool is_abandoned_upload = name == stem + std::string(backup::kPartialSuffix) &&
-                                       has_own_cluster_suffix(stem) && stem < yesterday;
+      const bool is_old =
+          std::ranges::count(old, stem) != 0 &&
+          (name == stem || name == stem + std::string(backup::kSqlBackupFileSuffix));
+      const bool is_abandoned_upload = name == stem + std::string(backup::kPartialUploadSuffix) &&
+                                       is_backup_of_this_cluster(stem) && stem < yesterday;
       if (!is_old && !is_abandoned_upload) continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder_, name)); !removed)
         return removed;
       if (!options_.json)
         out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
     }
-    if (options_.sql.archive_dir.empty() || oldest == wal_pruned_up_to_) return {};
+    if (options_.sql.archive_dir.empty() || oldest == wal_pruned_up_to_backup_) return {};
     Result<void> pruned =
         detail::prune_wal_archive(options_.sql.archive_dir, backup::join_path(folder_, oldest));
-    if (pruned) wal_pruned_up_to_ = oldest;
+    if (pruned) wal_pruned_up_to_backup_ = oldest;
     return pruned;
   }
 
   Options options_;  // `options_.address` is the node that is currently being tried
   std::ostream& out_;
   std::ostream& err_;
-  const std::string folder_ = options_.argument;
+  const std::string folder_ = options_.positional_argument;
   const std::chrono::seconds interval_{options_.backup_interval_secs};
   std::vector<HostPort> node_addresses_;
   std::string cluster_suffix_;  // file name suffix that identifies this cluster's backups
   // The names of all files in the backup folder, as listed before the last backup.
-  std::vector<std::string> all_file_names_;
-  std::vector<std::string> own_backup_names_;  // file names of this cluster's backups
-  std::string wal_pruned_up_to_;  // a backup's name; archived WAL older than it was deleted
+  std::vector<std::string> file_names_in_folder_;
+  std::vector<std::string> cluster_backup_names_;  // file names of this cluster's backups
+  std::string wal_pruned_up_to_backup_;  // a backup's name; archived WAL older than it was deleted
 };
 
 }  // namespace seshat::cli

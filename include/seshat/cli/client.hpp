@@ -113,18 +113,18 @@ inline std::string percent_decoded(std::string_view text) {
     if (!digits.empty() && !parsed.database) return invalid_url;
     url = url.substr(0, slash);
   }
-  auto address = split_address(url);
-  if (!address) address = split_address(std::string(url) + ":6379");
+  auto address = split_host_port(url);
+  if (!address) address = split_host_port(std::string(url) + ":6379");
   if (!address) return invalid_url;
   parsed.address = *address;
   return parsed;
 }
 
-struct Login {
+struct LoginOptions {
   std::string password = {};  // empty: no password
   std::string user = "default";
   // The hint that is appended to the error if the password is missing or wrong.
-  std::string_view password_hint =
+  std::string_view auth_failure_hint =
       "set SESHAT_CLIENT_REQUIREPASS in the environment, or use --config with a file that contains "
       "client.requirepass; --user NAME logs in as another user than default";
   std::string client_name = {};  // connection name shown by CLIENT LIST; empty: unnamed
@@ -149,8 +149,8 @@ class Client {
   // contain that name. Returns an error if the files cannot be used.
   [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& files, const std::string& host) {
     if (const auto fault =
-            tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kYes)) {
-      return Error{fault->setting_name + " " + fault->path + ": " + fault->what};
+            tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kRequired)) {
+      return Error{fault->setting_name + " " + fault->path + ": " + fault->description};
     }
     tls_session_ = std::make_unique<tls::Session>(tls_context_, host);
     return {};
@@ -159,9 +159,9 @@ class Client {
   // Resolves the host, tries its addresses one after the other, and authenticates if there is a
   // password.
   [[nodiscard]] Result<void> connect(const HostPort& address, Deadline deadline,
-                                     const Login& login = {}) {
+                                     const LoginOptions& login = {}) {
     asio::error_code error;
-    Tcp::resolver resolver(io_);
+    Tcp::resolver resolver(io_context_);
     const auto found = resolver.resolve(address.host, std::to_string(address.port), error);
     if (error) return Error{detail::socket_error_text(error)};
     error = run_with_deadline(deadline,
@@ -184,7 +184,7 @@ class Client {
     std::string problem = "the password is wrong";
     if (login.user != "default") problem = "the user name or the password is wrong";
     if (login.password.empty()) problem = "a password is required";
-    return Error{problem + "; " + std::string(login.password_hint)};
+    return Error{problem + "; " + std::string(login.auth_failure_hint)};
   }
 
   // Returns whether the server has answered in the Redis protocol, even if connect() failed.
@@ -221,11 +221,12 @@ class Client {
   // Receiving nothing is not an error.
   [[nodiscard]] Result<void> receive_raw_bytes(std::string& into, int wait_ms) {
     pollfd ready{socket_.native_handle(), POLLIN, 0};
-    if (parsed_bytes_ == input_.size() && ::poll(&ready, 1, wait_ms) > 0) {
-      if (Result<void> read = read_more(Deadline::clock::now() + std::chrono::minutes(1)); !read)
+    if (parsed_bytes_ == input_buffer_.size() && ::poll(&ready, 1, wait_ms) > 0) {
+      if (Result<void> read = read_from_socket(Deadline::clock::now() + std::chrono::minutes(1));
+          !read)
         return read;
     }
-    into.append(input_, std::exchange(parsed_bytes_, input_.size()));
+    into.append(input_buffer_, std::exchange(parsed_bytes_, input_buffer_.size()));
     return {};
   }
 
@@ -238,18 +239,18 @@ class Client {
   [[nodiscard]] asio::error_code run_with_deadline(Deadline deadline, Start start) {
     std::optional<asio::error_code> result;
     start([&result](const asio::error_code& error, const auto&) { result = error; });
-    io_.restart();
-    io_.run_until(deadline);
+    io_context_.restart();
+    io_context_.run_until(deadline);
     if (result) return *result;
     asio::error_code ignored;
     socket_.close(ignored);
-    io_.restart();
-    io_.run();
+    io_context_.restart();
+    io_context_.run();
     return asio::error::timed_out;
   }
 
   // Logs in with HELLO 3. Falls back to AUTH or PING for Redis 5 and older, which lack HELLO.
-  [[nodiscard]] Result<resp::Value> send_hello(const Login& login, Deadline deadline) {
+  [[nodiscard]] Result<resp::Value> send_hello(const LoginOptions& login, Deadline deadline) {
     std::vector<std::string> hello = {"HELLO", "3"};
     // Any user other than "default" needs AUTH, even without a password.
     const bool logs_in = !login.password.empty() || login.user != "default";
@@ -265,23 +266,25 @@ class Client {
 
   [[nodiscard]] Result<resp::Value> read_reply(Deadline deadline) {
     for (;;) {
-      const resp::Status status = parser_.parse(std::string_view(input_).substr(parsed_bytes_));
+      const resp::Status status =
+          parser_.parse(std::string_view(input_buffer_).substr(parsed_bytes_));
       parsed_bytes_ += parser_.consumed();
       if (status == resp::Status::kComplete) return parser_.take();
       if (status == resp::Status::kError) {
         return Error{"not the Redis protocol: " + std::string(parser_.error())};
       }
-      if (Result<void> read = read_more(deadline); !read) return read.error();
+      if (Result<void> read = read_from_socket(deadline); !read) return read.error();
     }
   }
 
   [[nodiscard]] Result<void> do_tls_handshake(Deadline deadline) {
     std::size_t end = 0;
-    (void)tls_session_->decrypt({}, input_, end);  // empty input makes TLS start the handshake
+    (void)tls_session_->decrypt({}, input_buffer_,
+                                end);  // empty input makes TLS start the handshake
     while (!tls_session_->is_established()) {
       if (Result<void> sent = send_bytes(tls_session_->pending_output(), deadline); !sent)
         return sent;
-      if (Result<void> read = read_more(deadline); !read) {
+      if (Result<void> read = read_from_socket(deadline); !read) {
         return Error{"no TLS connection: " + read.error().text};
       }
     }
@@ -296,9 +299,9 @@ class Client {
     return {};
   }
 
-  // Waits for more bytes from the socket, decrypts them if TLS is on, and appends them to `input_`.
-  [[nodiscard]] Result<void> read_more(Deadline deadline) {
-    input_.erase(0, std::exchange(parsed_bytes_, 0));
+  // Waits for more bytes from the socket, decrypts them if TLS is on, and appends them to `input_buffer_`.
+  [[nodiscard]] Result<void> read_from_socket(Deadline deadline) {
+    input_buffer_.erase(0, std::exchange(parsed_bytes_, 0));
     std::array<char, 65'536> bytes;
     std::size_t size = 0;
     const asio::error_code error = run_with_deadline(deadline, [&](auto handler) {
@@ -310,20 +313,22 @@ class Client {
     });
     if (error) return Error{detail::socket_error_text(error)};
     if (!tls_session_) {
-      input_.append(bytes.data(), size);
+      input_buffer_.append(bytes.data(), size);
       return {};
     }
-    std::size_t end = input_.size();
-    const tls::Session::Status status = tls_session_->decrypt({bytes.data(), size}, input_, end);
-    input_.resize(end);
+    std::size_t end = input_buffer_.size();
+    const tls::Session::Status status =
+        tls_session_->decrypt({bytes.data(), size}, input_buffer_, end);
+    input_buffer_.resize(end);
     if (status == tls::Session::Status::kFailed) return Error{tls_session_->failure_reason()};
     return {};
   }
 
-  asio::io_context io_{1};
-  Tcp::socket socket_{io_};
-  std::string input_;
-  std::size_t parsed_bytes_ = 0;  // number of bytes at the start of `input_` that were consumed
+  asio::io_context io_context_{1};
+  Tcp::socket socket_{io_context_};
+  std::string input_buffer_;
+  std::size_t parsed_bytes_ =
+      0;  // number of bytes at the start of `input_buffer_` that were consumed
   // The parser has no size limits, so that values of any size can be copied. This is safe because
   // it allocates memory only for bytes that have arrived.
   resp::ReplyParser parser_{resp::Limits::none()};
@@ -335,7 +340,7 @@ class Client {
 // The parsed arguments and flags of a subcommand.
 struct Options {
   const Subcommand* subcommand = nullptr;
-  std::string argument;  // the positional argument, such as a node id or a file name
+  std::string positional_argument;  // the positional argument, such as a node id or a file name
   // The words of the Redis command for `seshat trace`, or of the action for `seshat sql`.
   std::vector<std::string> command;
   HostPort address = {"127.0.0.1", 6379};
@@ -351,16 +356,17 @@ struct Options {
   bool help = false;
   std::uint64_t shard = 0;  // the shard whose leader `seshat transfer-leader` changes; 0: not given
   // Flags of `seshat reshard` and `seshat move`.
-  bool cancels_move = false;      // --cancel: stop the move that is in progress
-  bool keeps_database_0 = false;  // --keep-database-0: do not split database 0 among shards
-  std::string slots;              // --slots: the slot range to move
-  std::string database;           // --database: the number of the database to move
-  std::string target_shard;       // --to: the number of the destination shard, or "new"
+  bool should_cancel_move = false;  // --cancel: stop the move that is in progress
+  bool keeps_database_0_unsharded =
+      false;                 // --keep-database-0: do not split database 0 among shards
+  std::string slots;         // --slots: the slot range to move
+  std::string database;      // --database: the number of the database to move
+  std::string target_shard;  // --to: the number of the destination shard, or "new"
   // Flags of `seshat backup`, `seshat restore` and `seshat import`.
-  bool verify = false;             // set by `seshat backup verify` and `seshat import --verify`
-  bool skips_unsupported = false;  // skip keys and writes that Seshat does not support
-  bool follows_source = false;     // --follow: keep applying the source's writes after the copy
-  bool finishes_import = false;    // --finish: end an import that was started with --follow
+  bool verify = false;  // set by `seshat backup verify` and `seshat import --verify`
+  bool should_skip_unsupported = false;  // skip keys and writes that Seshat does not support
+  bool should_follow_source = false;  // --follow: keep applying the source's writes after the copy
+  bool should_finish_import = false;  // --finish: end an import that was started with --follow
   std::uint64_t backup_interval_secs = 0;  // interval between backups; 0: make only one
   std::uint64_t backups_to_keep = 0;       // number of backups to keep; 0: all
   std::string data_dir;                    // data directory of the new cluster
@@ -371,9 +377,9 @@ struct Options {
   std::optional<std::uint16_t> target_database = {};
   // Whether the import fails if the source has keys outside database 0. It is set if --into names a
   // database and the source URL does not.
-  bool assumes_one_database = false;
+  bool expects_only_database_0 = false;
   // --until: the Unix time to which SQL is restored; nullopt: the time of the backup.
-  std::optional<std::uint64_t> until_us;
+  std::optional<std::uint64_t> sql_restore_until_us;
   Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
   // --without-sql: leave the SQL database out of the backup or restore.
   bool without_sql = false;
@@ -427,8 +433,8 @@ inline bool is_temporary_failure(const resp::Value& reply) {
 
 // Returns the RESP command and arguments that the subcommand sends to a node.
 inline std::vector<std::string> build_request(const Options& options) {
-  std::vector<std::string> words = {std::string(options.subcommand->command)};
-  if (!options.argument.empty()) words.push_back(options.argument);
+  std::vector<std::string> words = {std::string(options.subcommand->resp_command)};
+  if (!options.positional_argument.empty()) words.push_back(options.positional_argument);
   if (options.force) words.emplace_back("FORCE");
   if (options.shard != 0) words.insert(words.end(), {"SHARD", std::to_string(options.shard)});
   return words;
@@ -452,7 +458,7 @@ inline Deadline deadline_after_ms(std::uint64_t ms) {
 }
 
 // Returns `address` with a wildcard host, such as 0.0.0.0, replaced by the loopback address.
-inline HostPort address_to_dial(HostPort address) {
+inline HostPort replace_wildcard_with_loopback(HostPort address) {
   if (!is_wildcard_host(address.host)) return address;
   address.host = address.host.find(':') == std::string::npos ? "127.0.0.1" : "::1";
   return address;
@@ -460,7 +466,7 @@ inline HostPort address_to_dial(HostPort address) {
 
 // Returns the TLS files for connecting to a node whose [client] settings are `client`. If the
 // settings name no CA file, the node's own certificate is trusted instead.
-inline tls::PemFiles tls_files(const Config::Client& client) {
+inline tls::PemFiles tls_files_from_config(const Config::Client& client) {
   const std::string& authority =
       client.tls_ca_file.empty() ? client.tls_cert_file : client.tls_ca_file;
   return {{"client.tls_cert_file", client.tls_cert_file},
@@ -483,10 +489,10 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
         *options.tls, options.verifies_host_name ? expected_certificate_host(options.address) : "");
     if (!ready) return {kBadUsage, ready.error().text};
   }
-  Login login{options.password, options.user};
+  LoginOptions login{options.password, options.user};
   // Give the connection a name that marks it as an admin tool, so that the admin web page does not
   // list it as a client. `seshat trace` stays unnamed, because it runs the user's own command.
-  if (options.subcommand != nullptr && !options.subcommand->takes_command) {
+  if (options.subcommand != nullptr && !options.subcommand->takes_trailing_command) {
     login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
   const Result<void> reached = client->connect(
@@ -494,7 +500,7 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
       login);
   if (reached) return {kDone};
   return {kNotReachable, "can't reach a node at " +
-                             join_address(options.address.host, options.address.port) + ": " +
+                             join_host_port(options.address.host, options.address.port) + ": " +
                              reached.error().text + "; " +
                              (options.targets_running_cluster ? "--into" : "--addr") +
                              " HOST:PORT names another node"};
@@ -503,7 +509,7 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
 inline CommandOutcome connect_and_call(const Options& options,
                                        const std::vector<std::string>& words,
                                        std::unique_ptr<Client>& client) {
-  const std::string address = join_address(options.address.host, options.address.port);
+  const std::string address = join_host_port(options.address.host, options.address.port);
   CommandOutcome answer = connect(options, client);
   if (answer.exit_code != kDone) return answer;
   answer.exit_code = kNotReachable;
@@ -627,9 +633,9 @@ inline std::vector<HostPort> nodes_in_slots_reply(const resp::Value& slots) {
 inline int report_failure(const Options& options, const CommandOutcome& answer, std::ostream& out,
                           std::ostream& err) {
   if (options.json) {
-    out << json_line({{"ok", false},
-                      {"exit_code", static_cast<std::uint64_t>(answer.exit_code)},
-                      {"error", answer.error_message}})
+    out << format_json_line({{"ok", false},
+                             {"exit_code", static_cast<std::uint64_t>(answer.exit_code)},
+                             {"error", answer.error_message}})
         << std::flush;
   }
   err << "seshat: " << answer.error_message << "\n";

@@ -73,7 +73,7 @@ namespace seshat::cli {
 }
 
 // Returns whether the current user lacks permission to read and write the data directory.
-[[nodiscard]] inline bool is_access_denied(const std::string& data_dir) {
+[[nodiscard]] inline bool is_data_dir_access_denied(const std::string& data_dir) {
   return ::faccessat(AT_FDCWD, data_dir.c_str(), R_OK | W_OK | X_OK, AT_EACCESS) != 0 &&
          errno == EACCES;
 }
@@ -94,7 +94,7 @@ namespace seshat::cli {
 
 // Measures free space and fsync latency by writing a few blocks to a temporary file in `dir`. If
 // `dir` does not exist, its nearest existing ancestor is used.
-[[nodiscard]] inline DiskProbeResult measure_disk(const std::string& dir) {
+[[nodiscard]] inline DiskProbeResult probe_disk(const std::string& dir) {
   DiskProbeResult disk;
   std::error_code error;
   std::filesystem::path path = std::filesystem::absolute(dir, error);
@@ -131,10 +131,11 @@ namespace seshat::cli {
 }
 
 // Tries to listen on `addr`, the value of the setting `key`, and returns the outcome.
-[[nodiscard]] inline PortProbeResult try_listen(std::string_view key, const std::string& addr) {
+[[nodiscard]] inline PortProbeResult probe_listen_address(std::string_view key,
+                                                          const std::string& addr) {
   using Tcp = asio::ip::tcp;
   PortProbeResult port{key, addr, {}};
-  const std::optional<HostPort> address = split_address(addr);
+  const std::optional<HostPort> address = split_host_port(addr);
   if (!address) return port;  // check_settings() reports invalid addresses
   asio::io_context io;
   asio::error_code error;
@@ -161,15 +162,15 @@ class Doctor {
   [[nodiscard]] Findings run_checks() {
     local_node_.id = NodeId{config_.node.id};
     local_node_.is_joining = config_.has_join_address() || config_.cluster.auto_join;
-    is_access_denied_ = is_access_denied(config_.node.data_dir);
-    is_node_running_ = !is_access_denied_ && is_data_dir_locked(config_.node.data_dir);
+    is_data_dir_access_denied_ = is_data_dir_access_denied(config_.node.data_dir);
+    is_node_running_ = !is_data_dir_access_denied_ && is_data_dir_locked(config_.node.data_dir);
     check_settings();
     check_data_dir();
     check_ports();
     check_postgres();
     check_peers();
     check_wal_archive();
-    check_leader();
+    check_leader_is_known();
     check_machine();
     return std::move(findings_);
   }
@@ -187,22 +188,22 @@ class Doctor {
 
   void check_settings() {
     completed_checks_.emplace_back("the settings, and the files that they name");
-    for (const Problem& problem : settings_.command_line.problems) {
+    for (const ConfigDiagnostic& problem : settings_.command_line.problems) {
       findings_.push_back({Severity::kProblem, problem.text(), "correct this setting"});
     }
-    for (const Problem& warning : settings_.command_line.warnings) {
+    for (const ConfigDiagnostic& warning : settings_.command_line.warnings) {
       findings_.push_back({Severity::kWarning, warning.text()});
     }
   }
 
   // Checks this host's disk, open file limit and clock.
   void check_machine() {
-    if (!is_access_denied_) {
+    if (!is_data_dir_access_denied_) {
       completed_checks_.emplace_back("the disk: free space, and the time of an fsync");
-      add_findings(diagnose(measure_disk(config_.node.data_dir), config_));
+      add_findings(diagnose(probe_disk(config_.node.data_dir), config_));
     }
     completed_checks_.emplace_back("the limit of open files, and the clock");
-    add_findings(check_file_limit(
+    add_findings(check_open_file_limit(
         reserve_client_descriptors(config_, config_.limits.max_concurrent_client_connections),
         config_));
 #if __has_include(<sys/timex.h>)
@@ -216,7 +217,7 @@ class Doctor {
   // ---- The data directory
 
   void check_data_dir() {
-    if (is_access_denied_) {
+    if (is_data_dir_access_denied_) {
       findings_.push_back({Severity::kProblem,
                            "this user can't read and write " + config_.node.data_dir +
                                ", so the node's files and ports were not checked",
@@ -228,7 +229,7 @@ class Doctor {
       findings_.push_back({Severity::kNote, "the node is running, so its files were not checked"});
       const Result<resp::Value> members =
           send_request(config_.node.client_addr, {"SESHAT.MEMBERS"});
-      if (members) return record_members(*members);
+      if (members) return set_members_from_reply(*members);
       findings_.push_back({Severity::kProblem,
                            "the node is running, but does not answer clients at " +
                                config_.node.client_addr + ": " + members.error().text,
@@ -260,7 +261,7 @@ class Doctor {
     completed_checks_.push_back("PostgreSQL " + found->version + " in " + found->bin_dir);
     const auto account = postgres::find_postgres_account(config_.sql.user);
     if (!account) return add_findings({{Severity::kProblem, account.error().text}});
-    const Result<std::string> settings_error = postgres::check_settings(config_);
+    const Result<std::string> settings_error = postgres::find_sql_settings_error(config_);
     if (!settings_error) return add_findings({{Severity::kWarning, settings_error.error().text}});
     if (!settings_error->empty()) add_findings({{Severity::kProblem, *settings_error}});
   }
@@ -287,24 +288,26 @@ class Doctor {
   }
 
   void check_ports() {
-    if (is_node_running_ || is_access_denied_) return;
+    if (is_node_running_ || is_data_dir_access_denied_) return;
     completed_checks_.emplace_back("whether the node's ports are free");
     if (!config_.client.tls_only)
-      add_findings(diagnose(try_listen("node.client_addr", config_.node.client_addr)));
-    const auto address = split_address(config_.node.client_addr);
+      add_findings(diagnose(probe_listen_address("node.client_addr", config_.node.client_addr)));
+    const auto address = split_host_port(config_.node.client_addr);
     if (config_.client.tls_port != 0 && address) {
       const auto port = static_cast<std::uint16_t>(config_.client.tls_port);
-      add_findings(diagnose(try_listen("client.tls_port", join_address(address->host, port))));
+      add_findings(
+          diagnose(probe_listen_address("client.tls_port", join_host_port(address->host, port))));
     }
     if (config_.listens_for_peers()) {
-      add_findings(diagnose(try_listen("node.internal_addr", config_.node.internal_addr)));
+      add_findings(
+          diagnose(probe_listen_address("node.internal_addr", config_.node.internal_addr)));
     }
     if (config_.sql.enabled) {
-      add_findings(diagnose(try_listen("sql.addr", config_.sql.addr)));
-      add_findings(diagnose(try_listen("sql.replica_addr", config_.sql.replica_addr)));
+      add_findings(diagnose(probe_listen_address("sql.addr", config_.sql.addr)));
+      add_findings(diagnose(probe_listen_address("sql.replica_addr", config_.sql.replica_addr)));
     }
     if (!kHasHttp || config_.admin.can_use_fallback_port()) return;
-    Findings http = diagnose(try_listen("admin.http_addr", config_.admin.http_addr));
+    Findings http = diagnose(probe_listen_address("admin.http_addr", config_.admin.http_addr));
     // A busy default HTTP port is only a warning, because the node then starts without metrics.
     const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
     for (Finding& finding : http) {
@@ -340,14 +343,14 @@ class Doctor {
     completed_checks_.emplace_back("the other nodes: whether they answer and accept this one");
     probe_peers(peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
-      if (peers[i].error.empty()) query_time_and_members(peers[i], client_addrs[i]);
+      if (peers[i].error.empty()) probe_clock_and_membership(peers[i], client_addrs[i]);
     }
     add_findings(diagnose(peers, local_node_));
   }
 
   // Reports a problem if the running node knows no leader. This also reveals faults that the other
   // checks can't see, for example that the other nodes refuse this node.
-  void check_leader() {
+  void check_leader_is_known() {
     if (!is_node_running_) return;
     completed_checks_.emplace_back("whether the node answers clients and knows a leader");
     const Result<resp::Value> info = send_request(config_.node.client_addr, {"CLUSTER", "INFO"});
@@ -365,7 +368,7 @@ class Doctor {
   }
 
   // Fills `members_` from the local node's reply to SESHAT.MEMBERS.
-  void record_members(const resp::Value& members) {
+  void set_members_from_reply(const resp::Value& members) {
     local_node_.is_joining = false;
     for (const resp::Value& member : members.elements) {
       NodeInfo info;
@@ -379,13 +382,13 @@ class Doctor {
 
   [[nodiscard]] Result<resp::Value> send_request(const std::string& client_addr,
                                                  const std::vector<std::string>& words) const {
-    const std::optional<HostPort> address = split_address(client_addr);
+    const std::optional<HostPort> address = split_host_port(client_addr);
     if (!address) return Error{"its address for clients is unknown"};
-    HostPort to = detail::address_to_dial(*address);
+    HostPort to = detail::replace_wildcard_with_loopback(*address);
     Client client;
     const Config::Client& settings = config_.client;
     if (settings.tls_only) {
-      const Result<void> ready = client.enable_tls(detail::tls_files(settings), "");
+      const Result<void> ready = client.enable_tls(detail::tls_files_from_config(settings), "");
       if (!ready) return ready.error();
       to.port = static_cast<std::uint16_t>(settings.tls_port);
     }
@@ -409,18 +412,19 @@ class Doctor {
     calls.request.from = local_node_.id;
     calls.request.cluster_id = local_node_.cluster_id;
     for (const PeerProbeResult& peer : peers) calls.addrs.push_back(peer.addr);
-    const std::vector<Result<CallReply>> replies = call_nodes(calls, settings_.credentials.peers);
+    const std::vector<Result<CallReply>> replies =
+        call_nodes(calls, settings_.credentials.peer_security);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (!replies[i]) peers[i].error = replies[i].error().text;
       peers[i].is_in_other_cluster =
           replies[i] && replies[i]->status == CallStatus::kWrongCluster && !is_node_running_ &&
-          !is_access_denied_ && !local_node_.is_joining;
+          !is_data_dir_access_denied_ && !local_node_.is_joining;
     }
   }
 
   // Asks a peer, on its client port, for its time and for this node's entry in its member list.
   // Failures are ignored, because a node need not accept clients from other machines.
-  void query_time_and_members(PeerProbeResult& peer, const std::string& client_addr) {
+  void probe_clock_and_membership(PeerProbeResult& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::system_time_ms()); };
     const std::int64_t began_ms = now_ms();
     const Result<resp::Value> time = send_request(client_addr, {"TIME"});
@@ -447,7 +451,7 @@ class Doctor {
   Findings findings_;
   std::vector<std::string> completed_checks_;
   bool is_node_running_ = false;
-  bool is_access_denied_ = false;  // the current OS user can't access the data directory
+  bool is_data_dir_access_denied_ = false;  // the current OS user can't access the data directory
   LocalNodeInfo local_node_;
   std::map<NodeId, NodeInfo> members_;
   ClockProbeResult clock_probe_result_;

@@ -90,29 +90,30 @@ struct DiskProbeResult {
   }
   Findings findings;
   const std::string left =
-      "the disk of " + disk.dir + " has " + size_text(disk.free_bytes) + " left";
+      "the disk of " + disk.dir + " has " + format_byte_size(disk.free_bytes) + " left";
   if (is_full) {
-    findings.push_back({Severity::kProblem,
-                        left + "; below " + size_text(needed_bytes) + ", nodes refuse new data",
-                        "free some space: delete keys, or enlarge the disk"});
+    findings.push_back(
+        {Severity::kProblem,
+         left + "; below " + format_byte_size(needed_bytes) + ", nodes refuse new data",
+         "free some space: delete keys, or enlarge the disk"});
   } else if (disk.free_bytes < std::max(2 * needed_bytes, disk.size_bytes / 10)) {
-    findings.push_back({Severity::kWarning, left + " of " + size_text(disk.size_bytes),
+    findings.push_back({Severity::kWarning, left + " of " + format_byte_size(disk.size_bytes),
                         "free some space, or use a larger disk"});
   }
   if (disk.fsync_durations_us.empty()) return findings;
   std::vector<std::uint64_t> sorted = disk.fsync_durations_us;
   std::sort(sorted.begin(), sorted.end());
   const std::uint64_t median_us = sorted[sorted.size() / 2];
-  constexpr std::uint64_t kSlowSyncUs = 10'000;
-  constexpr std::uint64_t kMinPlausibleSyncUs = 5;
-  if (median_us >= kSlowSyncUs) {
+  constexpr std::uint64_t kSlowFsyncThresholdUs = 10'000;
+  constexpr std::uint64_t kMinPlausibleFsyncUs = 5;
+  if (median_us >= kSlowFsyncThresholdUs) {
     findings.push_back({Severity::kWarning,
                         "an fsync on the disk of " + disk.dir + " takes " +
                             std::to_string(median_us / 1000) + " ms, and up to " +
                             std::to_string(sorted.back() / 1000) +
                             " ms; every write of a client waits for one",
                         "use an SSD, and no other program that writes much to the same disk"});
-  } else if (median_us < kMinPlausibleSyncUs) {
+  } else if (median_us < kMinPlausibleFsyncUs) {
     findings.push_back({Severity::kWarning,
                         "an fsync in " + disk.dir +
                             " takes no time: this is memory, or a disk that ignores it. A power "
@@ -124,8 +125,8 @@ struct DiskProbeResult {
 
 // Warns if the open-file limit is too low for the configured number of client connections.
 // `allowed_connections` is the number of connections that the limit allows.
-[[nodiscard]] inline Findings check_file_limit(std::size_t allowed_connections,
-                                               const Config& config) {
+[[nodiscard]] inline Findings check_open_file_limit(std::size_t allowed_connections,
+                                                    const Config& config) {
   const std::uint64_t wanted = config.limits.max_concurrent_client_connections;
   if (allowed_connections >= wanted) return {};
   return {{Severity::kWarning,
@@ -189,14 +190,14 @@ struct PortProbeResult {
   const std::string program_release(kVersion);
   const std::string data_release(data_version);
   if (is_older_version(program_release, data_version)) {
-    if (can_read_data_of(program_release, data_version)) return {};
+    if (can_read_data_written_by(program_release, data_version)) return {};
     return {{Severity::kProblem,
              "the data was written by seshat " + data_release + ", and this program is " +
                  program_release + ", which may be too old to read it",
              "use seshat " + data_release + " or a newer version"}};
   }
   if (!is_older_version(data_version, program_release)) return {};  // the same version
-  if (can_read_data_of(data_version, program_release)) {
+  if (can_read_data_written_by(data_version, program_release)) {
     return {{Severity::kNote, "the data was written by seshat " + data_release +
                                   ", and this program is " + program_release +
                                   ". You can go back: both use the same formats"}};

@@ -73,7 +73,7 @@ class ImportCheckpoint {
   }
   // Loads the checkpoint of an interrupted import between the same servers. Returns false if there
   // is none.
-  [[nodiscard]] bool load() {
+  [[nodiscard]] bool try_load() {
     std::string run_id;
     std::string cluster_id;
     std::string at;
@@ -82,8 +82,8 @@ class ImportCheckpoint {
     const bool is_same = file >> run_id >> cluster_id >> at >> count && run_id == source_run_id_ &&
                          cluster_id == target_cluster_id_;
     if (!is_same) return false;
-    cursor = std::move(at);
-    key_count = count;
+    scan_cursor = std::move(at);
+    copied_key_count = count;
     return true;
   }
   // Writes the server ids, the scan cursor and the key count to a file, so that the import can
@@ -92,8 +92,8 @@ class ImportCheckpoint {
     if (source_run_id_.empty() || target_cluster_id_.empty()) return {};
     Result<backup::AtomicFile> file = backup::AtomicFile::create(path_);
     if (!file) return file.error();
-    Result<void> written = file->write(source_run_id_ + " " + target_cluster_id_ + " " + cursor +
-                                       " " + std::to_string(key_count) + "\n");
+    Result<void> written = file->write(source_run_id_ + " " + target_cluster_id_ + " " +
+                                       scan_cursor + " " + std::to_string(copied_key_count) + "\n");
     return written ? file->commit() : written;
   }
   // Deletes the checkpoint file, ignoring errors.
@@ -102,8 +102,8 @@ class ImportCheckpoint {
     std::filesystem::remove(path_, ignored);
   }
 
-  std::string cursor = "0";
-  std::uint64_t key_count = 0;
+  std::string scan_cursor = "0";
+  std::uint64_t copied_key_count = 0;
 
  private:
   // Formats `address` as "host-port", for use in a file name.
@@ -121,24 +121,25 @@ class ImportCheckpoint {
 inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& keys, ClusterWriter& cluster,
                                                ImportCheckpoint& position, ProgressLine& progress) {
   constexpr std::uint64_t kKeysPerCheckpoint = 10'000;
-  std::uint64_t stored_count = position.key_count;
+  std::uint64_t stored_count = position.copied_key_count;
   std::uint64_t size_bytes = 0;
   for (backup::Record record;;) {
     const Result<bool> more = keys.next(record);
     if (!more) return more.error();
     if (!*more) return cluster.finish();
     if (Result<void> added = cluster.add(record); !added) return added;
-    if (record.is_first_of_key()) ++position.key_count;
+    if (record.is_first_record_of_key()) ++position.copied_key_count;
     size_bytes += record.value.size();
     if (progress.is_redraw_due()) {
-      progress.redraw(position.key_count, keys.info().key_count, position.key_count, size_bytes);
+      progress.redraw(position.copied_key_count, keys.info().key_count, position.copied_key_count,
+                      size_bytes);
     }
-    const bool is_due = position.key_count - stored_count >= kKeysPerCheckpoint;
-    if (!is_due || !keys.is_at_end_of_page()) continue;
+    const bool is_due = position.copied_key_count - stored_count >= kKeysPerCheckpoint;
+    if (!is_due || !keys.is_scan_page_exhausted()) continue;
     if (Result<void> written = cluster.finish(); !written) return written;
-    stored_count = position.key_count;
+    stored_count = position.copied_key_count;
     if (keys.scan_position().empty()) continue;  // no SCAN cursor to save at a database's end
-    position.cursor = keys.scan_position();
+    position.scan_cursor = keys.scan_position();
     if (Result<void> stored = position.save(); !stored) return stored;
   }
 }
@@ -150,27 +151,29 @@ inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScann
       call_with_retries(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
   ImportCheckpoint position(options);
-  position.set_server_ids(keys.run_id(), parse_info_field(info, "raft_cluster_id"));
+  position.set_server_ids(keys.source_run_id(), parse_info_field(info, "raft_cluster_id"));
   // The options for writing to the target cluster.
   Options into = options;
   backup::RecordStats contents;
   ProgressLine progress(err);
-  if (!parse_keyspace_info(info).empty() && position.load()) {
-    err << "seshat: continuing after " << format_with_commas(position.key_count) << " keys\n";
-    keys.resume_scan_at(position.cursor);
+  if (!parse_keyspace_info(info).empty() && position.try_load()) {
+    err << "seshat: continuing after " << format_with_commas(position.copied_key_count)
+        << " keys\n";
+    keys.resume_scan_at(position.scan_cursor);
     contents.highest_database = keys.highest_database();
     into.force = true;
   } else {
     const Result<backup::RecordStats> scanned = keys.collect_key_stats(progress, err);
-    if (!scanned) return refused_outcome(scanned.error().text);
+    if (!scanned) return make_refusal_outcome(scanned.error().text);
     contents = *scanned;
   }
   ClusterWriter cluster(into, err);
   if (Result<void> ready = cluster.check_can_restore(contents); !ready)
-    return refused_outcome(ready.error().text);
-  if (Result<void> stored = position.save(); !stored) return refused_outcome(stored.error().text);
+    return make_refusal_outcome(ready.error().text);
+  if (Result<void> stored = position.save(); !stored)
+    return make_refusal_outcome(stored.error().text);
   const Result<void> copied = copy_keys_with_checkpoints(keys, cluster, position, progress);
-  key_count = position.key_count;
+  key_count = position.copied_key_count;
   if (!copied) {
     return {cluster.may_have_written_keys() ? kInProgress : kRefused,
             copied.error().text +
@@ -185,18 +188,18 @@ inline CommandOutcome import_into_directory(const Options& options, ServerKeySca
                                             std::ostream& err, std::uint64_t& key_count) {
   ProgressLine progress(err);
   const Result<backup::RecordStats> contents = keys.collect_key_stats(progress, err);
-  if (!contents) return refused_outcome(contents.error().text);
+  if (!contents) return make_refusal_outcome(contents.error().text);
   auto cluster = NewClusterWriter::create(options.data_dir);
   const Result<void> begun =
       cluster ? (*cluster)->start_node_and_wait(
                     {options.node_id, std::max<std::uint64_t>(options.shard_count, 1)})
               : cluster.error();
-  if (!begun) return refused_outcome(begun.error().text + "; nothing was written");
+  if (!begun) return make_refusal_outcome(begun.error().text + "; nothing was written");
   const Result<std::uint64_t> copied =
       backup::copy_records(keys, **cluster, [&](std::uint64_t count) {
         if (progress.is_redraw_due()) progress.redraw(count, contents->key_count, count, 0);
       });
-  if (!copied) return refused_outcome(copied.error().text);
+  if (!copied) return make_refusal_outcome(copied.error().text);
   key_count = *copied;
   return {kDone};
 }
@@ -207,35 +210,35 @@ inline CommandOutcome verify_import(const Options& options, std::ostream& err,
                                     std::uint64_t& key_count) {
   ServerKeyScanner source(options);
   if (Result<void> begun = source.connect_to_masters(); !begun)
-    return refused_outcome(begun.error().text);
+    return make_refusal_outcome(begun.error().text);
   KeyspaceComparison comparison;
   {
     ProgressLine progress(err);
     Result<std::uint64_t> read = comparison.collect_digests(source, KeyspaceComparison::kSource,
                                                             options.source.database, progress);
-    if (!read) return refused_outcome(read.error().text);
+    if (!read) return make_refusal_outcome(read.error().text);
     std::unique_ptr<Client> client;
     CommandOutcome begun = call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
     if (begun.exit_code != kDone) return begun;
     NodeBackupReader target(std::move(client), begun.reply, options);
     read = comparison.collect_digests(target, KeyspaceComparison::kTarget, options.target_database,
                                       progress);
-    if (!read) return refused_outcome(read.error().text);
+    if (!read) return make_refusal_outcome(read.error().text);
     key_count = *read;
   }
   report_skipped_keys(source, err);
   const auto found = comparison.compare(LeaderClock::system_time_ms());
-  if (!found) return refused_outcome(found.error().text);
+  if (!found) return make_refusal_outcome(found.error().text);
   if (found->count == 0) return {kDone};
-  return refused_outcome("keys or fields differ, " + format_with_commas(found->count) +
-                         " in all (writes during the comparison count, too):\n  " +
-                         join_strings(found->examples, "\n  "));
+  return make_refusal_outcome("keys or fields differ, " + format_with_commas(found->count) +
+                              " in all (writes during the comparison count, too):\n  " +
+                              join_strings(found->examples, "\n  "));
 }
 
-inline CommandOutcome import_keys(const Options& options, std::ostream& out, std::ostream& err,
-                                  std::uint64_t& key_count) {
+inline CommandOutcome dispatch_import_mode(const Options& options, std::ostream& out,
+                                           std::ostream& err, std::uint64_t& key_count) {
   // Test the connections first, because retrying would not fix a wrong address or password.
-  if (!options.finishes_import || !options.force) {
+  if (!options.should_finish_import || !options.force) {
     if (const auto reached = ImportSource(options).connect(options.source.address); !reached)
       return reached.error();
   }
@@ -244,34 +247,34 @@ inline CommandOutcome import_keys(const Options& options, std::ostream& out, std
       return reached;
   }
   const auto verify = [&] { return verify_import(options, err, key_count); };
-  if (options.follows_source) return ContinuousImport(options, out, err).run();
-  if (options.finishes_import) return finish_import(options, err, verify);
+  if (options.should_follow_source) return ContinuousImport(options, out, err).run();
+  if (options.should_finish_import) return finish_import(options, err, verify);
   if (options.verify) return verify();
   ServerKeyScanner keys(options);
   if (Result<void> begun = keys.connect_to_masters(); !begun)
-    return refused_outcome(begun.error().text);
+    return make_refusal_outcome(begun.error().text);
   if (!keys.function_list_error().empty())
     err << "seshat: functions are not copied: " << keys.function_list_error() << "\n";
   CommandOutcome answer = options.targets_running_cluster
                               ? import_into_cluster(options, keys, err, key_count)
                               : import_into_directory(options, keys, err, key_count);
-  if (options.skips_unsupported) keys.report_skipped_keys(err);
+  if (options.should_skip_unsupported) keys.report_skipped_keys(err);
   return answer;
 }
 
 inline std::string import_summary_text(const Options& options, const std::string& finish_message,
                                        std::uint64_t key_count) {
   const bool shows_key_count =
-      options.verify || !(options.follows_source || options.finishes_import);
+      options.verify || !(options.should_follow_source || options.should_finish_import);
   if (options.json)
-    return shows_key_count ? json_line({{"ok", true}, {"keys", key_count}})
-                           : json_line({{"ok", true}, {"message", finish_message}});
-  if (options.follows_source) return "the import was finished\n";
+    return shows_key_count ? format_json_line({{"ok", true}, {"keys", key_count}})
+                           : format_json_line({{"ok", true}, {"message", finish_message}});
+  if (options.should_follow_source) return "the import was finished\n";
   std::string text =
       options.verify ? "both sides have the same " + format_with_commas(key_count) + " keys\n" : "";
-  if (options.finishes_import) text += "finished: " + finish_message + "\n";
+  if (options.should_finish_import) text += "finished: " + finish_message + "\n";
   return text.empty() ? "imported " + format_with_commas(key_count) + " keys" +
-                            start_node_hint(options) + "\n"
+                            hint_for_starting_node(options) + "\n"
                       : text;
 }
 
@@ -280,7 +283,7 @@ inline std::string import_summary_text(const Options& options, const std::string
 // Runs `seshat import`, and returns the exit code.
 [[nodiscard]] inline int run_import(const Options& options, std::ostream& out, std::ostream& err) {
   std::uint64_t key_count = 0;
-  const detail::CommandOutcome answer = detail::import_keys(options, out, err, key_count);
+  const detail::CommandOutcome answer = detail::dispatch_import_mode(options, out, err, key_count);
   if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   out << detail::import_summary_text(options, answer.reply.text, key_count) << std::flush;
   return kDone;

@@ -33,7 +33,7 @@ namespace seshat::cli {
 
 struct NewClusterOptions {
   std::uint64_t node_id = 1;  // node id of the cluster's only node
-  std::uint64_t shards = 1;
+  std::uint64_t shard_count = 1;
   bool is_database_0_unsharded = false;  // keep database 0 in one shard instead of splitting it
   // Whether the cluster must support database numbers above 15, even if it has only one shard.
   bool has_databases_above_15 = false;
@@ -55,7 +55,7 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   };
   set("node.id", options.node_id);
   set("cluster.shards",
-      std::max<std::uint64_t>(options.shards, options.has_databases_above_15 ? 2 : 1));
+      std::max<std::uint64_t>(options.shard_count, options.has_databases_above_15 ? 2 : 1));
   set("limits.max_steps_per_write", 100'000'000'000);
   set("limits.min_free_disk_mb", 64);
   set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
@@ -107,7 +107,7 @@ class NewClusterWriter final : public backup::RecordSink {
     stop_node();
     std::error_code ignored;
     if (has_staging_dir_) std::filesystem::remove_all(staging_dir(), ignored);
-    if (has_staging_dir_ && is_new_dir_) std::filesystem::remove(data_dir_, ignored);
+    if (has_staging_dir_ && is_data_dir_new_) std::filesystem::remove(data_dir_, ignored);
   }
   NewClusterWriter(const NewClusterWriter&) = delete;
   NewClusterWriter& operator=(const NewClusterWriter&) = delete;
@@ -133,7 +133,7 @@ class NewClusterWriter final : public backup::RecordSink {
     auto server = open_server(line.config, settings_.credentials, logger, nullptr);
     if (!server) return server.error();
     server_ = *std::move(server);
-    thread_ = std::thread([this] { run_node(); });
+    node_thread_ = std::thread([this] { run_node(); });
     return {};
   }
   // Runs the node on the calling thread until it stops. Records an error if the stop was
@@ -144,10 +144,11 @@ class NewClusterWriter final : public backup::RecordSink {
     const std::lock_guard lock(mutex_);
     if (first_error_.empty() && !ended) first_error_ = ended.error().text;
     if (first_error_.empty() && !is_stopping_) first_error_ = "the node has stopped";
-    state_changed_signal_.notify_all();
+    state_changed_condition_.notify_all();
   }
   // Repeats a request until its reply contains `expected`.
-  [[nodiscard]] Result<void> poll_until_reply(const Words& words, std::string_view expected);
+  [[nodiscard]] Result<void> poll_until_reply_contains(const Words& words,
+                                                       std::string_view expected);
   // Starts a batch of RESP requests without waiting for it. The first error goes to first_error_.
   void send_batch(std::string requests) {
     {
@@ -159,13 +160,13 @@ class NewClusterWriter final : public backup::RecordSink {
       const std::lock_guard lock(mutex_);
       --batches_in_flight_;
       if (first_error_.empty()) first_error_ = std::move(error);
-      state_changed_signal_.notify_all();
+      state_changed_condition_.notify_all();
     });
   }
   // Waits until at most `count` batches are in flight. Fails if a write or the node has failed.
-  [[nodiscard]] Result<void> drain_batches_to(std::size_t count) {
+  [[nodiscard]] Result<void> wait_for_in_flight_batches(std::size_t count) {
     std::unique_lock lock(mutex_);
-    state_changed_signal_.wait(
+    state_changed_condition_.wait(
         lock, [&] { return batches_in_flight_ <= count || !first_error_.empty(); });
     if (first_error_.empty()) return {};
     return Error{"the data could not be written to " + data_dir_.string() + ": " +
@@ -173,13 +174,13 @@ class NewClusterWriter final : public backup::RecordSink {
   }
   // Stops the node, and waits until all its data is on disk.
   void stop_node() {
-    if (!thread_.joinable()) return;
+    if (!node_thread_.joinable()) return;
     {
       const std::lock_guard lock(mutex_);
       is_stopping_ = true;
     }
     server_->stop();
-    thread_.join();
+    node_thread_.join();
     server_.reset();
   }
   // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last.
@@ -201,16 +202,16 @@ class NewClusterWriter final : public backup::RecordSink {
   }
 
   const std::filesystem::path data_dir_;
-  const bool is_new_dir_ = ::access(data_dir_.c_str(), F_OK) != 0;
+  const bool is_data_dir_new_ = ::access(data_dir_.c_str(), F_OK) != 0;
   bool has_staging_dir_ = false;
   backup::FileHandle data_dir_lock_;  // holds an exclusive flock on `data_dir_`
   Settings settings_;
   std::unique_ptr<Server> server_;
-  std::thread thread_;
+  std::thread node_thread_;
   RestoreBatch pending_batch_;
 
   std::mutex mutex_;  // guards the members below
-  std::condition_variable state_changed_signal_;
+  std::condition_variable state_changed_condition_;
   std::size_t batches_in_flight_ = 0;
   std::string first_error_;  // the first error reply, or why the node has ended
   bool is_stopping_ = false;
@@ -235,14 +236,15 @@ inline Result<std::unique_ptr<NewClusterWriter>> NewClusterWriter::create(
 inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOptions& options) {
   Result<void> done = start_node(options);
   if (done)
-    done = poll_until_reply({"INFO", "raft"},
-                            "cluster_version:" + version_text(ClusterVersion::kNewest));
-  if (done) done = poll_until_reply({"DBSIZE"}, ":0\r\n");
+    done = poll_until_reply_contains(
+        {"INFO", "raft"}, "cluster_version:" + cluster_version_to_string(ClusterVersion::kNewest));
+  if (done) done = poll_until_reply_contains({"DBSIZE"}, ":0\r\n");
   const bool reshards =
-      options.shards == 1 ? options.has_databases_above_15 : options.is_database_0_unsharded;
+      options.shard_count == 1 ? options.has_databases_above_15 : options.is_database_0_unsharded;
   if (!done || !reshards) return done;
-  return poll_until_reply({"SESHAT.RESHARD", std::to_string(options.shards), "KEEPDB0"},
-                          move_plans::kNothingToMove);
+  return poll_until_reply_contains(
+      {"SESHAT.RESHARD", std::to_string(options.shard_count), "KEEPDB0"},
+      move_plans::kNothingToMoveMessage);
 }
 
 // Locks the data directory, checks that it is empty, and creates the staging directory in it.
@@ -269,21 +271,21 @@ inline Result<void> NewClusterWriter::create_staging_dir() {
     return Error{std::move(text)};
   }
   if (error) return Error{name + " can't be read: " + error.message()};
-  restrict_to_owner(data_dir_.string());
+  restrict_permissions_to_owner(data_dir_.string());
   std::filesystem::create_directory(staging_dir(), error);
   if (error) return Error{staging_dir().string() + " can't be created: " + error.message()};
   has_staging_dir_ = true;
   return {};
 }
 
-inline Result<void> NewClusterWriter::poll_until_reply(const Words& words,
-                                                       std::string_view expected) {
+inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& words,
+                                                                std::string_view expected) {
   const auto deadline = std::chrono::steady_clock::now() + 10 * kStartTimeout;
   std::string request;
   resp::append_command(request, {"SESHAT.FORWARD"});
   resp::append_command(request, words);
   while (std::chrono::steady_clock::now() < deadline) {
-    if (Result<void> runs = drain_batches_to(0); !runs) return runs;
+    if (Result<void> runs = wait_for_in_flight_batches(0); !runs) return runs;
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> reply = promise->get_future();
     server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });
@@ -310,21 +312,21 @@ inline Result<void> NewClusterWriter::add(const backup::Record& record) {
                  (shards > 1 ? "" : ". Give it more with --shards")};
   }
   if (record.is_continuation() && pending_batch_.request_count() == 0) {
-    if (Result<void> written = drain_batches_to(0); !written) return written;
+    if (Result<void> written = wait_for_in_flight_batches(0); !written) return written;
   }
   pending_batch_.add(record);
   if (pending_batch_.size_bytes() < kBatchSizeBytes) return {};
   send_batch(pending_batch_.take_encoded_requests());
-  return drain_batches_to(kMaxBatchesInFlight - 1);
+  return wait_for_in_flight_batches(kMaxBatchesInFlight - 1);
 }
 
 // ---- Finishing ----------------------------------------------------------------------------------
 
 inline Result<void> NewClusterWriter::finish() {
   if (pending_batch_.request_count() != 0) send_batch(pending_batch_.take_encoded_requests());
-  if (Result<void> written = drain_batches_to(0); !written) return written;
+  if (Result<void> written = wait_for_in_flight_batches(0); !written) return written;
   stop_node();
-  if (Result<void> stopped = drain_batches_to(0); !stopped) return stopped;
+  if (Result<void> stopped = wait_for_in_flight_batches(0); !stopped) return stopped;
   return move_staged_files_into_place();
 }
 

@@ -30,7 +30,7 @@
 
 namespace seshat::cli {
 
-inline constexpr std::string_view kGenerateSubcommand = "generate";
+inline constexpr std::string_view kGenerateSubcommandName = "generate";
 
 // The kind of value that a flag takes, for shell completion.
 enum class FlagValueKind : std::uint8_t {
@@ -117,7 +117,7 @@ inline void append_options_section(std::string& out) {
 inline void append_subcommands_section(std::string& out) {
   out += ".SH SUBCOMMANDS\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    append_list_item(out, usage_of(subcommand), subcommand.summary);
+    append_list_item(out, format_subcommand_usage(subcommand), subcommand.summary);
     out += ".RS\n.PP\n";
     append_paragraphs(out, subcommand.details);
     out += ".RE\n";
@@ -150,7 +150,7 @@ inline std::string default_value_text(const config::SettingDefinition& key) {
       "\n.SH SYNOPSIS\n";
   out += ".B seshat\n" + detail::roff_escaped(config::kUsage) + "\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    out += ".br\n" + detail::roff_escaped(usage_of(subcommand)) + "\n";
+    out += ".br\n" + detail::roff_escaped(format_subcommand_usage(subcommand)) + "\n";
   }
   out += ".SH DESCRIPTION\nWithout a subcommand,\n.B seshat\nstarts a node.\n";
   out += "The subcommands administer a cluster that is running.\n";
@@ -174,7 +174,7 @@ inline std::string default_value_text(const config::SettingDefinition& key) {
     for (const config::SettingDefinition& key : config::setting_definitions()) {
       if (key.section() != section) continue;
       detail::append_list_item(out, key.name(), key.help_text);
-      out += ".br\nValue: " + detail::roff_escaped(config::valid_values_text(key)) + "\n";
+      out += ".br\nValue: " + detail::roff_escaped(config::describe_valid_values(key)) + "\n";
       out += ".br\nDefault: " + detail::roff_escaped(detail::default_value_text(key)) + "\n";
     }
   }
@@ -186,12 +186,12 @@ inline std::string default_value_text(const config::SettingDefinition& key) {
 namespace detail {
 
 // Returns a help text up to its first semicolon or line break.
-inline std::string first_clause(std::string_view comment) {
+inline std::string shorten_help_text(std::string_view comment) {
   return std::string(comment.substr(0, comment.find_first_of(";\n")));
 }
 
 inline Flag flag_for_setting(const config::SettingDefinition& key, std::string_view name) {
-  Flag flag = {std::string(name), first_clause(key.help_text), FlagValueKind::kOther};
+  Flag flag = {std::string(name), shorten_help_text(key.help_text), FlagValueKind::kOther};
   if (key.type == config::SettingType::kBoolean) flag.choices = "true false";
   for (const std::string_view choice : key.choices) {
     flag.choices.append(flag.choices.empty() ? "" : " ").append(choice);
@@ -213,11 +213,12 @@ inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_v
 }  // namespace detail
 
 // Returns the flags that start a node. Local subcommands such as `doctor` accept them, too.
-[[nodiscard]] inline std::vector<Flag> node_flags() {
+[[nodiscard]] inline std::vector<Flag> node_startup_flags() {
   std::vector<Flag> flags = {{std::string(config::kConfigFlag),
-                              detail::first_clause(config::kConfigFlagHelp), FlagValueKind::kFile}};
+                              detail::shorten_help_text(config::kConfigFlagHelp),
+                              FlagValueKind::kFile}};
   for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
-    flags.push_back({std::string(flag.name), detail::first_clause(flag.description)});
+    flags.push_back({std::string(flag.name), detail::shorten_help_text(flag.description)});
   }
   for (const config::SettingDefinition& key : config::setting_definitions()) {
     if (!key.flag.empty()) flags.push_back(detail::flag_for_setting(key, key.flag));
@@ -227,16 +228,16 @@ inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_v
 }
 
 // Returns the flags that a subcommand accepts.
-[[nodiscard]] inline std::vector<Flag> flags_of(const Subcommand& subcommand) {
+[[nodiscard]] inline std::vector<Flag> flags_of_subcommand(const Subcommand& subcommand) {
   std::vector<Flag> flags;
-  if (subcommand.command.empty()) flags = node_flags();
+  if (subcommand.resp_command.empty()) flags = node_startup_flags();
   for (const SubcommandFlag& flag : kSubcommandFlags) {
     if (!accepts_flag(subcommand, flag)) continue;
     const bool is_path = flag.argument == "FILE" || flag.argument == "DIR";
     const FlagValueKind value = flag.argument.empty() ? FlagValueKind::kNone
                                 : is_path             ? FlagValueKind::kFile
                                                       : FlagValueKind::kOther;
-    flags.push_back({std::string(flag.name), detail::first_clause(flag.help_text), value});
+    flags.push_back({std::string(flag.name), detail::shorten_help_text(flag.help_text), value});
   }
   return flags;
 }
@@ -245,9 +246,9 @@ namespace detail {
 
 // Returns the flags of the node and of all subcommands, without duplicates.
 inline std::vector<Flag> all_flags() {
-  std::vector<Flag> flags = node_flags();
+  std::vector<Flag> flags = node_startup_flags();
   for (const Subcommand& subcommand : kSubcommands) {
-    for (Flag& flag : flags_of(subcommand)) {
+    for (Flag& flag : flags_of_subcommand(subcommand)) {
       if (std::ranges::find(flags, flag.name, &Flag::name) == flags.end()) {
         flags.push_back(std::move(flag));
       }
@@ -320,11 +321,11 @@ inline std::string bash_completion() {
          "  esac\n"
          "  case ${COMP_WORDS[1]} in\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    if (!has_own_flags(subcommand)) continue;
+    if (!accepts_any_subcommand_flag(subcommand)) continue;
     out.append("    ").append(subcommand.name) +=
-        ") words='" + join_flag_names(flags_of(subcommand), " ") + "' ;;\n";
+        ") words='" + join_flag_names(flags_of_subcommand(subcommand), " ") + "' ;;\n";
   }
-  out += "    *) words='" + join_flag_names(node_flags(), " ") +
+  out += "    *) words='" + join_flag_names(node_startup_flags(), " ") +
          "' ;;\n"
          "  esac\n"
          "  if ((COMP_CWORD == 1)) && [[ $word != -* ]]; then\n"
@@ -354,11 +355,11 @@ inline std::string zsh_completion() {
          format_zsh_array(subcommand_completions()) +
          "  _describe subcommand subcommands\n  return\nfi\ncase $words[2] in\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    if (!has_own_flags(subcommand)) continue;
+    if (!accepts_any_subcommand_flag(subcommand)) continue;
     out.append("  ").append(subcommand.name).append(") flags=");
-    out += format_zsh_array(flags_of(subcommand)) + "  ;;\n";
+    out += format_zsh_array(flags_of_subcommand(subcommand)) + "  ;;\n";
   }
-  out += "  *) flags=" + format_zsh_array(node_flags()) + "  ;;\nesac\n";
+  out += "  *) flags=" + format_zsh_array(node_startup_flags()) + "  ;;\nesac\n";
   return out + "_describe flag flags\n";
 }
 
@@ -372,13 +373,14 @@ inline std::string fish_completion() {
     const std::string name(subcommand.name);
     out += "complete -c seshat -n __fish_use_subcommand -a " + name + " -d " +
            shell_quoted(subcommand.summary, "\\'") + "\n";
-    if (!has_own_flags(subcommand)) continue;
+    if (!accepts_any_subcommand_flag(subcommand)) continue;
     node_flag_condition += " " + name;
-    for (const Flag& flag : flags_of(subcommand)) {
+    for (const Flag& flag : flags_of_subcommand(subcommand)) {
       out += fish_completion_line(flag, "__fish_seen_subcommand_from " + name);
     }
   }
-  for (const Flag& flag : node_flags()) out += fish_completion_line(flag, node_flag_condition);
+  for (const Flag& flag : node_startup_flags())
+    out += fish_completion_line(flag, node_flag_condition);
   return out;
 }
 

@@ -50,24 +50,25 @@ inline std::string shard_list_text(const std::vector<GroupId>& shards) {
   return text;
 }
 
-inline bool has_sql(const StoppedNodeSummary& node) {
-  return std::ranges::count(node.groups, GroupKind::kSql, &StoppedNodeSummary::GroupLogEnd::kind) !=
-         0;
+inline bool has_sql_group(const StoppedNodeSummary& node) {
+  return std::ranges::count(node.group_log_ends, GroupKind::kSql,
+                            &StoppedNodeSummary::GroupLogEnd::kind) != 0;
 }
 
 // Returns one line of text per shard and one for the SQL group, each with the group's last Raft log
 // position. Returns an empty string for a cluster with one shard and no SQL.
 inline std::string log_positions_text(const StoppedNodeSummary& node) {
-  const bool has_shards =
-      std::ranges::count(node.groups, GroupKind::kData, &StoppedNodeSummary::GroupLogEnd::kind) > 1;
+  const bool has_shards = std::ranges::count(node.group_log_ends, GroupKind::kData,
+                                             &StoppedNodeSummary::GroupLogEnd::kind) > 1;
   std::string text;
-  for (const auto& [id, kind, term, last_index, last_write_ms] : node.groups) {
-    if (kind == GroupKind::kData && !has_shards && !has_sql(node)) continue;
+  for (const auto& [id, kind, term, last_index, last_write_at_ms] : node.group_log_ends) {
+    if (kind == GroupKind::kData && !has_shards && !has_sql_group(node)) continue;
     std::string name = kind == GroupKind::kSql ? "SQL" : "shard " + std::to_string(id.value);
     name.resize(16, ' ');
     text += name + "term " + std::to_string(term.value) + ", entry " +
             std::to_string(last_index.value) +
-            (last_write_ms == 0 ? "" : ", last write " + time_text(last_write_ms)) + "\n";
+            (last_write_at_ms == 0 ? "" : ", last write " + format_iso8601_time(last_write_at_ms)) +
+            "\n";
   }
   return text;
 }
@@ -92,21 +93,21 @@ inline std::string describe_data_loss(const RecoveryLosses& losses) {
   if (!losses.outdated_keys.empty())
     text += "- LOST: all changes of " + losses.outdated_keys.to_string() +
             " since they moved to another shard. This node has only their old copy.\n";
-  if (losses.sql == RecoveryLosses::SqlLoss::kAll)
+  if (losses.sql == RecoveryLosses::SqlLossExtent::kAll)
     text +=
         "- LOST: the SQL database. This node has no copy of it, and would create an empty one.\n";
-  if (losses.sql == RecoveryLosses::SqlLoss::kLaterCommits)
+  if (losses.sql == RecoveryLosses::SqlLossExtent::kLaterCommits)
     text +=
         "- LOST: all SQL commits since this node last had the primary or a replica, although its "
         "log\n  is newer. Its copy needed a rewind or a clone.\n";
-  if (losses.torn_commands.empty()) return text;
+  if (losses.partly_lost_commands.empty()) return text;
   text += "- Commands over several shards that are kept only in part: " +
-          std::to_string(losses.torn_commands.size()) + ".\n";
+          std::to_string(losses.partly_lost_commands.size()) + ".\n";
   for (const auto& [keys, lost_shards] :
-       std::span(losses.torn_commands)
-           .first(std::min(losses.torn_commands.size(), kMaxListedCommands))) {
+       std::span(losses.partly_lost_commands)
+           .first(std::min(losses.partly_lost_commands.size(), kMaxListedCommands))) {
     text += "  One has changed";
-    for (const std::string& key : keys) append_quoted(text += ' ', key.substr(0, 60));
+    for (const std::string& key : keys) append_json_string(text += ' ', key.substr(0, 60));
     text += ", but its part in shard " + shard_list_text(lost_shards) + " is lost.\n";
   }
   return text;
@@ -121,7 +122,7 @@ inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
   } else if (node.was_learner) {
     text += "- This node had no vote, so it may lack more writes than the other members.\n";
   }
-  if (has_sql(node))
+  if (has_sql_group(node))
     text +=
         "- Keys and SQL may end at different moments. Commands of at_commit from between these\n  "
         "moments may be missing, or run twice.\n";
@@ -146,11 +147,12 @@ inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
   const std::string cluster = node.identity.cluster_id.empty()
                                   ? " of a cluster without an id"
                                   : " of cluster " + node.identity.cluster_id;
-  const std::string age = age_text(node.last_write_ms, now_ms);
+  const std::string age = format_time_ago(node.last_write_at_ms, now_ms);
   return "data directory  " + node.data_dir + "\nnode            " + id + cluster +
          detail::other_members_text(node) + "\nlast write      " +
-         (age.empty() ? "at an unknown time" : time_text(node.last_write_ms) + ", " + age) +
-         (detail::has_sql(node) ? ", of a key; SQL may be newer" : "") + " (term " +
+         (age.empty() ? "at an unknown time"
+                      : format_iso8601_time(node.last_write_at_ms) + ", " + age) +
+         (detail::has_sql_group(node) ? ", of a key; SQL may be newer" : "") + " (term " +
          std::to_string(node.last_term.value) + ", entry " + std::to_string(node.last_index.value) +
          ")\nkeys            " + std::to_string(node.key_count) +
          (node.applied_index == node.last_index
@@ -168,7 +170,8 @@ inline std::optional<std::string> data_dir_from_arguments(const Arguments& argum
                                                           const Environment& environment,
                                                           std::ostream& err) {
   const CommandLine line = parse_command_line(arguments, environment);
-  for (const Problem& problem : line.problems) err << "seshat recover: " << problem.text() << "\n";
+  for (const ConfigDiagnostic& problem : line.problems)
+    err << "seshat recover: " << problem.text() << "\n";
   if (!line.problems.empty()) return std::nullopt;
   if (line.locations.contains("node.data_dir")) return line.config.node.data_dir;
   err << "seshat recover: which data directory? Use --data-dir DIR, or --config FILE\n";
@@ -177,8 +180,8 @@ inline std::optional<std::string> data_dir_from_arguments(const Arguments& argum
 
 // Prints what the directory contains and what a recovery would lose. Returns nullopt if the
 // recovery may proceed, or an exit code if it is refused or unnecessary.
-inline std::optional<int> print_and_check_plan(const std::string& data_dir, bool force,
-                                               std::ostream& out, std::ostream& err) {
+inline std::optional<int> print_and_check_recovery_plan(const std::string& data_dir, bool force,
+                                                        std::ostream& out, std::ostream& err) {
   const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kDryRun);
   if (!node) {
     err << "seshat recover: " << node.error().text
@@ -186,14 +189,14 @@ inline std::optional<int> print_and_check_plan(const std::string& data_dir, bool
            "node, or restore a backup.\n";
     return kRefused;
   }
-  if (!node->is_only_voter && !node->has_data()) {
+  if (!node->is_only_voter && !node->has_received_shard_data()) {
     err << "seshat recover: " << node->data_dir << kNothingToRecoverMessage << "\n";
     return kRefused;
   }
   out << describe_stopped_node(*node, LeaderClock::system_time_ms()) << "\n";
   if (!node->is_only_voter) {
     out << describe_data_loss(node->losses) << recovery_risks_text(*node) << "\n";
-    if (force || !node->losses.includes_old_data()) return std::nullopt;
+    if (force || !node->losses.loses_more_than_recent_writes()) return std::nullopt;
     err << "seshat recover: nothing was changed, because more than the last writes would be lost. "
            "Recover another node, or restore a backup. --yes --force accepts this loss.\n";
     return kRefused;
@@ -257,7 +260,8 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
       detail::data_dir_from_arguments(arguments, environment, err);
   if (!data_dir) return kBadUsage;
   if (only_shards) return detail::run_recover_shards(*data_dir, is_confirmed, out, err);
-  if (const std::optional<int> code = detail::print_and_check_plan(*data_dir, force, out, err))
+  if (const std::optional<int> code =
+          detail::print_and_check_recovery_plan(*data_dir, force, out, err))
     return *code;
   if (!is_confirmed) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"

@@ -23,33 +23,33 @@ namespace seshat::cli {
 
 // Returns the usage error in the arguments of `reshard` or `move`, or an empty string if they are
 // valid.
-[[nodiscard]] inline std::string move_usage_error(const Options& options) {
-  if (options.cancels_move) return {};
+[[nodiscard]] inline std::string find_reshard_usage_error(const Options& options) {
+  if (options.should_cancel_move) return {};
   if (options.subcommand->is_move) {
     if (options.slots.empty() == options.database.empty())
       return "say either --slots FIRST-LAST or --database NUMBER";
     return options.target_shard.empty() ? "--to SHARD is missing" : "";
   }
-  const std::uint32_t shards = parse_number<std::uint32_t>(options.argument).value_or(0);
+  const std::uint32_t shards = parse_number<std::uint32_t>(options.positional_argument).value_or(0);
   return shards == 0 || shards > kMaxShards ? "NUMBER must be from 1 to 32" : "";
 }
 
 namespace detail {
 
 // Formats the reply of SESHAT.MOVES as one line of progress.
-inline std::string move_progress_text(const resp::Value& status) {
+inline std::string format_reshard_progress(const resp::Value& status) {
   std::string text = field_as_text(status, "percent") + "%, " + field_as_text(status, "step");
   if (const auto bytes = field_as_number(status, "sent-bytes"); bytes > 100'000U)
-    text += " (" + size_text(*bytes) + " copied)";
+    text += " (" + format_byte_size(*bytes) + " copied)";
   return field_as_text(status, "problem").empty()
              ? text
              : text + "; waiting: " + field_as_text(status, "problem");
 }
 
-inline std::vector<std::string> build_move_request(const Options& options) {
-  if (options.cancels_move) return {"SESHAT.RESHARD", "CANCEL"};
+inline std::vector<std::string> build_reshard_or_move_request(const Options& options) {
+  if (options.should_cancel_move) return {"SESHAT.RESHARD", "CANCEL"};
   std::vector<std::string> words = build_request(options);
-  if (options.keeps_database_0) words.emplace_back("KEEPDB0");
+  if (options.keeps_database_0_unsharded) words.emplace_back("KEEPDB0");
   if (options.subcommand->is_move)
     words.insert(words.begin() + 1, {options.slots.empty() ? "DATABASE" : "SLOTS",
                                      options.slots + options.database, options.target_shard});
@@ -57,14 +57,14 @@ inline std::vector<std::string> build_move_request(const Options& options) {
 }
 
 // Returns connection options for each member, starting with the node that the user named.
-inline std::vector<Options> options_for_each_member(const Options& options, Client& client) {
+inline std::vector<Options> fetch_member_connect_options(const Options& options, Client& client) {
   std::vector<Options> members = {options};
   members[0].retry_timeout_ms = 0;
   members[0].reply_timeout_ms = 5'000;
   const Result<resp::Value> listed = client.call({"SESHAT.MEMBERS"}, deadline_after_ms(5'000));
   if (!listed) return members;
   for (const resp::Value& member : listed->elements) {
-    std::optional<HostPort> address = split_address(field_as_text(member, "client-addr"));
+    std::optional<HostPort> address = split_host_port(field_as_text(member, "client-addr"));
     if (!address || field_as_text(member, "self") == "yes" ||
         field_as_text(member, "state") == "removed")
       continue;
@@ -77,7 +77,8 @@ inline std::vector<Options> options_for_each_member(const Options& options, Clie
 
 // Returns the warning that sharding disallows some commands, with counts of how often the members
 // have run such commands.
-inline std::string sharding_warning(const std::vector<Options>& members, bool divides_database_0) {
+inline std::string build_cross_shard_warning(const std::vector<Options>& members,
+                                             bool divides_database_0) {
   std::uint64_t cross_slot_count = 0;
   std::uint64_t cross_database_count = 0;
   std::size_t reply_count = 0;
@@ -141,7 +142,7 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
                         std::exchange(step, current_step) != current_step;
     if (!is_new && SteadyClock::now() < next_report_at) continue;
     next_report_at = deadline_after_ms(5'000);
-    err << move_progress_text(status.reply) << "\n" << std::flush;
+    err << format_reshard_progress(status.reply) << "\n" << std::flush;
     // A member that reports a problem may just be cut off from the others, so poll the next one.
     if (!field_as_text(status.reply, "problem").empty()) ++member_index;
   }
@@ -150,31 +151,31 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
 }  // namespace detail
 
 // Returns the progress line that `seshat shards` prints while keys move, or else an empty string.
-[[nodiscard]] inline std::string active_move_text(Client& client) {
+[[nodiscard]] inline std::string fetch_reshard_progress_line(Client& client) {
   const Result<resp::Value> status =
       client.call({"SESHAT.MOVES"}, detail::deadline_after_ms(5'000));
   if (!status || detail::field_as_text(*status, "state") != "active") return {};
   return "Under way: " + detail::field_as_text(*status, "goal") + ": " +
-         detail::move_progress_text(*status) + "\n";
+         detail::format_reshard_progress(*status) + "\n";
 }
 
 // Runs `seshat reshard` or `seshat move`, and returns the exit code.
 [[nodiscard]] inline int run_reshard_or_move(const Options& options, std::ostream& out,
                                              std::ostream& err) {
   std::unique_ptr<Client> client;
-  detail::CommandOutcome answer =
-      detail::call_with_retries(options, detail::build_move_request(options), client, err);
-  const bool divides = answer.error_message.starts_with(move_plans::kDividesDatabase0Error);
-  if (divides || answer.error_message.starts_with(move_plans::kSeparatesDatabasesError))
-    answer.error_message =
-        detail::sharding_warning(detail::options_for_each_member(options, *client), divides);
+  detail::CommandOutcome answer = detail::call_with_retries(
+      options, detail::build_reshard_or_move_request(options), client, err);
+  const bool divides = answer.error_message.starts_with(move_plans::kSplitsDatabase0ErrorPrefix);
+  if (divides || answer.error_message.starts_with(move_plans::kSeparatesDatabasesErrorPrefix))
+    answer.error_message = detail::build_cross_shard_warning(
+        detail::fetch_member_connect_options(options, *client), divides);
   if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   std::string message = answer.reply.text;
   if (const auto plan = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
-    if (!options.cancels_move)
+    if (!options.should_cancel_move)
       err << "The cluster continues by itself after Ctrl-C; --cancel stops it.\n";
-    answer = detail::wait_for_reshard_end(detail::options_for_each_member(options, *client), *plan,
-                                          options.retry_timeout_ms, err);
+    answer = detail::wait_for_reshard_end(detail::fetch_member_connect_options(options, *client),
+                                          *plan, options.retry_timeout_ms, err);
     if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
     const bool is_cancelled = detail::field_as_text(answer.reply, "state") == "cancelled";
     message =
@@ -182,10 +183,10 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
                       : "done: ") +
         detail::field_as_text(answer.reply, "goal");
     if (is_cancelled) message += "; `seshat shards` shows what has moved";
-    if (is_cancelled && !options.cancels_move)
+    if (is_cancelled && !options.should_cancel_move)
       return detail::report_failure(options, {kInProgress, message}, out, err);
   }
-  out << (options.json ? json_line({{"ok", true}, {"message", message}}) : message + "\n");
+  out << (options.json ? format_json_line({{"ok", true}, {"message", message}}) : message + "\n");
   return kDone;
 }
 

@@ -25,7 +25,7 @@ namespace detail {
 
 // Returns the end of the success message: a hint on how to start the new node. The hint is empty if
 // the keys went into a running cluster.
-inline std::string start_node_hint(const Options& options) {
+inline std::string hint_for_starting_node(const Options& options) {
   if (options.targets_running_cluster) return {};
   return "; start the node with your settings, or with: seshat --data-dir " + options.data_dir +
          (options.node_id == 1 ? "" : " --id " + std::to_string(options.node_id));
@@ -34,12 +34,13 @@ inline std::string start_node_hint(const Options& options) {
 // Opens `file` as a Seshat backup or a Redis dump. `on_sql` receives the backup's SQL database in
 // chunks, if there is one.
 inline Result<std::unique_ptr<backup::RecordSource>> open_backup_source(
-    const Options& options, backup::InputFile& file, const backup::Writer::Write& on_sql = {}) {
+    const Options& options, backup::InputFile& file,
+    const backup::Writer::WriteCallback& on_sql = {}) {
   const auto read = [&file](char* into, std::size_t size) { return file.read(into, size); };
   if (backup::has_rdb_magic(file.first_bytes())) {
     auto dump = backup::RdbReader::open(read);
     if (!dump) return dump.error();
-    if (options.skips_unsupported) (*dump)->skip_unsupported_types();
+    if (options.should_skip_unsupported) (*dump)->skip_unsupported_types();
     return std::unique_ptr<backup::RecordSource>(*std::move(dump));
   }
   auto reader = backup::Reader::open(read, on_sql);
@@ -48,7 +49,7 @@ inline Result<std::unique_ptr<backup::RecordSource>> open_backup_source(
 }
 
 // Returns a per-record callback that shows how much of `file` has been read.
-inline auto progress_callback(const backup::InputFile& file, ProgressLine& progress) {
+inline auto make_progress_callback(const backup::InputFile& file, ProgressLine& progress) {
   return [&](std::uint64_t count) {
     if (progress.is_redraw_due())
       progress.redraw(file.bytes_read(), file.size_bytes(), count, file.bytes_read());
@@ -60,7 +61,7 @@ inline Result<void> copy_backup_to(backup::RecordSink& sink, backup::RecordSourc
                                    BackupSummary& summary) {
   ProgressLine progress(err);
   const Result<std::uint64_t> copied =
-      backup::copy_records(source, sink, progress_callback(file, progress));
+      backup::copy_records(source, sink, make_progress_callback(file, progress));
   if (!copied) return copied.error();
   report_skipped_keys(source, err);
   summary.info = source.info();
@@ -84,7 +85,7 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
   if (!source) return source.error();
   ProgressLine progress(err);
   Result<backup::RecordStats> contents =
-      backup::collect_record_stats(**source, progress_callback(file, progress));
+      backup::collect_record_stats(**source, make_progress_callback(file, progress));
   if (contents && (has_sql || (*source)->info().has_sql_file || contents->user_count != 0))
     err << "seshat: --into restores only the keys and functions; users and the SQL database need "
            "--data-dir DIR\n";
@@ -92,12 +93,12 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
   return contents;
 }
 
-inline CommandOutcome restore_into_cluster(const Options& options, backup::InputFile& file,
-                                           std::ostream& err, BackupSummary& summary) {
+inline CommandOutcome restore_into_running_cluster(const Options& options, backup::InputFile& file,
+                                                   std::ostream& err, BackupSummary& summary) {
   const Result<backup::RecordStats> contents = validate_backup_file(options, file, err);
   const auto source = contents ? open_backup_source(options, file) : contents.error();
   if (!source)
-    return refused_outcome(file.name() + ": " + source.error().text + "; nothing was written");
+    return make_refusal_outcome(file.name() + ": " + source.error().text + "; nothing was written");
   // Test the connection first, because retrying would not fix a wrong address or password.
   std::unique_ptr<Client> client;
   if (CommandOutcome reached = connect(options, client); reached.exit_code != kDone) return reached;
@@ -105,7 +106,7 @@ inline CommandOutcome restore_into_cluster(const Options& options, backup::Input
   Result<void> done = cluster.check_can_restore(*contents);
   if (done) done = copy_backup_to(cluster, **source, file, err, summary);
   if (done) return {kDone};
-  if (!cluster.may_have_written_keys()) return refused_outcome(done.error().text);
+  if (!cluster.may_have_written_keys()) return make_refusal_outcome(done.error().text);
   return {
       kInProgress,
       done.error().text + ". Some keys were written: repeat the command with --force to write all"};
@@ -116,9 +117,9 @@ inline CommandOutcome restore_into_cluster(const Options& options, backup::Input
 // Reads the SQL database of a backup made by Seshat 1.0, which stored it in a separate file.
 inline Result<void> read_legacy_sql_file(const std::string& location,
                                          const backup::BackupInfo& keys,
-                                         const backup::Writer::Write& on_sql) {
+                                         const backup::Writer::WriteCallback& on_sql) {
   Result<backup::InputFile> file =
-      backup::InputFile::open(location + std::string(backup::kSqlSuffix));
+      backup::InputFile::open(location + std::string(backup::kSqlBackupFileSuffix));
   if (!file)
     return Error{"its SQL database is in a second file, which is missing (" + file.error().text +
                  "); --without-sql restores only the keys"};
@@ -128,9 +129,9 @@ inline Result<void> read_legacy_sql_file(const std::string& location,
 
 // Returns whether the backup was made after the --until time. Users see a backup's time rounded
 // down to seconds, so an --until equal to that rounded time is accepted.
-inline bool is_newer_than_restore_time(const backup::BackupInfo& info, const Options& options) {
-  return options.until_us && *options.until_us / 1000 < info.taken_at_ms &&
-         *options.until_us != info.taken_at_ms / 1000 * 1'000'000;
+inline bool is_backup_after_target_time(const backup::BackupInfo& info, const Options& options) {
+  return options.sql_restore_until_us && *options.sql_restore_until_us / 1000 < info.taken_at_ms &&
+         *options.sql_restore_until_us != info.taken_at_ms / 1000 * 1'000'000;
 }
 
 inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster, const Options& options,
@@ -152,26 +153,29 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster, const Op
   if (!source) return source.error();
   const backup::BackupInfo& info = (*source)->info();
   summary.info = info;
-  if (is_newer_than_restore_time(info, options))
-    return Error{"this backup was made after " + format_iso_time(*options.until_us) +
+  if (is_backup_after_target_time(info, options))
+    return Error{"this backup was made after " + format_iso_time(*options.sql_restore_until_us) +
                  ": use an older one"};
   if (info.has_sql_file && !options.without_sql) {
     if (Result<void> read = read_legacy_sql_file(file.name(), info, on_sql); !read) return read;
   }
-  if (options.until_us && !database) return Error{"--until needs a backup with an SQL database"};
+  if (options.sql_restore_until_us && !database)
+    return Error{"--until needs a backup with an SQL database"};
   if (database) {
-    const Result<std::uint64_t> until_us =
-        database->finish(info.taken_at_ms, options.until_us, options.force);
+    const Result<std::uint64_t> until_us = database->replay_wal_and_finish(
+        info.taken_at_ms, options.sql_restore_until_us, options.force);
     if (!until_us) return until_us.error();
     for (const std::string& name : database->unusable_databases())
       err << "seshat: the database " << name << " is restored, but can't be opened\n";
-    if (options.until_us)
+    if (options.sql_restore_until_us)
       summary.sql_restored_to_us = *until_us != 0 ? *until_us : info.taken_at_ms * 1000;
   }
-  const std::uint64_t shards = options.shard_count != 0
-                                   ? options.shard_count
-                                   : std::clamp<std::uint64_t>(info.shards.size(), 1, kMaxShards);
-  const bool has_databases_above_15 = info.has_databases_above_15 || info.shards.size() == 1;
+  const std::uint64_t shards =
+      options.shard_count != 0
+          ? options.shard_count
+          : std::clamp<std::uint64_t>(info.shard_log_positions.size(), 1, kMaxShards);
+  const bool has_databases_above_15 =
+      info.has_databases_above_15 || info.shard_log_positions.size() == 1;
   const Result<void> begun =
       cluster.start_node_and_wait({options.node_id, shards, info.is_database_0_unsharded,
                                    has_databases_above_15, database.has_value()});
@@ -182,27 +186,30 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster, const Op
 inline CommandOutcome restore_from_file(const std::string& location, const Options& options,
                                         std::ostream& err, BackupSummary& summary) {
   Result<backup::InputFile> file = backup::InputFile::open(location);
-  if (!file) return refused_outcome(file.error().text);
+  if (!file) return make_refusal_outcome(file.error().text);
   summary.file = file->name();
-  if (options.targets_running_cluster) return restore_into_cluster(options, *file, err, summary);
+  if (options.targets_running_cluster)
+    return restore_into_running_cluster(options, *file, err, summary);
   const std::string result = options.verify ? "" : "; nothing was written";
   const auto cluster = NewClusterWriter::create(options.data_dir);
-  if (!cluster) return refused_outcome(cluster.error().text + result);
+  if (!cluster) return make_refusal_outcome(cluster.error().text + result);
   const Result<void> filled = restore_into_new_cluster(**cluster, options, *file, err, summary);
   return filled ? CommandOutcome{kDone}
-                : refused_outcome(file->name() + ": " + filled.error().text + result);
+                : make_refusal_outcome(file->name() + ": " + filled.error().text + result);
 }
 
 // Chooses a backup and restores it. A file name shows only when its backup began, so the chosen
 // backup may turn out to be newer than --until. In that case the next older backup is tried.
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
-  for (std::optional<std::uint64_t> begun_by_us = options.until_us;;) {
-    const Result<std::string> location = choose_backup_to_restore(options.argument, begun_by_us);
-    if (!location) return refused_outcome(location.error().text);
+  for (std::optional<std::uint64_t> begun_by_us = options.sql_restore_until_us;;) {
+    const Result<std::string> location =
+        choose_backup_to_restore(options.positional_argument, begun_by_us);
+    if (!location) return make_refusal_outcome(location.error().text);
     summary = {};
     CommandOutcome answer = restore_from_file(*location, options, err, summary);
-    if (*location == options.argument || !is_newer_than_restore_time(summary.info, options))
+    if (*location == options.positional_argument ||
+        !is_backup_after_target_time(summary.info, options))
       return answer;
     begun_by_us =
         parse_backup_time_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
@@ -228,13 +235,13 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
 }  // namespace detail
 
 // Runs `seshat restore`, and returns the exit code.
-[[nodiscard]] inline int restore(const Options& options, std::ostream& out, std::ostream& err) {
+[[nodiscard]] inline int run_restore(const Options& options, std::ostream& out, std::ostream& err) {
   BackupSummary summary;
   const detail::CommandOutcome answer = detail::choose_and_restore_backup(options, err, summary);
   if (answer.exit_code != kDone || options.json)
     return detail::report_backup_result(options, answer, summary, out, err);
   out << "restored " << describe_backup_contents(summary) << " from " << summary.file
-      << detail::start_node_hint(options)
+      << detail::hint_for_starting_node(options)
       << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n"
       << std::flush;
   return kDone;
@@ -244,7 +251,8 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
 [[nodiscard]] inline int verify_backup(Options options, std::ostream& out, std::ostream& err) {
   const auto scratch = detail::acquire_scratch_directory();
   if (!scratch)
-    return detail::report_failure(options, detail::refused_outcome(scratch.error().text), out, err);
+    return detail::report_failure(options, detail::make_refusal_outcome(scratch.error().text), out,
+                                  err);
   options.data_dir = scratch->first + "/data";
   std::error_code ignored;
   std::filesystem::remove_all(options.data_dir, ignored);

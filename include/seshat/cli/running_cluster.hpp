@@ -72,7 +72,7 @@ inline bool emit_element_commands(const backup::Record& record, backup::ElementR
     if (record.type != backup::RecordType::kList) ++count;
     if (element.expires_at_ms != 0) {
       const std::string at_ms =
-          std::to_string(std::min(element.expires_at_ms, collections::kMaxFieldExpiryMs));
+          std::to_string(std::min(element.expires_at_ms, collections::kLatestFieldExpiryTimeMs));
       add({"HSETEX", record.key, "PXAT", at_ms, "FIELDS", "1", element.name, element.value});
       continue;
     }
@@ -124,22 +124,22 @@ class RestoreBatch {
  public:
   // Appends the Redis commands that recreate `record`.
   void add(const backup::Record& record) {
-    if (is_redis_key(record.type)) select_database(record.database);
+    if (holds_redis_key(record.type)) select_database(record.database);
     emit_record_commands(record, [this](const Words& words) { append_request(words); });
   }
 
-  [[nodiscard]] std::size_t size_bytes() const { return requests_.size(); }
+  [[nodiscard]] std::size_t size_bytes() const { return encoded_requests_.size(); }
   [[nodiscard]] std::size_t request_count() const { return request_count_; }
   // Ends the batch by selecting database 0 again. Call it after the last add(), before
   // encoded_requests().
   void finish() { select_database(0); }
-  [[nodiscard]] const std::string& encoded_requests() const { return requests_; }
+  [[nodiscard]] const std::string& encoded_requests() const { return encoded_requests_; }
   void clear() { *this = {}; }
   // Ends the batch and returns its encoded requests. The next add() begins a new batch.
   [[nodiscard]] std::string take_encoded_requests() {
     finish();
     request_count_ = 0;
-    return std::exchange(requests_, {});
+    return std::exchange(encoded_requests_, {});
   }
 
  private:
@@ -148,15 +148,15 @@ class RestoreBatch {
     if (database == selected_database_) return;
     selected_database_ = database;
     ++request_count_;
-    resp::append_command(requests_, {"SELECT", std::to_string(database)});
+    resp::append_command(encoded_requests_, {"SELECT", std::to_string(database)});
   }
 
   void append_request(const std::vector<std::string_view>& words) {
     ++request_count_;
-    resp::append_command(requests_, words);
+    resp::append_command(encoded_requests_, words);
   }
 
-  std::string requests_;
+  std::string encoded_requests_;
   std::size_t request_count_ = 0;
   std::uint32_t selected_database_ = 0;
 };
@@ -210,7 +210,7 @@ class ClusterWriter final : public backup::RecordSink {
           {"limits.max_request_size_bytes",
            std::max(contents.longest_library_bytes, contents.longest_stream_record_bytes)}};
       for (const auto& [setting, needed_bytes] : limits) {
-        if (answer.exit_code == kDone) answer = check_limit(setting, needed_bytes);
+        if (answer.exit_code == kDone) answer = check_size_limit_at_least(setting, needed_bytes);
       }
       return answer;
     });
@@ -220,9 +220,9 @@ class ClusterWriter final : public backup::RecordSink {
     if (record.type == backup::RecordType::kUser) return {};  // ACL users are not restored here
     backup::Record target_record = record;
     if (options_.target_database) target_record.database = *options_.target_database;
-    requests_.add(target_record);
+    batch_.add(target_record);
     const bool is_full =
-        requests_.size_bytes() >= kBatchSizeBytes || requests_.request_count() >= kMaxBatchRequests;
+        batch_.size_bytes() >= kBatchSizeBytes || batch_.request_count() >= kMaxBatchRequests;
     return is_full ? send_batch() : Result<void>();
   }
 
@@ -296,9 +296,9 @@ class ClusterWriter final : public backup::RecordSink {
   // also sends SESHAT.FORWARD, so that the connected node forwards requests for shards that it does
   // not lead.
   [[nodiscard]] detail::CommandOutcome connect_to_leader() {
-    if (nodes_.empty()) nodes_ = {options_.address};
+    if (node_addresses_.empty()) node_addresses_ = {options_.address};
     detail::CommandOutcome answer;
-    for (const HostPort& node : std::vector<HostPort>(nodes_)) {
+    for (const HostPort& node : std::vector<HostPort>(node_addresses_)) {
       answer = connect(node);
       if (answer.exit_code != kDone) continue;
       const detail::CommandOutcome slots = call_once({"CLUSTER", "SLOTS"});
@@ -311,7 +311,7 @@ class ClusterWriter final : public backup::RecordSink {
       }
       const std::vector<HostPort> members = detail::nodes_in_slots_reply(slots.reply);
       if (members.empty()) continue;
-      nodes_ = members;
+      node_addresses_ = members;
       answer = connect(members.front());
       const bool has_many_shards = slots.reply.elements.size() > 1;
       return answer.exit_code == kDone && has_many_shards ? call_once({"SESHAT.FORWARD"}) : answer;
@@ -384,7 +384,8 @@ class ClusterWriter final : public backup::RecordSink {
 
   // Checks that the cluster's `setting` is at least `needed_bytes`. The check passes if the server
   // does not report the setting, for example because it is not Seshat.
-  [[nodiscard]] detail::CommandOutcome check_limit(const char* setting, std::size_t needed_bytes) {
+  [[nodiscard]] detail::CommandOutcome check_size_limit_at_least(const char* setting,
+                                                                 std::size_t needed_bytes) {
     detail::CommandOutcome answer = call_once({"CONFIG", "GET", setting});
     if (answer.exit_code == kNotReachable) return answer;
     const std::string value = detail::field_as_text(answer.reply, setting);
@@ -398,17 +399,17 @@ class ClusterWriter final : public backup::RecordSink {
   // ---- Writing
 
   [[nodiscard]] Result<void> send_batch() {
-    if (requests_.request_count() == 0) return {};
-    requests_.finish();
+    if (batch_.request_count() == 0) return {};
+    batch_.finish();
     Result<void> done = retry_at_leader([this] { return send_batch_once(); });
-    requests_.clear();
+    batch_.clear();
     return done;
   }
 
   [[nodiscard]] detail::CommandOutcome send_batch_once() {
     may_have_written_keys_ = true;
     const Result<std::vector<resp::Value>> replies =
-        client_->send_pipeline(requests_.encoded_requests(), requests_.request_count(),
+        client_->send_pipeline(batch_.encoded_requests(), batch_.request_count(),
                                detail::deadline_after_ms(options_.reply_timeout_ms));
     if (!replies) return connection_lost_error(replies.error());
     for (const resp::Value& reply : *replies) {
@@ -420,12 +421,12 @@ class ClusterWriter final : public backup::RecordSink {
   // Converts an error reply to an exit code and a message. The code is kInProgress if a retry may
   // succeed, and kRefused otherwise.
   [[nodiscard]] detail::CommandOutcome classify_error(const resp::Value& error) const {
-    const std::string address = join_address(options_.address.host, options_.address.port);
-    constexpr std::array<std::string_view, 5> kRetryablePrefixes = {
+    const std::string address = join_host_port(options_.address.host, options_.address.port);
+    constexpr std::array<std::string_view, 5> kRetryableErrorPrefixes = {
         "NOQUORUM ", "ERR timeout", "ERR busy", "ERR outcome unknown", "ERR partly done"};
     const bool is_retryable =
         detail::is_temporary_failure(error) ||
-        std::ranges::any_of(kRetryablePrefixes, [&](std::string_view beginning) {
+        std::ranges::any_of(kRetryableErrorPrefixes, [&](std::string_view beginning) {
           return error.text.starts_with(beginning);
         });
     return {is_retryable ? kInProgress : kRefused,
@@ -435,9 +436,9 @@ class ClusterWriter final : public backup::RecordSink {
 
   Options options_;  // `options_.address` is the leader's address, once the leader is found
   std::ostream& err_;
-  std::vector<HostPort> nodes_;     // addresses of the known nodes
-  std::unique_ptr<Client> client_;  // null: not connected to the leader
-  RestoreBatch requests_;
+  std::vector<HostPort> node_addresses_;  // addresses of the known nodes
+  std::unique_ptr<Client> client_;        // null: not connected to the leader
+  RestoreBatch batch_;
   bool may_have_written_keys_ = false;
 };
 

@@ -40,11 +40,11 @@ inline std::string format_integer_list(const resp::Value& row, std::string_view 
 
 // Formats a shard's first four slot ranges, as in "0-99,200-299". Only --json shows all ranges.
 inline std::string format_slot_ranges(const resp::Value& shard) {
-  constexpr std::size_t kMaxSlotNumbers = 8;
+  constexpr std::size_t kMaxRangeBoundsShown = 8;
   const resp::Value* slots = find_field(shard, "slots");
   std::string text;
   for (std::size_t i = 0; slots != nullptr && i < slots->elements.size(); ++i) {
-    if (i == kMaxSlotNumbers) return text + ",...";
+    if (i == kMaxRangeBoundsShown) return text + ",...";
     text += (i == 0 ? "" : i % 2 == 0 ? "," : "-") + std::to_string(slots->elements[i].integer);
   }
   return text;
@@ -55,7 +55,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
 }  // namespace detail
 
 // Formats the reply of SESHAT.SHARDS as a table.
-[[nodiscard]] inline std::string shards_table(const resp::Value& shards) {
+[[nodiscard]] inline std::string format_shards_table(const resp::Value& shards) {
   using detail::field_as_text;
   Table table({{"SHARD", Align::kRight},
                {"SLOTS"},
@@ -78,7 +78,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
                    detail::format_integer_list(shard, "databases", 4),
                    field_as_text(shard, "leader"), field_as_text(shard, "preferred-leader"),
                    replicas, is_known ? format_with_commas(number("keys")) : "-",
-                   is_known ? size_text(number("bytes")) : "-",
+                   is_known ? format_byte_size(number("bytes")) : "-",
                    is_known ? format_with_commas(number("writes-per-sec")) : "-"});
   }
   return table.text();
@@ -90,7 +90,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
 }
 
 // Formats the reply of SESHAT.STATUS as a table with one line per node, summed over its shards.
-[[nodiscard]] inline std::string nodes_table(const resp::Value& rows) {
+[[nodiscard]] inline std::string format_nodes_table(const resp::Value& rows) {
   struct NodeTotals {
     std::string address;
     std::string state;
@@ -123,7 +123,7 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
   for (const auto& [id, node] : nodes) {
     table.add_row({std::to_string(id), node.address, std::to_string(node.shard_count),
                    std::to_string(node.led_shard_count), std::to_string(node.lag),
-                   size_text(node.log_bytes), node.state});
+                   format_byte_size(node.log_bytes), node.state});
   }
   std::string leaderless;
   for (const auto& [shard, has_leader] : has_leader_by_shard) {

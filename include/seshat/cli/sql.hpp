@@ -23,7 +23,7 @@
 namespace seshat::cli {
 
 // Formats the reply of SESHAT.SQL STATUS as a table, followed by the nodes' problems.
-[[nodiscard]] inline std::string sql_status_table(const resp::Value& nodes) {
+[[nodiscard]] inline std::string format_sql_status_table(const resp::Value& nodes) {
   using detail::field_as_text;
   Table table({{"NODE", Align::kRight},
                {"STATE"},
@@ -36,7 +36,7 @@ namespace seshat::cli {
     const auto lag_bytes = detail::field_as_number(node, "lag-bytes");
     table.add_row({field_as_text(node, "node"), field_as_text(node, "state"),
                    field_as_text(node, "version"), field_as_text(node, "timeline"),
-                   field_as_text(node, "wal"), lag_bytes ? size_text(*lag_bytes) : ""});
+                   field_as_text(node, "wal"), lag_bytes ? format_byte_size(*lag_bytes) : ""});
     const std::string problem = field_as_text(node, "problem");
     if (!problem.empty()) problems += "node " + field_as_text(node, "node") + ": " + problem + "\n";
   }
@@ -44,7 +44,7 @@ namespace seshat::cli {
 }
 
 // Formats the reply of SESHAT.SQL USERS as a table.
-[[nodiscard]] inline std::string sql_users_table(const resp::Value& users) {
+[[nodiscard]] inline std::string format_sql_users_table(const resp::Value& users) {
   using detail::field_as_text;
   Table table({{"NAME"},
                {"KIND"},
@@ -63,13 +63,13 @@ namespace seshat::cli {
 }
 
 // Returns the usage error in the arguments of `seshat sql`, or an empty string if they are valid.
-[[nodiscard]] inline std::string sql_usage_error(const std::vector<std::string>& words) {
-  constexpr auto kActions = std::to_array<std::string_view>(
+[[nodiscard]] inline std::string find_sql_usage_error(const std::vector<std::string>& words) {
+  constexpr auto kActionUsages = std::to_array<std::string_view>(
       {"status", "users", "user NAME", "reader NAME DATABASE", "operator NAME", "keys NAME on|off",
        "lock NAME", "unlock NAME", "remove NAME", "group NAME", "member NAME GROUP on|off",
        "extension NAME DATABASE [update|drop]", "log [COUNT]", "clone"});
   if (words[0] == "backup") return "`seshat backup FILE` copies the SQL database, too";
-  for (const std::string_view usage : kActions) {
+  for (const std::string_view usage : kActionUsages) {
     const std::vector<std::string_view> parts = split(usage, " ");
     if (parts[0] != words[0]) continue;
     const bool fits =
@@ -82,14 +82,14 @@ namespace seshat::cli {
 // Runs `seshat sql`, and returns the exit code. An SQL user's new password comes from PGPASSWORD or
 // is generated. The password is never a command-line argument, because other users of the machine
 // can see those.
-[[nodiscard]] inline int administer_sql(const Options& options, const Environment& environment,
-                                        std::ostream& out, std::ostream& err) {
+[[nodiscard]] inline int run_sql_subcommand(const Options& options, const Environment& environment,
+                                            std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};
   words.insert(words.end(), options.command.begin(), options.command.end());
   std::string new_password;
   if (options.force) words.emplace_back("FORCE");
-  if (options.argument == "user" || options.argument == "reader" ||
-      options.argument == "operator") {
+  if (options.positional_argument == "user" || options.positional_argument == "reader" ||
+      options.positional_argument == "operator") {
     const auto given = environment.find("PGPASSWORD");
     if (given == environment.end() || given->second.empty()) new_password = random_hex(32);
     words.push_back(new_password.empty() ? given->second : new_password);
@@ -100,15 +100,18 @@ namespace seshat::cli {
   const detail::CommandOutcome answer = detail::call_with_retries(options, words, client, err);
   if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   const std::string& text = answer.reply.text;
-  if (options.argument == "status") {
-    out << (options.json ? json_line({{"sql", &answer.reply}}) : sql_status_table(answer.reply));
-  } else if (options.argument == "users") {
-    out << (options.json ? json_line({{"users", &answer.reply}}) : sql_users_table(answer.reply));
+  if (options.positional_argument == "status") {
+    out << (options.json ? format_json_line({{"sql", &answer.reply}})
+                         : format_sql_status_table(answer.reply));
+  } else if (options.positional_argument == "users") {
+    out << (options.json ? format_json_line({{"users", &answer.reply}})
+                         : format_sql_users_table(answer.reply));
   } else if (new_password.empty()) {
-    out << (options.json ? json_line({{"ok", true}, {"message", text}}) : text + "\n");
+    out << (options.json ? format_json_line({{"ok", true}, {"message", text}}) : text + "\n");
   } else {
-    out << (options.json ? json_line({{"ok", true}, {"message", text}, {"password", new_password}})
-                         : text + "\npassword: " + new_password + "\n");
+    out << (options.json
+                ? format_json_line({{"ok", true}, {"message", text}, {"password", new_password}})
+                : text + "\npassword: " + new_password + "\n");
   }
   return kDone;
 }

@@ -37,7 +37,7 @@ class SqlBackup {
   // Copies PostgreSQL's base backup and the WAL so far. Then pauses the Redis commands that SQL
   // transactions queue with `at_commit`, so that the caller can begin a consistent backup of the
   // keys.
-  [[nodiscard]] Result<void> copy_and_pause_outbox(std::ostream& err) {
+  [[nodiscard]] Result<void> copy_database_then_pause_outbox(std::ostream& err) {
     const detail::CommandOutcome begun =
         detail::call_with_retries(options_, {"SESHAT.SQL", "BACKUP", "BEGIN"}, client_, err);
     if (begun.exit_code != kDone)
@@ -48,14 +48,14 @@ class SqlBackup {
     const Result<std::string> paused = send_backup_command("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
-  // Resumes the outbox, and copies the WAL up to the moment when copy_and_pause_outbox() paused it.
+  // Resumes the outbox, and copies the WAL up to the moment when copy_database_then_pause_outbox() paused it.
   [[nodiscard]] Result<void> resume_outbox_and_finish() {
     if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
       return resumed.error();
     return copy_available_bytes();
   }
 
-  [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
+  [[nodiscard]] std::uint64_t copied_bytes() const { return copied_bytes_; }
 
  private:
   [[nodiscard]] Result<std::string> send_backup_command(const char* step) {
@@ -73,7 +73,7 @@ class SqlBackup {
       const Result<std::string> bytes = send_backup_command("READ");
       if (!bytes) return bytes.error();
       if (bytes->empty()) return {};
-      size_bytes_ += bytes->size();
+      copied_bytes_ += bytes->size();
       if (Result<void> written = writer_.add_sql(*bytes); !written) return written;
     }
   }
@@ -82,7 +82,7 @@ class SqlBackup {
   backup::Writer& writer_;
   std::unique_ptr<Client> client_;
   std::string backup_id_;
-  std::uint64_t size_bytes_ = 0;
+  std::uint64_t copied_bytes_ = 0;
 };
 
 }  // namespace seshat::cli

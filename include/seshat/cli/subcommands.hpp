@@ -32,7 +32,7 @@ struct Subcommand {
   std::string_view name;
   // The RESP command to send. It is empty for a subcommand that runs locally; such a subcommand
   // accepts the same flags as the server.
-  std::string_view command;
+  std::string_view resp_command;
   std::string_view argument = {};  // placeholder for the positional argument, such as "ID"
   bool takes_force_flag = false;
   bool takes_all_flag = false;
@@ -41,7 +41,8 @@ struct Subcommand {
   bool takes_until_flag = false;  // accepts --until, --archive and --without-sql
   bool is_backup = false;
   bool is_restore = false;
-  bool takes_command = false;  // `argument` and everything after it is a command for the node
+  bool takes_trailing_command =
+      false;  // `argument` and everything after it is a command for the node
   // True for `seshat import`. That subcommand also sets `is_restore`, so that it accepts the flags
   // of `seshat restore`.
   bool is_import = false;
@@ -64,18 +65,18 @@ struct SubcommandFlag {
   std::string_view help_text;
   // Points to the member of Subcommand that must be true for a subcommand to accept this flag. If
   // null, every subcommand that sends a RESP command accepts the flag.
-  bool Subcommand::* enabling_field = nullptr;
+  bool Subcommand::* required_subcommand_trait = nullptr;
 };
 
 inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "members",
-     .command = "SESHAT.MEMBERS",
+     .resp_command = "SESHAT.MEMBERS",
      .summary = "list the members of the cluster",
      .details =
          "NODE is the id for the other subcommands. CONNECTED shows the connections of the node\n"
          "that was asked. A node in state joining receives the data, but has no vote yet."},
     {.name = "status",
-     .command = "SESHAT.STATUS",
+     .resp_command = "SESHAT.STATUS",
      .takes_all_flag = true,
      .summary = "show the state of every node",
      .details =
@@ -84,7 +85,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "are down, the last known values are shown. With many shards, each node has one line\n"
          "with their sums, and LEADS is the number of shards that it leads."},
     {.name = "shards",
-     .command = "SESHAT.SHARDS",
+     .resp_command = "SESHAT.SHARDS",
      .summary = "list the shards with their leaders, sizes and load",
      .details =
          "SLOTS are those of database 0; each of the DATABASES is whole in its shard. A shard\n"
@@ -92,7 +93,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "REPLICAS move, the old and the new nodes are shown. KEYS, SIZE and WRITES/S describe\n"
          "the replica on the node that was asked, or else that of the leader."},
     {.name = "reshard",
-     .command = "SESHAT.RESHARD",
+     .resp_command = "SESHAT.RESHARD",
      .argument = "NUMBER",
      .takes_force_flag = true,
      .moves_keys = true,
@@ -106,7 +107,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "effect, it only says so, and counts such commands. Repeat it with --force then.",
      .success_message = "done"},
     {.name = "move",
-     .command = "SESHAT.MOVE",
+     .resp_command = "SESHAT.MOVE",
      .takes_force_flag = true,
      .moves_keys = true,
      .is_move = true,
@@ -117,7 +118,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
                 "Progress, crashes and --force are as for `seshat reshard`.",
      .success_message = "done"},
     {.name = "top",
-     .command = "SESHAT.STATUS",
+     .resp_command = "SESHAT.STATUS",
      .is_live_view = true,
      .summary = "show load, latency, busiest commands and largest keys, once a second",
      .details =
@@ -125,7 +126,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "than P50, and 99 percent less than P99. To find the largest keys, this looks at 1,000\n"
          "keys a second. Press q to quit. If the output is not a terminal, it prints one page."},
     {.name = "join",
-     .command = "",
+     .resp_command = "",
      .argument = "HOST:PORT",
      .summary = "start a node that joins the cluster of the given member",
      .details =
@@ -141,7 +142,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The new node first receives the data, and becomes a voter when it has caught up\n"
          "(cluster.auto_promote). When it is started again, it is already a member."},
     {.name = "leave",
-     .command = "SESHAT.LEAVE",
+     .resp_command = "SESHAT.LEAVE",
      .argument = "ID",
      .takes_force_flag = true,
      .summary = "remove a member from the cluster",
@@ -151,7 +152,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "With many shards, its replicas are first moved to other nodes.",
      .success_message = "node %s has left the cluster"},
     {.name = "promote",
-     .command = "SESHAT.PROMOTE",
+     .resp_command = "SESHAT.PROMOTE",
      .argument = "ID",
      .takes_force_flag = true,
      .summary = "make a learner a voter",
@@ -160,7 +161,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "or if no majority of the resulting voters is running.",
      .success_message = "node %s is a voter"},
     {.name = "transfer-leader",
-     .command = "SESHAT.TRANSFER-LEADER",
+     .resp_command = "SESHAT.TRANSFER-LEADER",
      .argument = "ID",
      .takes_shard_flag = true,
      .summary = "make another member the leader",
@@ -169,14 +170,14 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "node stays its preferred leader until replicas move.",
      .success_message = "node %s leads"},
     {.name = "snapshot",
-     .command = "SESHAT.SNAPSHOT",
+     .resp_command = "SESHAT.SNAPSHOT",
      .summary = "build a snapshot of all data on the node that is asked",
      .details =
          "Clients are still served. The snapshot shares files with the database, so it needs\n"
          "little disk space at first.",
      .success_message = "a snapshot of every group was built"},
     {.name = "compact",
-     .command = "SESHAT.COMPACT",
+     .resp_command = "SESHAT.COMPACT",
      .is_long_running = true,
      .summary = "free the disk space of deleted data on the node that is asked",
      .details =
@@ -184,7 +185,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "and waits until that is done. Clients are still served. Repeat it for each node.",
      .success_message = "the node has compacted its data"},
     {.name = "recover",
-     .command = "",
+     .resp_command = "",
      .takes_force_flag = true,
      .takes_yes_flag = true,
      .summary = "make a new cluster from one surviving data directory",
@@ -208,7 +209,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The exit code is 0 if the directory is ready to be started, 1 if nothing was changed\n"
          "(also without --yes), and 2 for wrong usage."},
     {.name = "backup",
-     .command = "SESHAT.BACKUP",
+     .resp_command = "SESHAT.BACKUP",
      .argument = "FILE",
      .takes_until_flag = true,
      .is_backup = true,
@@ -226,14 +227,14 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "--every asks other nodes if one fails, and --addr takes a list with commas. With --keep\n"
          "and --archive, it deletes the WAL that is older than the oldest backup."},
     {.name = "archive",
-     .command = "",
+     .resp_command = "",
      .argument = "DIR",
      .summary = "check the archive of WAL, and show which times it can restore",
      .details =
          "DIR is sql.archive_dir; --config FILE can name it, too. This reads every record in the\n"
          "folders of all nodes. The exit code is 1 if there is a gap or a damaged file."},
     {.name = "restore",
-     .command = "SET",
+     .resp_command = "SET",
      .argument = "FILE",
      .takes_force_flag = true,
      .takes_until_flag = true,
@@ -250,7 +251,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The running cluster must be empty. With --force, its keys are kept, except those that\n"
          "are also in the backup. Only --data-dir restores users and the SQL database."},
     {.name = "sql",
-     .command = "SESHAT.SQL",
+     .resp_command = "SESHAT.SQL",
      .argument = "ACTION",
      .takes_force_flag = true,
      .is_sql = true,
@@ -277,16 +278,16 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "else make one and print it. For an existing user, they change the password. As soon as\n"
          "one user has a password, all clients need one. `seshat backup` copies the SQL database."},
     {.name = "trace",
-     .command = "SESHAT.TRACE",
+     .resp_command = "SESHAT.TRACE",
      .argument = "COMMAND",
-     .takes_command = true,
+     .takes_trailing_command = true,
      .summary = "run a command and show where its time went",
      .details =
          "For example: seshat trace SET key value. If another node leads, the command is sent to\n"
          "that node. Steps of other nodes are measured by their own clocks, and placed in the\n"
          "middle of the time until their answer arrived. Flags come before COMMAND."},
     {.name = "doctor",
-     .command = "",
+     .resp_command = "",
      .summary = "check everything that a node needs",
      .details =
          "Use the flags with which the node is started. It may be running or not. The worst\n"
@@ -299,7 +300,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "program: it says whether there is a way back. The exit code is 1 if there is a\n"
          "PROBLEM, else 0."},
     {.name = "import",
-     .command = "SET",
+     .resp_command = "SET",
      .argument = "URL",
      .takes_force_flag = true,
      .is_restore = true,
@@ -411,12 +412,12 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
 [[nodiscard]] inline bool accepts_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
   if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
   if (subcommand.is_live_view && flag.name == "--json") return false;
-  if (flag.enabling_field == nullptr) return !subcommand.command.empty();
-  return subcommand.*flag.enabling_field;
+  if (flag.required_subcommand_trait == nullptr) return !subcommand.resp_command.empty();
+  return subcommand.*flag.required_subcommand_trait;
 }
 
 // Returns whether the subcommand accepts any flag of kSubcommandFlags.
-[[nodiscard]] inline bool has_own_flags(const Subcommand& subcommand) {
+[[nodiscard]] inline bool accepts_any_subcommand_flag(const Subcommand& subcommand) {
   return std::ranges::any_of(
       kSubcommandFlags, [&](const SubcommandFlag& flag) { return accepts_flag(subcommand, flag); });
 }
@@ -452,9 +453,9 @@ inline void append_option_help(std::string& out, std::string_view option,
 }  // namespace detail
 
 // Returns the usage line, for example "seshat leave ID [--force] [--addr HOST:PORT]".
-[[nodiscard]] inline std::string usage_of(const Subcommand& subcommand) {
+[[nodiscard]] inline std::string format_subcommand_usage(const Subcommand& subcommand) {
   std::string usage = "seshat " + std::string(subcommand.name);
-  if (subcommand.takes_command) {
+  if (subcommand.takes_trailing_command) {
     return usage + " [--addr HOST:PORT] " + std::string(subcommand.argument) + " [ARGUMENT]...";
   }
   if (!subcommand.argument.empty()) usage += " " + std::string(subcommand.argument);
@@ -464,10 +465,10 @@ inline void append_option_help(std::string& out, std::string_view option,
   if (subcommand.takes_shard_flag) usage += " [--shard NUMBER]";
   if (subcommand.takes_yes_flag) usage += " [--shards] [--yes]";
   if (subcommand.is_restore) return usage + " --data-dir DIR | --into HOST:PORT";
-  return usage + (subcommand.command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");
+  return usage + (subcommand.resp_command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");
 }
 
-[[nodiscard]] inline std::string subcommand_list_help() {
+[[nodiscard]] inline std::string format_subcommand_list() {
   std::string out = "\nSubcommands (for details: seshat SUBCOMMAND --help):\n";
   for (const Subcommand& subcommand : kSubcommands) {
     const std::string name = std::string(subcommand.name) + " " + std::string(subcommand.argument);
@@ -477,13 +478,13 @@ inline void append_option_help(std::string& out, std::string_view option,
 }
 
 // Returns the output of `seshat SUBCOMMAND --help`.
-[[nodiscard]] inline std::string help_of(const Subcommand& subcommand) {
+[[nodiscard]] inline std::string format_subcommand_help(const Subcommand& subcommand) {
   using detail::append_option_help;
-  std::string out = "usage: " + usage_of(subcommand) + "\n\n";
+  std::string out = "usage: " + format_subcommand_usage(subcommand) + "\n\n";
   std::string summary(subcommand.summary);
   summary[0] = static_cast<char>(summary[0] - 'a' + 'A');
   out += summary + ".\n" + std::string(subcommand.details) + "\n";
-  if (!has_own_flags(subcommand)) return out;
+  if (!accepts_any_subcommand_flag(subcommand)) return out;
   out += "\n";
   for (const SubcommandFlag& flag : kSubcommandFlags) {
     if (!accepts_flag(subcommand, flag)) continue;
@@ -491,7 +492,7 @@ inline void append_option_help(std::string& out, std::string_view option,
     if (!flag.argument.empty()) name.append(" ").append(flag.argument);
     append_option_help(out, name, flag.help_text);
   }
-  if (subcommand.command.empty()) return out;
+  if (subcommand.resp_command.empty()) return out;
   out += "\nExit codes:\n";
   for (std::size_t code = 0; code < kExitCodeDescriptions.size(); ++code) {
     out.append("  " + std::to_string(code) + "  ").append(kExitCodeDescriptions[code]) += '\n';

@@ -36,7 +36,7 @@ namespace seshat::cli {
 
 enum class Align : std::uint8_t { kLeft, kRight };
 
-// The value of a field in json_line(). A resp::Value is formatted by append_json().
+// The value of a field in format_json_line(). A resp::Value is formatted by append_json().
 using JsonValue = std::variant<bool, std::uint64_t, std::string, const resp::Value*>;
 
 // Appends a reply as JSON: maps become objects, errors and other texts become strings. Bytes that
@@ -96,7 +96,7 @@ class Table {
 };
 
 // Formats a size, for example "512B", "4.1kB" or "100.0MB". Units are powers of 1000.
-[[nodiscard]] inline std::string size_text(std::uint64_t size_bytes) {
+[[nodiscard]] inline std::string format_byte_size(std::uint64_t size_bytes) {
   constexpr std::array<std::string_view, 5> kUnits = {"kB", "MB", "GB", "TB", "PB"};
   if (size_bytes < 1000) return std::to_string(size_bytes) + "B";
   std::uint64_t tenths = size_bytes / 100;
@@ -110,7 +110,7 @@ class Table {
 }
 
 // Formats a time, for example "2026-11-21T23:53:01Z". Returns "" for 0.
-[[nodiscard]] inline std::string time_text(std::uint64_t ms_since_1970) {
+[[nodiscard]] inline std::string format_iso8601_time(std::uint64_t ms_since_1970) {
   namespace chrono = std::chrono;
   constexpr std::uint64_t kEndOfYear9999Ms = 253'402'300'799'000;
   if (ms_since_1970 == 0 || ms_since_1970 > kEndOfYear9999Ms) return {};
@@ -128,7 +128,7 @@ class Table {
 }
 
 // Formats the time since `then_ms`, for example "3 minutes ago". Returns "" if `then_ms` is 0.
-[[nodiscard]] inline std::string age_text(std::uint64_t then_ms, std::uint64_t now_ms) {
+[[nodiscard]] inline std::string format_time_ago(std::uint64_t then_ms, std::uint64_t now_ms) {
   if (then_ms == 0) return {};
   if (then_ms > now_ms + 1000) return "in the future: check the clocks";
   const std::uint64_t seconds = now_ms > then_ms ? (now_ms - then_ms) / 1000 : 0;
@@ -156,7 +156,7 @@ inline void append_json_elements(std::string& out, const resp::Value& value) {
     }
     std::string name = value.elements[i].text;
     std::ranges::replace(name, '-', '_');
-    append_quoted(out, name);
+    append_json_string(out, name);
   }
   out += is_map ? '}' : ']';
 }
@@ -181,21 +181,21 @@ inline void append_json(std::string& out, const resp::Value& value) {
     case resp::Kind::kPush:
       return detail::append_json_elements(out, value);
     default:
-      return append_quoted(out, value.text);
+      return append_json_string(out, value.text);
   }
 }
 
 // Returns `fields` as a JSON object on one line.
-[[nodiscard]] inline std::string json_line(
+[[nodiscard]] inline std::string format_json_line(
     std::initializer_list<std::pair<std::string_view, JsonValue>> fields) {
   std::string line;
   for (const auto& [name, value] : fields) {
     line += line.empty() ? "{" : ", ";
-    append_quoted(line, name);
+    append_json_string(line, name);
     line += ": ";
     if (const auto* truth = std::get_if<bool>(&value)) line += *truth ? "true" : "false";
     if (const auto* number = std::get_if<std::uint64_t>(&value)) line += std::to_string(*number);
-    if (const auto* text = std::get_if<std::string>(&value)) append_quoted(line, *text);
+    if (const auto* text = std::get_if<std::string>(&value)) append_json_string(line, *text);
     if (const auto* reply = std::get_if<const resp::Value*>(&value)) append_json(line, **reply);
   }
   return line + "}\n";
@@ -240,8 +240,8 @@ class ProgressLine {
       const auto took =
           std::chrono::duration_cast<std::chrono::milliseconds>(last_drawn_at_ - started_at_);
       const auto took_ms = std::max<std::uint64_t>(1, static_cast<std::uint64_t>(took.count()));
-      err_ << "  " << size_text(size_bytes) << "  " << size_text(size_bytes * 1000 / took_ms)
-           << "/s";
+      err_ << "  " << format_byte_size(size_bytes) << "  "
+           << format_byte_size(size_bytes * 1000 / took_ms) << "/s";
     }
     err_ << "\x1b[K" << std::flush;
   }

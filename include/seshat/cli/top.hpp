@@ -10,7 +10,7 @@
 //   each node ── INFO, LATENCY HISTOGRAM ───> the commands served since the last refresh
 //   the leader ── SCAN, MEMORY USAGE ───────> the largest keys; scans kKeysPerBatch per refresh
 //
-// Threads: top() blocks its caller.
+// Threads: run_top_subcommand() blocks its caller.
 #ifndef SESHAT_CLI_TOP_HPP
 #define SESHAT_CLI_TOP_HPP
 
@@ -50,7 +50,7 @@ namespace seshat::cli {
 
 // Runs `seshat top`: redraws the cluster's statistics until the user presses q. If the output is
 // not a terminal, prints them once. Returns the exit code.
-[[nodiscard]] int top(const Options& options, std::ostream& out, std::ostream& err);
+[[nodiscard]] int run_top_subcommand(const Options& options, std::ostream& out, std::ostream& err);
 
 namespace top_detail {
 
@@ -81,7 +81,7 @@ struct CallStats {
     return added;
   }
   // Formats a latency percentile, for example "<2.1ms". Returns "" if there were no calls.
-  [[nodiscard]] std::string percentile_text(std::uint64_t percent) const {
+  [[nodiscard]] std::string format_latency_percentile(std::uint64_t percent) const {
     std::uint64_t all = 0;
     for (const auto& [limit_us, calls] : histogram_us) all += calls;
     std::uint64_t seen = 0;
@@ -128,9 +128,9 @@ inline std::uint64_t parse_info_number(std::string_view info, const std::string&
 
 // A connection to one node that reconnects after a failure. It counts its own requests, so that
 // they can be subtracted from the node's statistics.
-class WatchedNode {
+class NodePoller {
  public:
-  explicit WatchedNode(Options options) : options_(std::move(options)) {
+  explicit NodePoller(Options options) : options_(std::move(options)) {
     options_.retry_timeout_ms = 0;
   }
 
@@ -221,36 +221,36 @@ class WatchedNode {
 class LargestKeyScanner {
  public:
   static constexpr std::size_t kKeysPerBatch = 1000;
-  static constexpr std::size_t kMaxScanPages = 8;
+  static constexpr std::size_t kMaxScanCallsPerBatch = 8;
 
-  void scan_next_batch(WatchedNode& leader, const std::vector<detail::DatabaseSize>& databases) {
+  void scan_next_batch(NodePoller& leader, const std::vector<detail::DatabaseSize>& databases) {
     total_key_count_ = 0;
     last_error_.clear();
     for (const detail::DatabaseSize& size : databases) total_key_count_ += size.key_count;
-    const std::uint64_t batch_end = scanned_keys_ + kKeysPerBatch;
+    const std::uint64_t batch_end = scanned_key_count_ + kKeysPerBatch;
     for (const detail::DatabaseSize& size : databases) {
-      if (size.database < database_) continue;
-      if (size.database > database_) cursor_ = "0";
-      database_ = size.database;
-      if (scanned_keys_ >= batch_end) return;
+      if (size.database < current_database_) continue;
+      if (size.database > current_database_) cursor_ = "0";
+      current_database_ = size.database;
+      if (scanned_key_count_ >= batch_end) return;
       // SCAN stops at the end of a slot range, so one batch may need several calls.
-      for (std::size_t pages = 0; pages < kMaxScanPages; ++pages) {
+      for (std::size_t pages = 0; pages < kMaxScanCallsPerBatch; ++pages) {
         if (!scan_next_page(leader)) last_error_ = leader.last_error();
         if (!last_error_.empty() || cursor_ == "0" ||
-            scanned_keys_ + kKeysPerBatch / 2 >= batch_end)
+            scanned_key_count_ + kKeysPerBatch / 2 >= batch_end)
           break;
       }
       if (!last_error_.empty() || cursor_ != "0") return;
-      ++database_;
+      ++current_database_;
     }
     largest_of_last_scan_ = std::exchange(largest_so_far_, {});
-    database_ = 0;
+    current_database_ = 0;
     cursor_ = "0";
-    scanned_keys_ = 0;
+    scanned_key_count_ = 0;
   }
 
   // Formats the table of the largest keys, or a line that says why there is none.
-  [[nodiscard]] std::string text() const {
+  [[nodiscard]] std::string format_table() const {
     const std::vector<Key>& keys =
         largest_of_last_scan_.empty() ? largest_so_far_ : largest_of_last_scan_;
     if (!last_error_.empty()) return "The largest keys are unknown: " + last_error_ + "\n";
@@ -260,11 +260,11 @@ class LargestKeyScanner {
       constexpr std::size_t kMaxKeyNameWidth = 48;
       table.add_row(
           {key.name.substr(0, kMaxKeyNameWidth) + (key.name.size() > kMaxKeyNameWidth ? "..." : ""),
-           std::to_string(key.database), key.type, size_text(key.size_bytes)});
+           std::to_string(key.database), key.type, format_byte_size(key.size_bytes)});
     }
     if (!largest_of_last_scan_.empty()) return table.text();
     return table.text() + "These are the largest among the first " +
-           format_with_commas(scanned_keys_) + " of " + format_with_commas(total_key_count_) +
+           format_with_commas(scanned_key_count_) + " of " + format_with_commas(total_key_count_) +
            " keys.\n";
   }
 
@@ -278,8 +278,8 @@ class LargestKeyScanner {
   };
 
   // Scans the next page of keys and records the largest ones. Returns false on failure.
-  [[nodiscard]] bool scan_next_page(WatchedNode& leader) {
-    if (!leader.send_command("select", {"SELECT", std::to_string(database_)})) return false;
+  [[nodiscard]] bool scan_next_page(NodePoller& leader) {
+    if (!leader.send_command("select", {"SELECT", std::to_string(current_database_)})) return false;
     const auto page =
         leader.send_command("scan", {"SCAN", cursor_, "COUNT", std::to_string(kKeysPerBatch)});
     if (!page || page->elements.size() != 2) {
@@ -295,19 +295,19 @@ class LargestKeyScanner {
     for (std::size_t i = 0; i < sizes.size(); ++i) {
       if (sizes[i].kind == resp::Kind::kError) return false;
       if (sizes[i].kind != resp::Kind::kInteger) continue;  // the key was deleted after SCAN
-      record_if_large(
-          {requests[i].back(), database_, static_cast<std::uint64_t>(sizes[i].integer)});
+      record_if_among_largest(
+          {requests[i].back(), current_database_, static_cast<std::uint64_t>(sizes[i].integer)});
     }
     for (Key& key : largest_so_far_) {
-      if (!key.type.empty() || key.database != database_) continue;
+      if (!key.type.empty() || key.database != current_database_) continue;
       key.type = leader.send_command("type", {"TYPE", key.name}).value_or(resp::Value{}).text;
     }
-    scanned_keys_ += sizes.size();
+    scanned_key_count_ += sizes.size();
     cursor_ = page->elements[0].text;
     return true;
   }
 
-  void record_if_large(Key key) {
+  void record_if_among_largest(Key key) {
     std::erase_if(largest_so_far_, [&](const Key& other) {
       return other.database == key.database && other.name == key.name;
     });
@@ -322,14 +322,14 @@ class LargestKeyScanner {
   std::vector<Key> largest_of_last_scan_;  // empty until a scan has completed
   // State of the scan that is in progress
   std::vector<Key> largest_so_far_;  // in descending size
-  std::uint32_t database_ = 0;
+  std::uint32_t current_database_ = 0;
   std::string cursor_ = "0";
-  std::uint64_t scanned_keys_ = 0;
+  std::uint64_t scanned_key_count_ = 0;
 };
 
 // ---- The page -----------------------------------------------------------------------------------
 
-inline std::string busiest_commands_table(const CallsByCommand& commands) {
+inline std::string format_busiest_commands(const CallsByCommand& commands) {
   if (commands.empty()) return "Clients have sent no commands in the last second.\n";
   std::multimap<std::uint64_t, const CallsByCommand::value_type*, std::greater<>> busiest;
   for (const auto& command : commands) busiest.emplace(command.second.count, &command);
@@ -340,24 +340,25 @@ inline std::string busiest_commands_table(const CallsByCommand& commands) {
                {"P99", Align::kRight}});
   for (const auto& [count, command] : busiest) {
     const auto& [name, calls] = *command;
-    table.add_row(
-        {name, format_with_commas(count), calls.percentile_text(50), calls.percentile_text(99)});
+    table.add_row({name, format_with_commas(count), calls.format_latency_percentile(50),
+                   calls.format_latency_percentile(99)});
   }
   return table.text();
 }
 
 // Builds the pages of `seshat top`. A page is the text of one screen refresh.
-class PageBuilder {
+class ScreenBuilder {
  public:
-  explicit PageBuilder(const Options& options) : options_(options) {
-    (void)node_at(options.address);
+  explicit ScreenBuilder(const Options& options) : options_(options) {
+    (void)get_or_create_poller(options.address);
   }
 
   // Queries the cluster and returns the text of the next screen. The first screen shows no request
   // rates, because a rate needs two samples.
-  [[nodiscard]] std::string build_next_page() {
+  [[nodiscard]] std::string build_next_screen() {
     const std::optional<resp::Value> status = fetch_status();
-    if (!status) return "No node answers: " + node_at(options_.address).last_error() + "\n";
+    if (!status)
+      return "No node answers: " + get_or_create_poller(options_.address).last_error() + "\n";
     const bool has_shards = has_many_shards(*status);
     Table table({{"NODE", Align::kRight},
                  {"ADDRESS"},
@@ -379,29 +380,30 @@ class PageBuilder {
         if (detail::field_as_number(row, "group") != kFirstDataGroup.value) continue;
         if ((detail::field_as_text(row, "role") == "leader") != leads) continue;
         const std::uint64_t id = detail::field_as_number(row, "node").value_or(0);
-        std::vector<std::string>& cells = rows[id] = sample_node_row(row);
-        if (has_shards && cells[2] != "down") cells[2] = led_shard_count_text(*status, id);
+        std::vector<std::string>& cells = rows[id] = fetch_node_table_row(row);
+        if (has_shards && cells[2] != "down") cells[2] = format_led_shard_count(*status, id);
       }
     }
     for (auto& [id, cells] : rows) table.add_row(std::move(cells));
     std::string page = table.text() + error_lines_ + fetch_sql_status_table(*status);
     if (!calls_by_command_.empty() || error_lines_.empty())
-      page += "\n" + busiest_commands_table(calls_by_command_);
+      page += "\n" + format_busiest_commands(calls_by_command_);
     if (leader_.node == nullptr) return page + "\nThe keys are unknown: no leader has answered.\n";
     if (has_shards) (void)leader_.node->send_command("seshat.forward", {"SESHAT.FORWARD"});
-    largest_keys_.scan_next_batch(*leader_.node, detail::parse_keyspace_info(leader_.info));
-    return page + "\n" + largest_keys_.text();
+    largest_key_scanner_.scan_next_batch(*leader_.node, detail::parse_keyspace_info(leader_.info));
+    return page + "\n" + largest_key_scanner_.format_table();
   }
 
  private:
-  [[nodiscard]] WatchedNode& node_at(const HostPort& address) {
+  [[nodiscard]] NodePoller& get_or_create_poller(const HostPort& address) {
     Options options = options_;
     options.address = address;
-    return nodes_.try_emplace(join_address(address.host, address.port), options).first->second;
+    return pollers_by_address_.try_emplace(join_host_port(address.host, address.port), options)
+        .first->second;
   }
 
-  [[nodiscard]] static std::string led_shard_count_text(const resp::Value& status,
-                                                        std::uint64_t node) {
+  [[nodiscard]] static std::string format_led_shard_count(const resp::Value& status,
+                                                          std::uint64_t node) {
     return std::to_string(std::ranges::count_if(status.elements, [node](const resp::Value& row) {
       return detail::is_shard_row(row) && detail::field_as_number(row, "node") == node &&
              detail::field_as_text(row, "role") == "leader";
@@ -410,13 +412,13 @@ class PageBuilder {
 
   // Returns a reply of SESHAT.STATUS. Tries the node that answered last, then all known nodes.
   [[nodiscard]] std::optional<resp::Value> fetch_status() {
-    std::vector<WatchedNode*> nodes = {status_node_};
-    for (auto& [address, node] : nodes_) nodes.push_back(&node);
-    for (WatchedNode* node : nodes) {
+    std::vector<NodePoller*> nodes = {last_status_responder_};
+    for (auto& [address, node] : pollers_by_address_) nodes.push_back(&node);
+    for (NodePoller* node : nodes) {
       auto status =
           node != nullptr ? node->send_command("seshat.status", {"SESHAT.STATUS"}) : std::nullopt;
       if (!status || status->elements.empty()) continue;
-      status_node_ = node;
+      last_status_responder_ = node;
       return status;
     }
     return std::nullopt;
@@ -428,20 +430,22 @@ class PageBuilder {
       return detail::field_as_text(row, "kind") == "sql";
     });
     if (!has_sql) return {};
-    const auto nodes = status_node_->send_command("seshat.sql", {"SESHAT.SQL", "STATUS"});
-    if (!nodes) return "\nThe state of SQL is unknown: " + status_node_->last_error() + "\n";
-    return "\n" + sql_status_table(*nodes);
+    const auto nodes = last_status_responder_->send_command("seshat.sql", {"SESHAT.SQL", "STATUS"});
+    if (!nodes)
+      return "\nThe state of SQL is unknown: " + last_status_responder_->last_error() + "\n";
+    return "\n" + format_sql_status_table(*nodes);
   }
 
   // Returns the client address of the node in a row of SESHAT.STATUS. Only CLUSTER NODES reports
   // the TLS port, so with TLS the port is parsed from that reply ("...ID HOST:PORT@").
-  [[nodiscard]] HostPort client_address_of(const resp::Value& row) {
+  [[nodiscard]] HostPort resolve_client_address(const resp::Value& row) {
     HostPort address =
-        split_address(detail::field_as_text(row, "address")).value_or(options_.address);
+        split_host_port(detail::field_as_text(row, "address")).value_or(options_.address);
     if (!options_.tls) return address;
-    const std::string lines = status_node_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
-                                  .value_or(resp::Value{})
-                                  .text;
+    const std::string lines =
+        last_status_responder_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
+            .value_or(resp::Value{})
+            .text;
     const std::size_t end =
         lines.find('@', lines.find(to_padded_hex(*detail::field_as_number(row, "node")) + " "));
     if (end == std::string::npos) return address;
@@ -451,7 +455,7 @@ class PageBuilder {
   }
 
   // Fetches the statistics of the node that `row` describes, and returns the node's table cells.
-  [[nodiscard]] std::vector<std::string> sample_node_row(const resp::Value& row) {
+  [[nodiscard]] std::vector<std::string> fetch_node_table_row(const resp::Value& row) {
     using detail::field_as_text;
     std::vector<std::string> cells = {field_as_text(row, "node"), field_as_text(row, "address"),
                                       field_as_text(row, "role")};
@@ -459,8 +463,8 @@ class PageBuilder {
     const std::string state = field_as_text(row, "state");
     if (state == "down") cells[2] = state;
     if (state == "down" || !detail::field_as_number(row, "node")) return cells;
-    WatchedNode& node = node_at(client_address_of(row));
-    const std::optional<WatchedNode::Sample> sample = node.take_sample();
+    NodePoller& node = get_or_create_poller(resolve_client_address(row));
+    const std::optional<NodePoller::Sample> sample = node.take_sample();
     if (!sample) {
       error_lines_ += "Node " + cells[0] + ": " + node.last_error() + "\n";
       return cells;
@@ -471,12 +475,12 @@ class PageBuilder {
       calls_by_command_[name].add(calls);
     }
     cells[3] = format_with_commas(all.count);
-    cells[4] = all.percentile_text(50);
-    cells[5] = all.percentile_text(99);
+    cells[4] = all.format_latency_percentile(50);
+    cells[5] = all.format_latency_percentile(99);
     const std::uint64_t clients = parse_info_number(sample->info, "connected_clients");
     // Do not count the connection of `seshat top` itself.
     cells[7] = format_with_commas(std::max<std::uint64_t>(clients, 1) - 1);
-    cells[8] = size_text(parse_info_number(sample->info, "used_memory"));
+    cells[8] = format_byte_size(parse_info_number(sample->info, "used_memory"));
     if (cells[2] == "leader") leader_ = {&node, sample->info};
     const std::uint64_t applied = parse_info_number(sample->info, "raft_group_1_applied_index");
     const std::uint64_t committed = parse_info_number(leader_.info, "raft_group_1_commit_index");
@@ -487,16 +491,16 @@ class PageBuilder {
   }
 
   const Options& options_;
-  std::map<std::string, WatchedNode> nodes_;  // connections, by "host:port"
-  WatchedNode* status_node_ = nullptr;        // the node that last answered SESHAT.STATUS
-  LargestKeyScanner largest_keys_;
-  // Data collected during the current call of build_next_page()
+  std::map<std::string, NodePoller> pollers_by_address_;  // connections, by "host:port"
+  NodePoller* last_status_responder_ = nullptr;  // the node that last answered SESHAT.STATUS
+  LargestKeyScanner largest_key_scanner_;
+  // Data collected during the current call of build_next_screen()
   CallsByCommand calls_by_command_;
   // One line of output for each node that has a problem.
   std::string error_lines_;
-  struct Leader {
-    WatchedNode* node = nullptr;  // null: no leader has answered
-    std::string info;             // the leader's reply to INFO
+  struct LeaderSample {
+    NodePoller* node = nullptr;  // null: no leader has answered
+    std::string info;            // the leader's reply to INFO
   } leader_;
 };
 
@@ -523,7 +527,7 @@ class RawTerminal {
   RawTerminal& operator=(const RawTerminal&) = delete;
 
   // Draws `page` over the old screen contents. Clearing the screen first would cause flicker.
-  static void draw_page(std::string_view page, std::ostream& out) {
+  static void draw_screen(std::string_view page, std::ostream& out) {
     winsize size{};
     const bool is_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
     const std::size_t columns = is_known ? size.ws_col : page.size();
@@ -537,7 +541,7 @@ class RawTerminal {
   }
 
   // Waits for one refresh interval or a key press. Returns false if the user wants to quit.
-  [[nodiscard]] bool wait_for_next_refresh() const {
+  [[nodiscard]] bool wait_for_refresh_or_quit() const {
     sigset_t pending;
     if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
     pollfd keys{is_stdin_terminal_ ? STDIN_FILENO : -1, POLLIN, 0};
@@ -555,24 +559,24 @@ class RawTerminal {
 
 }  // namespace top_detail
 
-inline int top(const Options& options, std::ostream& out, std::ostream& err) {
+inline int run_top_subcommand(const Options& options, std::ostream& out, std::ostream& err) {
   std::unique_ptr<Client> client;
   const detail::CommandOutcome answer =
       detail::call_with_retries(options, {"SESHAT.STATUS"}, client, err);
   if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   client.reset();
-  top_detail::PageBuilder pages(options);
+  top_detail::ScreenBuilder pages(options);
   if (::isatty(STDOUT_FILENO) != 1) {
-    (void)pages.build_next_page();
+    (void)pages.build_next_screen();
     std::this_thread::sleep_for(std::chrono::milliseconds(top_detail::kRefreshIntervalMs));
-    out << pages.build_next_page();
+    out << pages.build_next_screen();
     return kDone;
   }
   const top_detail::RawTerminal terminal;
   do {
-    top_detail::RawTerminal::draw_page("seshat top: press q to quit\n\n" + pages.build_next_page(),
-                                       out);
-  } while (out.good() && terminal.wait_for_next_refresh());
+    top_detail::RawTerminal::draw_screen(
+        "seshat top: press q to quit\n\n" + pages.build_next_screen(), out);
+  } while (out.good() && terminal.wait_for_refresh_or_quit());
   return kDone;
 }
 

@@ -37,9 +37,8 @@ struct TracedReply {
 
 // Runs the command `words` with tracing on, and returns its reply and its trace. Polls for the
 // trace, because the server first waits up to a second for all nodes to answer.
-[[nodiscard]] inline Result<TracedReply> run_traced(Client& client,
-                                                    const std::vector<std::string>& words,
-                                                    Client::Deadline deadline) {
+[[nodiscard]] inline Result<TracedReply> run_command_with_trace(
+    Client& client, const std::vector<std::string>& words, Client::Deadline deadline) {
   constexpr std::chrono::milliseconds kPollInterval{5};
   const Result<resp::Value> id = client.call({"SESHAT.TRACE", "NEXT"}, deadline);
   if (!id) return id.error();
@@ -72,7 +71,7 @@ struct StepRow {
 };
 
 // Returns the numeric field `name` of `map`, or 0 if the field is missing.
-inline std::uint64_t number_field(const resp::Value& map, std::string_view name) {
+inline std::uint64_t number_field_or_zero(const resp::Value& map, std::string_view name) {
   return detail::field_as_number(map, name).value_or(0);
 }
 
@@ -90,9 +89,9 @@ inline std::vector<StepRow> parse_step_rows(const resp::Value& trace) {
   if (steps == nullptr) return rows;
   for (const resp::Value& step : steps->elements) {
     rows.push_back({replace_unprintable(detail::field_as_text(step, "name")),
-                    number_field(step, "node"),
-                    std::min<std::size_t>(number_field(step, "depth"), kMaxDepth),
-                    number_field(step, "begin-us"), number_field(step, "took-us")});
+                    number_field_or_zero(step, "node"),
+                    std::min<std::size_t>(number_field_or_zero(step, "depth"), kMaxDepth),
+                    number_field_or_zero(step, "begin-us"), number_field_or_zero(step, "took-us")});
   }
   return rows;
 }
@@ -105,7 +104,7 @@ inline std::string format_us_as_ms(std::uint64_t us) {
 
 // Returns the bar of '#' characters for `row`, on a time axis that ends at `end_us`. A bar has at
 // least one character.
-inline std::string timeline_bar(const StepRow& row, std::uint64_t end_us) {
+inline std::string format_timeline_bar(const StepRow& row, std::uint64_t end_us) {
   constexpr std::uint64_t kTimelineWidth = 40;
   const auto column = [&](std::uint64_t us) {
     return us * kTimelineWidth / std::max<std::uint64_t>(end_us, 1);
@@ -123,7 +122,7 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
 }  // namespace trace_detail
 
 // Formats the steps of a trace as a table with a bar for each step.
-[[nodiscard]] inline std::string waterfall_text(const resp::Value& trace) {
+[[nodiscard]] inline std::string format_trace_timeline(const resp::Value& trace) {
   using trace_detail::format_us_as_ms;
   using trace_detail::pad_to_width;
   const std::vector<trace_detail::StepRow> rows = trace_detail::parse_step_rows(trace);
@@ -142,13 +141,13 @@ inline std::string pad_to_width(const std::string& text, std::size_t width, Alig
            pad_to_width(std::to_string(row.node), 4, Align::kRight) + "  " +
            pad_to_width(format_us_as_ms(row.begin_us), time_width, Align::kRight) + "  " +
            pad_to_width(format_us_as_ms(row.duration_us), time_width, Align::kRight) + "  " +
-           trace_detail::timeline_bar(row, end_us) + "\n";
+           trace_detail::format_timeline_bar(row, end_us) + "\n";
   }
   return out;
 }
 
 // Formats the reply to a command as human-readable text.
-[[nodiscard]] inline std::string reply_text(const resp::Value& reply) {
+[[nodiscard]] inline std::string format_reply_for_display(const resp::Value& reply) {
   if (reply.kind == resp::Kind::kSimpleString) return trace_detail::replace_unprintable(reply.text);
   if (reply.kind == resp::Kind::kError)
     return "(error) " + trace_detail::replace_unprintable(reply.text);

@@ -35,30 +35,31 @@
 namespace seshat {
 
 // Returns the FounderReport with which a cluster member answers join requests.
-[[nodiscard]] inline FounderReport founder_report(const NodeIdentity& node) {
-  return {node.id, node.incarnation,         founders_hash(node.origin.founders, node.shards),
-          false,   !node.cluster_id.empty(), node.origin.incarnations};
+[[nodiscard]] inline FounderReport make_founder_report(const NodeIdentity& node) {
+  return {
+      node.id, node.incarnation,         hash_founding_settings(node.origin.founders, node.shards),
+      false,   !node.cluster_id.empty(), node.origin.incarnations};
 }
 
 // Decides whether a node without data should found a new cluster with the other initial members.
-class AutoFounding {
+class FoundingDecider {
  public:
-  AutoFounding(FoundingSettings settings, const NodeIdentity& node)
+  FoundingDecider(FoundingSettings settings, const NodeIdentity& node)
       : settings_(std::move(settings)),
         own_report_{node.id, node.incarnation,
-                    founders_hash(settings_.initial_members, settings_.shards),
+                    hash_founding_settings(settings_.initial_members, settings_.shards),
                     node.cluster_id.empty(), !node.cluster_id.empty()} {}
 
   // Returns this node's founding state, for the reply to a join request from `requester`.
   [[nodiscard]] FounderReport make_report_for(NodeId requester) {
-    if (requester == first_founder()) has_reported_undecided_ = true;
+    if (requester == lowest_founder_id()) has_reported_no_cluster_ = true;
     return own_report_;
   }
   // Records that a cluster already exists, for example because a node with data has connected.
   void note_cluster_exists() { own_report_.knows_cluster = true; }
 
   // Marks the start of a join request. Only one request may be in flight.
-  void begin_join_request() { has_reported_undecided_ = false; }
+  void on_join_request_started() { has_reported_no_cluster_ = false; }
   // Handles the reply to a join request. This node becomes a founder if it is in the reply's list
   // of founders.
   void on_join_reply(const CallReply& reply) {
@@ -66,14 +67,14 @@ class AutoFounding {
     if (!reply.founder) return;
     const FounderReport& other = *reply.founder;
     if (other.settings_hash != own_report_.settings_hash) {
-      mismatched_node_ = other.id;
+      node_with_different_settings_ = other.id;
       return;
     }
-    if (other.is_undecided) undecided_nodes_[other.id] = other.incarnation;
+    if (other.is_undecided) nodes_without_cluster_[other.id] = other.incarnation;
     const auto listed = other.incarnations.find(own_report_.id);
     const bool is_listed =
         listed != other.incarnations.end() && listed->second == own_report_.incarnation;
-    if (is_listed && own_report_.is_undecided && !has_reported_undecided_)
+    if (is_listed && own_report_.is_undecided && !has_reported_no_cluster_)
       become_founder(other.incarnations);
   }
   // Ends a round in which each initial member was sent a join request. Returns a description of
@@ -81,7 +82,7 @@ class AutoFounding {
   [[nodiscard]] std::string end_join_round(std::uint64_t now_ms);
 
   // Returns the record of the cluster's founders, or nullopt until this node has become a founder.
-  [[nodiscard]] const std::optional<Origin>& origin() const { return origin_; }
+  [[nodiscard]] const std::optional<NodeOrigin>& node_origin() const { return node_origin_; }
 
  private:
   // The id of each node's data directory (its incarnation).
@@ -92,51 +93,56 @@ class AutoFounding {
   // this time.
   static constexpr std::uint64_t kFoundingDelayMs = 2'000;
 
-  [[nodiscard]] NodeId first_founder() const { return settings_.initial_members.begin()->first; }
+  [[nodiscard]] NodeId lowest_founder_id() const {
+    return settings_.initial_members.begin()->first;
+  }
   // Records the decision to create a new cluster. `founders` has the incarnation of each member.
   void become_founder(const Incarnations& founders) {
-    origin_ = {settings_.initial_members, {}, founders};
+    node_origin_ = {settings_.initial_members, {}, founders};
     own_report_.is_undecided = false;
   }
 
   FoundingSettings settings_;
   // What this node tells the other initial members about itself while they form the cluster.
   FounderReport own_report_;
-  // Whether this node has reported "I have no cluster" to the node first_founder() since the last
-  // call of begin_join_request().
-  bool has_reported_undecided_ = false;
+  // Whether this node has reported "I have no cluster" to the node lowest_founder_id() since the last
+  // call of on_join_request_started().
+  bool has_reported_no_cluster_ = false;
   // Nodes that reported in this round of join requests that they have no cluster.
-  Incarnations undecided_nodes_;
-  NodeId mismatched_node_;  // a node whose initial members or shard count differ from ours
-  // The initial members that have answered, in every round since `founders_stable_since_ms_`, that
+  Incarnations nodes_without_cluster_;
+  NodeId
+      node_with_different_settings_;  // a node whose initial members or shard count differ from ours
+  // The initial members that have answered, in every round since `candidates_unchanged_since_ms_`, that
   // they belong to no cluster yet.
-  Incarnations stable_founders_;
-  std::uint64_t founders_stable_since_ms_ = 0;
-  std::optional<Origin> origin_;
+  Incarnations founder_candidates_;
+  std::uint64_t candidates_unchanged_since_ms_ = 0;
+  std::optional<NodeOrigin> node_origin_;
 };
 
 // Evaluates a round of join requests, and may create the cluster. That requires a moment at which
 // no founder had a cluster (invariant 1 at the top of this file). Replies arrive at different
 // times, so it takes two rounds with equal results to prove this.
-inline std::string AutoFounding::end_join_round(std::uint64_t now_ms) {
-  undecided_nodes_[own_report_.id] = own_report_.incarnation;
+inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
+  nodes_without_cluster_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
   std::string missing;
   for (const auto& [id, addr] : settings_.initial_members) {
-    if (undecided_nodes_.contains(id)) {
-      founders[id] = undecided_nodes_[id];
+    if (nodes_without_cluster_.contains(id)) {
+      founders[id] = nodes_without_cluster_[id];
     } else {
       missing += "; node " + std::to_string(id.value) + " at " + addr +
-                 (id == mismatched_node_ ? " has other cluster.initial_members or cluster.shards"
-                                         : " is missing");
+                 (id == node_with_different_settings_
+                      ? " has other cluster.initial_members or cluster.shards"
+                      : " is missing");
     }
   }
-  undecided_nodes_.clear();
-  mismatched_node_ = {};
-  if (std::exchange(stable_founders_, founders) != founders) founders_stable_since_ms_ = now_ms;
+  nodes_without_cluster_.clear();
+  node_with_different_settings_ = {};
+  if (std::exchange(founder_candidates_, founders) != founders)
+    candidates_unchanged_since_ms_ = now_ms;
   if (own_report_.knows_cluster) return {};
-  if (missing.empty() && own_report_.id == first_founder() &&
-      now_ms >= founders_stable_since_ms_ + kFoundingDelayMs)
+  if (missing.empty() && own_report_.id == lowest_founder_id() &&
+      now_ms >= candidates_unchanged_since_ms_ + kFoundingDelayMs)
     become_founder(founders);
   return "a cluster, or all founders" + missing;
 }
@@ -144,7 +150,7 @@ inline std::string AutoFounding::end_join_round(std::uint64_t now_ms) {
 // Returns why the member `node` can't be replaced by a node without data now, or nullopt if it can.
 // Call it on the leader. `is_connected` says whether a peer is connected to the leader. The checks
 // of `seshat leave` run later, when the old member is removed.
-[[nodiscard]] inline std::optional<std::string> why_cannot_replace(
+[[nodiscard]] inline std::optional<std::string> why_cannot_replace_member(
     NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
   const std::string node_name = "node " + std::to_string(node.value);
   const auto is_running = [&](NodeId each) {
@@ -162,7 +168,7 @@ inline std::string AutoFounding::end_join_round(std::uint64_t now_ms) {
     const bool has_majority =
         leader != NodeId{} && leader != node &&
         2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);
-    if (plan.has_keys() && !has_majority)
+    if (plan.owns_keys() && !has_majority)
       return node_name + " has lost its disk, but shard " + std::to_string(shard.value) +
              " has no majority without it: start the other nodes, or see docs/recovery.md";
   }

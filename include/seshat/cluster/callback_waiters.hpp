@@ -25,13 +25,13 @@ class CallbackWaiters {
 
   // Returns a new Waiter that calls `done` or `failed` and then deletes itself. A follower always
   // forwards the request of this Waiter to the leader.
-  [[nodiscard]] Waiter& add(DoneCallback&& done, FailureCallback&& failed) {
+  [[nodiscard]] Waiter& create_waiter(DoneCallback&& done, FailureCallback&& failed) {
     const std::uint64_t id = next_id_++;
     return waiters_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;
   }
-  [[nodiscard]] Waiter& add(const Callback& callback) {
-    return add([callback](const Outcome& outcome) { callback(&outcome); },
-               [callback](Refusal) { callback(nullptr); });
+  [[nodiscard]] Waiter& create_waiter(const Callback& callback) {
+    return create_waiter([callback](const Outcome& outcome) { callback(&outcome); },
+                         [callback](Refusal) { callback(nullptr); });
   }
 
  private:
@@ -45,7 +45,7 @@ class CallbackWaiters {
       const auto self = owner_.waiters_.extract(id_);
       on_done_(outcome);
     }
-    void on_readable() override { on_done({}); }
+    void on_read_allowed() override { on_done({}); }
     void on_failed(Refusal refusal) override {
       const auto self = owner_.waiters_.extract(id_);
       on_failure_(refusal);

@@ -46,15 +46,15 @@ namespace seshat {
 
 // Carries out administrative requests such as join, leave and promote, and reconfigures the Raft
 // groups accordingly.
-class ClusterChanges {
+class ClusterChangeCoordinator {
  public:
-  // The interface through which ClusterChanges queries and calls other nodes.
+  // The interface through which ClusterChangeCoordinator queries and calls other nodes.
   class OtherNodes {
    public:
     virtual ~OtherNodes() = default;
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // Returns the last status that `node` reported, or nullopt if there is no recent one.
-    [[nodiscard]] virtual std::optional<NodeStatus> fresh_status(NodeId node) const = 0;
+    [[nodiscard]] virtual std::optional<NodeStatus> recent_status_of(NodeId node) const = 0;
     // Sends an RPC to `node`. `answer` gets the reply, or an error status if no reply arrives.
     virtual void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) = 0;
   };
@@ -68,8 +68,9 @@ class ClusterChanges {
   };
 
   // Manages the members of `groups`. `placement` may be null if all groups are on all nodes.
-  ClusterChanges(Options options, Membership& membership, const std::map<GroupId, Replica*>& groups,
-                 const Clock& clock, OtherNodes& other_nodes, Placement* placement = nullptr)
+  ClusterChangeCoordinator(Options options, Membership& membership,
+                           const std::map<GroupId, Replica*>& groups, const Clock& clock,
+                           OtherNodes& other_nodes, Placement* placement = nullptr)
       : options_(options),
         membership_(membership),
         placement_(placement),
@@ -79,9 +80,10 @@ class ClusterChanges {
   }
   // Registers this node's replica of a group.
   void add_replica(Replica& replica) {
-    if (replica.kind() == GroupKind::kSql) sql_replica_ = &replica;
+    if (replica.group_kind() == GroupKind::kSql) sql_replica_ = &replica;
     if (sql_replica_ != &replica)
-      (replica.is_placed() ? shard_replicas_ : cluster_wide_replicas_)[replica.group()] = &replica;
+      (replica.is_on_selected_nodes() ? shard_replicas_ : cluster_wide_replicas_)[replica.group()] =
+          &replica;
   }
 
   // ---- requests
@@ -97,20 +99,20 @@ class ClusterChanges {
   // Records that peers have reported this node's removal, and answers the waiting requests. A
   // removed node receives no more log entries, so its own membership record can't show the removal.
   void on_self_removed() {
-    was_removed_ = true;
+    was_self_removed_ = true;
     answer_pending_requests();
   }
   // Returns the membership record that the system group's leader should propose next, if any.
   [[nodiscard]] std::optional<ClusterMembership> next_membership_record(std::uint64_t time_ms);
   // Returns the changes to the shard map that operators have requested from this leader.
-  [[nodiscard]] Placement::Overrides placement_overrides() const {
-    Placement::Overrides overrides;
+  [[nodiscard]] Placement::OperatorOverrides placement_overrides() const {
+    Placement::OperatorOverrides overrides;
     for (const auto& [shard, request] : requested_leaders_)
       overrides.leaders[shard] = request.first;
-    for (const auto& [node, wanted] : requested_states_) {
+    for (const auto& [node, wanted] : requested_member_states_) {
       if (wanted.state == MemberState::kLeaving) overrides.leaving.push_back(node);
     }
-    overrides.moves = move_request_;
+    overrides.key_move_request = pending_key_move_request_;
     return overrides;
   }
 
@@ -118,9 +120,9 @@ class ClusterChanges {
   // A learner has caught up when it has applied everything that was committed this long ago.
   static constexpr std::uint64_t kMaxLearnerLagMs = 2'000;
   // How often a leaving node is asked to transfer its leadership.
-  static constexpr std::uint64_t kTransferRetryIntervalMs = 1'000;
+  static constexpr std::uint64_t kLeaderTransferRetryIntervalMs = 1'000;
   // The maximum number of leadership transfers that one request may start in each group.
-  static constexpr int kMaxTransferAttempts = 3;
+  static constexpr int kMaxLeaderTransferAttempts = 3;
 
   // The stage of a request. A membership change is kRequested until it is in the membership record.
   // Then it is kRecorded, and any leader will complete it. A leadership transfer is kTransferring
@@ -129,16 +131,16 @@ class ClusterChanges {
   struct PendingRequest {
     NodeId target_node;
     std::uint64_t deadline_ms;
-    std::function<RequestStage()> progress;
-    ReplyCallback answer;
+    std::function<RequestStage()> poll_stage;
+    ReplyCallback reply_callback;
   };
   // A group's commit index at one point in time.
-  struct CommitSample {
+  struct CommitIndexSample {
     std::uint64_t at_ms;
     Index index;
   };
   // A requested change of a member's state, for example to kLeaving.
-  struct RequestedState {
+  struct RequestedMemberState {
     MemberState state;
     bool force = false;
   };
@@ -158,14 +160,14 @@ class ClusterChanges {
     return {CallStatus::kNotLeader, "node " + std::to_string(leader.value) + " leads",
             membership_.peer_addr(leader), membership_.client_addr(leader)};
   }
-  [[nodiscard]] CallRequest make_call_request(const AdminRequest& request) const {
+  [[nodiscard]] CallRequest make_admin_rpc(const AdminRequest& request) const {
     return {membership_.self().node_id, membership_.cluster_id(), {}, request};
   }
   // Returns whether a leave or promote request has already taken effect, as when a client retries.
   [[nodiscard]] bool has_taken_effect(const AdminRequest& request) const {
     const auto state = membership_.member_state(request.node);
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
-    return state == MemberState::kActive && is_voter_everywhere(request.node);
+    return state == MemberState::kActive && is_cluster_wide_voter(request.node);
   }
   // Queues a request about `target_node`. Calls `answer` when `progress` reports the request's end,
   // or after a timeout.
@@ -175,9 +177,9 @@ class ClusterChanges {
                                  std::move(progress), std::move(answer)});
   }
   // Drops the pending requests about `node`, so that they can't take effect long after a timeout.
-  void forget_requests(NodeId node) {
+  void drop_requested_changes_for(NodeId node) {
     pending_joins_.erase(node);
-    requested_states_.erase(node);
+    requested_member_states_.erase(node);
   }
 
   void handle_join_request(const JoinRequest& request, ReplyCallback answer);
@@ -187,10 +189,10 @@ class ClusterChanges {
     const std::string node_name = "node " + std::to_string(node.value);
     const auto state = membership_.member_state(node);
     if (!state) return node_name + " is not a member";
-    std::vector<NodeId> voters = future_voters();
+    std::vector<NodeId> voters = voters_after_pending_changes();
     if (std::erase(voters, node) == 0) return std::nullopt;
     if (voters.empty()) return node_name + " is the last voter and can't be removed";
-    return force ? std::nullopt : why_no_live_majority(voters);
+    return force ? std::nullopt : why_no_reachable_majority(voters);
   }
   [[nodiscard]] std::optional<std::string> why_cannot_promote(NodeId node, bool force) const;
   [[nodiscard]] std::optional<std::string> why_cannot_lead(NodeId node) const {
@@ -204,16 +206,16 @@ class ClusterChanges {
   }
   // Returns the voters as they will be after all requested changes. If two nodes leave at the same
   // time, neither may count as a remaining voter for the other.
-  [[nodiscard]] std::vector<NodeId> future_voters() const {
+  [[nodiscard]] std::vector<NodeId> voters_after_pending_changes() const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
-    for (const auto& [node, wanted] : requested_states_) {
+    for (const auto& [node, wanted] : requested_member_states_) {
       std::erase(voters, node);
       if (wanted.state == MemberState::kActive) voters.push_back(node);
     }
     return voters;
   }
   // Returns an error text if no majority of `voters` is reachable, otherwise nullopt.
-  [[nodiscard]] std::optional<std::string> why_no_live_majority(
+  [[nodiscard]] std::optional<std::string> why_no_reachable_majority(
       const std::vector<NodeId>& voters) const {
     const auto live = std::count_if(voters.begin(), voters.end(), [&](NodeId voter) {
       return voter == membership_.self().node_id || other_nodes_.is_connected(voter);
@@ -224,20 +226,21 @@ class ClusterChanges {
            std::to_string(live) + " can be reached, too few for a majority (" +
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
-  void handle_move_request(const AdminRequest& request, ReplyCallback answer);
+  void handle_key_move_request(const AdminRequest& request, ReplyCallback answer);
   // Handles a request to record `at_ms` as the time of the cluster's last backup.
   void record_backup_time(std::uint64_t at_ms, ReplyCallback answer);
-  void set_preferred_leader(const AdminRequest& request, ReplyCallback answer);
+  void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback answer);
   // Transfers leadership to `request.node`: in all groups if `everywhere` is set, and otherwise in
   // the groups that this node leads.
   void transfer_leadership(const AdminRequest& request, bool everywhere, ReplyCallback answer);
   // Advances the transfer of one group's leadership to node `to`. If another node leads the group,
   // that node is asked to transfer only if `everywhere` is set.
-  [[nodiscard]] RequestStage advance_group_transfer(Replica& replica, NodeId to, bool everywhere,
-                                                    LeadershipTransfer& transfer);
+  [[nodiscard]] RequestStage advance_leadership_transfer(Replica& replica, NodeId to,
+                                                         bool everywhere,
+                                                         LeadershipTransfer& transfer);
   // Asks `leader` to transfer leadership to `to`, and ignores the reply.
-  void send_transfer_request(NodeId leader, NodeId to) {
-    other_nodes_.call(leader, make_call_request({AdminAction::kTransferLeader, to}),
+  void ask_leader_to_transfer(NodeId leader, NodeId to) {
+    other_nodes_.call(leader, make_admin_rpc({AdminAction::kTransferLeader, to}),
                       [](const CallReply&) {});
   }
 
@@ -249,7 +252,7 @@ class ClusterChanges {
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
-    LeadershipStart& start = leadership_starts_[group];
+    SystemViewAtElection& start = system_views_at_election_[group];
     if (start.term != raft.current_term()) {
       start = {raft.current_term(), system_raft.current_term(), system_raft.round_received()};
     }
@@ -257,8 +260,8 @@ class ClusterChanges {
            system_raft.round_received() > start.system_round;
   }
   // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
-  void transfer_to_remaining_voter(Replica& replica) {
-    if (replica.has_transfer_planner()) return replica.request_leadership_transfer({});
+  void transfer_leadership_away(Replica& replica) {
+    if (replica.has_leader_transfer_hooks()) return replica.request_leadership_transfer({});
     const std::vector<raft::PeerStatus> peers = replica.raft().peers();
     const raft::PeerStatus* most_advanced = nullptr;
     for (const raft::PeerStatus& peer : peers) {
@@ -272,10 +275,10 @@ class ClusterChanges {
   // Asks each leader that is leaving the cluster to transfer its leadership. Such a node may be
   // removed from the system group before it learns that it is leaving. Without this request, it
   // would lead its other groups forever, and never change their members.
-  void replace_leaving_leaders() {
+  void ask_leaving_leaders_to_transfer() {
     const std::uint64_t now_ms = clock_.now_ms();
-    if (now_ms < next_transfer_attempt_ms_) return;
-    next_transfer_attempt_ms_ = now_ms + kTransferRetryIntervalMs;
+    if (now_ms < next_leader_transfer_at_ms_) return;
+    next_leader_transfer_at_ms_ = now_ms + kLeaderTransferRetryIntervalMs;
     for (const auto& [id, replica] : cluster_wide_replicas_) {
       const raft::Raft& raft = replica->raft();
       if (raft.is_leader() || membership_.member_state(raft.leader()) != MemberState::kLeaving)
@@ -284,12 +287,12 @@ class ClusterChanges {
       const auto successor = std::find_if(voters.begin(), voters.end(), [&](NodeId voter) {
         return membership_.member_state(voter) == MemberState::kActive;
       });
-      if (successor != voters.end()) send_transfer_request(raft.leader(), *successor);
+      if (successor != voters.end()) ask_leader_to_transfer(raft.leader(), *successor);
     }
   }
   // Returns whether the system group's Raft configuration is committed and agrees with the
   // membership record.
-  [[nodiscard]] bool is_system_group_reconciled() const {
+  [[nodiscard]] bool is_system_group_config_current() const {
     const raft::Raft& raft = system_replica().raft();
     return raft.configuration_index() <= raft.commit_index() &&
            raft.configuration() == membership_.desired_configuration();
@@ -300,7 +303,7 @@ class ClusterChanges {
   // Returns whether `node` is a member of every group and has applied the current configurations.
   // Until then `node` must not become a voter. If its id was used before, an older log entry may
   // name that id as the only voter, and the node would elect itself.
-  [[nodiscard]] bool has_applied_configs(NodeId node) const {
+  [[nodiscard]] bool has_applied_latest_raft_configs(NodeId node) const {
     return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
       return raft.configuration_index();
@@ -309,18 +312,18 @@ class ClusterChanges {
   // Returns whether `node` has applied the current configurations and lags by at most
   // kMaxLearnerLagMs.
   [[nodiscard]] bool has_caught_up(NodeId node) const {
-    return has_applied_configs(node) &&
-           has_applied_up_to(node,
-                             [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
-                               const auto history = commit_history_.find(group);
-                               if (history == commit_history_.end() || history->second.empty())
-                                 return std::nullopt;
-                               return history->second.front().index;
-                             });
+    return has_applied_latest_raft_configs(node) &&
+           has_applied_up_to(
+               node, [this](GroupId group, const raft::Raft&) -> std::optional<Index> {
+                 const auto history = commit_index_samples_.find(group);
+                 if (history == commit_index_samples_.end() || history->second.empty())
+                   return std::nullopt;
+                 return history->second.front().index;
+               });
   }
   // Returns whether `node` is a voter in all groups of `cluster_wide_replicas_`, with no membership
   // change in progress.
-  [[nodiscard]] bool is_voter_everywhere(NodeId node) const {
+  [[nodiscard]] bool is_cluster_wide_voter(NodeId node) const {
     return std::all_of(cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(),
                        [&](const auto& group) {
                          const raft::Raft& raft = group.second->raft();
@@ -333,16 +336,16 @@ class ClusterChanges {
   // Returns whether every group would still have a voter without `node`: either `node` is not a
   // voter, or one other node votes in all groups. A sole voter can't be removed, because it leads
   // its group, and a leaving leader makes no membership changes.
-  [[nodiscard]] bool has_voter_without(NodeId node) const {
+  [[nodiscard]] bool would_voter_remain_without(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
-                       [&](NodeId voter) { return voter != node && is_voter_everywhere(voter); });
+                       [&](NodeId voter) { return voter != node && is_cluster_wide_voter(voter); });
   }
   // Returns whether the voters other than `node` could elect a leader, that is, whether a majority
   // of them may vote. A founding member may vote only after it has applied the membership record
   // (Membership::may_vote). Without a leader, it would never receive that record.
-  [[nodiscard]] bool can_elect_without(NodeId node) const {
+  [[nodiscard]] bool can_elect_leader_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
     const auto may_vote = [this](NodeId voter) {
@@ -357,7 +360,7 @@ class ClusterChanges {
   }
   // Returns whether each Raft group in `cluster_wide_replicas_` has committed a configuration
   // without `node`.
-  [[nodiscard]] bool is_removed_everywhere(NodeId node) const {
+  [[nodiscard]] bool has_left_cluster_wide_groups(NodeId node) const {
     return std::all_of(
         cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(), [&](const auto& group) {
           const raft::Raft& raft = group.second->raft();
@@ -367,7 +370,7 @@ class ClusterChanges {
   }
   // Returns whether `node` will leave the cluster once its shard replicas have moved away.
   [[nodiscard]] bool is_draining(NodeId node) const {
-    return placement_ != nullptr && placement_->is_leaving(node);
+    return placement_ != nullptr && placement_->is_node_leaving(node);
   }
   // Returns whether all shard replicas have moved off `node`. Always true for a non-voter.
   [[nodiscard]] bool is_drained(NodeId node) const {
@@ -375,7 +378,7 @@ class ClusterChanges {
       return true;
     return is_draining(node) && placement_->shards_on_node(node).empty();
   }
-  [[nodiscard]] std::string in_progress_message(NodeId node) const {
+  [[nodiscard]] std::string describe_unfinished_change(NodeId node) const {
     if (!is_draining(node)) return "the change is still in progress";
     std::string shards;
     for (const GroupId id : placement_->shards_on_node(node))
@@ -388,7 +391,7 @@ class ClusterChanges {
   void sample_commit_indexes() {
     const std::uint64_t now_ms = clock_.now_ms();
     for (const auto& [id, replica] : cluster_wide_replicas_) {
-      std::deque<CommitSample>& history = commit_history_[id];
+      std::deque<CommitIndexSample>& history = commit_index_samples_[id];
       history.push_back({now_ms, replica->raft().commit_index()});
       while (history.size() > 1 && history[1].at_ms + kMaxLearnerLagMs <= now_ms)
         history.pop_front();
@@ -406,29 +409,29 @@ class ClusterChanges {
   Replica* sql_replica_ = nullptr;
   Placement* placement_;
   // What this node knew about the system group when this node became the leader of another group.
-  struct LeadershipStart {
+  struct SystemViewAtElection {
     Term term;
     Term system_term;
     std::uint64_t system_round = 0;  // the last heartbeat round received in the system group
   };
-  std::map<GroupId, LeadershipStart> leadership_starts_;
+  std::map<GroupId, SystemViewAtElection> system_views_at_election_;
   const Clock& clock_;
   OtherNodes& other_nodes_;
 
   // Requests to this leader that are not in the membership record or the shard map yet.
   std::map<NodeId, Hello> pending_joins_;
-  std::map<NodeId, RequestedState> requested_states_;
+  std::map<NodeId, RequestedMemberState> requested_member_states_;
   // For each shard: the requested leader, and the shard map's epoch at the time of the request.
   std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
   // The pending request about moving keys between shards, if any.
-  std::optional<AdminRequest> move_request_;
+  std::optional<AdminRequest> pending_key_move_request_;
   // The time of the last backup, until it is stored in the membership record.
-  std::optional<std::uint64_t> new_backup_time_ms_;
+  std::optional<std::uint64_t> backup_time_to_record_ms_;
   std::deque<PendingRequest> pending_requests_;
-  bool was_removed_ = false;
-  std::uint64_t next_transfer_attempt_ms_ = 0;
+  bool was_self_removed_ = false;
+  std::uint64_t next_leader_transfer_at_ms_ = 0;
   // The recent commit indexes of each group, oldest first. They show whether a node has caught up.
-  std::map<GroupId, std::deque<CommitSample>> commit_history_;
+  std::map<GroupId, std::deque<CommitIndexSample>> commit_index_samples_;
 };
 
 // =================================================================================================
@@ -437,17 +440,19 @@ class ClusterChanges {
 
 // ---- Requests -----------------------------------------------------------------------------------
 
-inline void ClusterChanges::route_admin_request(const AdminRequest& request, ReplyCallback answer) {
+inline void ClusterChangeCoordinator::route_admin_request(const AdminRequest& request,
+                                                          ReplyCallback answer) {
   if (request.action == AdminAction::kTransferLeader) {
     return transfer_leadership(request, true, std::move(answer));
   }
   const NodeId leader = system_replica().raft().leader();
   if (leads_system_group() || leader == NodeId{})
     return handle_admin_request(request, std::move(answer));
-  other_nodes_.call(leader, make_call_request(request), std::move(answer));
+  other_nodes_.call(leader, make_admin_rpc(request), std::move(answer));
 }
 
-inline void ClusterChanges::handle_peer_request(const CallRequest& request, ReplyCallback answer) {
+inline void ClusterChangeCoordinator::handle_peer_request(const CallRequest& request,
+                                                          ReplyCallback answer) {
   if (request.join) return handle_join_request(*request.join, std::move(answer));
   const std::string& cluster_id = membership_.cluster_id();
   // A request without an action only asks whether both nodes belong to the same cluster. This node
@@ -467,7 +472,8 @@ inline void ClusterChanges::handle_peer_request(const CallRequest& request, Repl
   handle_admin_request(*request.admin, std::move(answer));
 }
 
-inline void ClusterChanges::handle_join_request(const JoinRequest& request, ReplyCallback answer) {
+inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& request,
+                                                          ReplyCallback answer) {
   if (!leads_system_group()) return answer(not_leader_reply());
   const Hello& hello = request.hello;
   CallReply verdict = membership_.make_join_reply(hello);
@@ -489,14 +495,14 @@ inline void ClusterChanges::handle_join_request(const JoinRequest& request, Repl
       });
 }
 
-inline void ClusterChanges::handle_admin_request(const AdminRequest& request,
-                                                 ReplyCallback answer) {
+inline void ClusterChangeCoordinator::handle_admin_request(const AdminRequest& request,
+                                                           ReplyCallback answer) {
   const NodeId node = request.node;
   if (!leads_system_group()) return answer(not_leader_reply());
   if (request.action == AdminAction::kPreferLeader)
-    return set_preferred_leader(request, std::move(answer));
+    return handle_prefer_leader_request(request, std::move(answer));
   if (request.action >= AdminAction::kReshard && request.action <= AdminAction::kCancelMoves)
-    return handle_move_request(request, std::move(answer));
+    return handle_key_move_request(request, std::move(answer));
   if (request.action == AdminAction::kRecordBackup)
     return record_backup_time(request.backup_ms, std::move(answer));
   const bool leave = request.action == AdminAction::kLeave;
@@ -514,8 +520,8 @@ inline void ClusterChanges::handle_admin_request(const AdminRequest& request,
       leave ? why_cannot_leave(node, request.force) : why_cannot_promote(node, request.force);
   if (why) return answer({CallStatus::kRefused, *why});
   const MemberState wanted = leave ? MemberState::kLeaving : MemberState::kActive;
-  RequestedState& pending =
-      requested_states_.try_emplace(node, RequestedState{wanted}).first->second;
+  RequestedMemberState& pending =
+      requested_member_states_.try_emplace(node, RequestedMemberState{wanted}).first->second;
   if (pending.state != wanted) {
     return answer({CallStatus::kNotReady, std::string("it was asked to ") +
                                               (leave ? "become a voter" : "leave") +
@@ -524,18 +530,18 @@ inline void ClusterChanges::handle_admin_request(const AdminRequest& request,
   pending.force = pending.force || request.force;
   const auto progress = [this, node, wanted] {
     const auto state = membership_.member_state(node);
-    const bool removed = was_removed_ && node == membership_.self().node_id;
+    const bool removed = was_self_removed_ && node == membership_.self().node_id;
     if (removed || state == MemberState::kRemoved) return RequestStage::kDone;
     if (wanted == MemberState::kLeaving && is_draining(node)) return RequestStage::kRecorded;
     if (state != wanted) return RequestStage::kRequested;
-    return wanted == MemberState::kActive && is_voter_everywhere(node) ? RequestStage::kDone
-                                                                       : RequestStage::kRecorded;
+    return wanted == MemberState::kActive && is_cluster_wide_voter(node) ? RequestStage::kDone
+                                                                         : RequestStage::kRecorded;
   };
   add_pending_request(node, progress, std::move(answer));
 }
 
-inline std::optional<std::string> ClusterChanges::why_cannot_promote(NodeId node,
-                                                                     bool force) const {
+inline std::optional<std::string> ClusterChangeCoordinator::why_cannot_promote(NodeId node,
+                                                                               bool force) const {
   const std::string node_name = "node " + std::to_string(node.value);
   const auto state = membership_.member_state(node);
   if (state == MemberState::kActive)
@@ -545,46 +551,48 @@ inline std::optional<std::string> ClusterChanges::why_cannot_promote(NodeId node
   if (!has_caught_up(node)) {
     return node_name + " has not caught up yet: wait (seshat status shows its lag), or use FORCE";
   }
-  std::vector<NodeId> voters = future_voters();
+  std::vector<NodeId> voters = voters_after_pending_changes();
   std::erase(voters, node);
   voters.push_back(node);
-  return why_no_live_majority(voters);
+  return why_no_reachable_majority(voters);
 }
 
-inline void ClusterChanges::record_backup_time(std::uint64_t at_ms, ReplyCallback answer) {
-  new_backup_time_ms_ = at_ms;
+inline void ClusterChangeCoordinator::record_backup_time(std::uint64_t at_ms,
+                                                         ReplyCallback answer) {
+  backup_time_to_record_ms_ = at_ms;
   add_pending_request(
       {},
       [this] {
-        return new_backup_time_ms_ || !leads_system_group() ? RequestStage::kRequested
-                                                            : RequestStage::kDone;
+        return backup_time_to_record_ms_ || !leads_system_group() ? RequestStage::kRequested
+                                                                  : RequestStage::kDone;
       },
       std::move(answer));
 }
 
 // Handles a request to reshard, move keys or cancel moves. Answers once the plan is recorded.
-inline void ClusterChanges::handle_move_request(const AdminRequest& request, ReplyCallback answer) {
+inline void ClusterChangeCoordinator::handle_key_move_request(const AdminRequest& request,
+                                                              ReplyCallback answer) {
   if (placement_ == nullptr || !placement_->shard_map() || !system_replica().raft().is_current() ||
-      move_request_) {
+      pending_key_move_request_) {
     return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
   }
-  move_request_ = request;
+  pending_key_move_request_ = request;
   const auto verdict = [this] {
-    return move_plans::reply_for_move_request(*placement_->shard_map(), *move_request_);
+    return move_plans::reply_for_move_request(*placement_->shard_map(), *pending_key_move_request_);
   };
   add_pending_request(
       {}, [verdict] { return verdict() ? RequestStage::kDone : RequestStage::kRequested; },
       [this, verdict, answer = std::move(answer)](const CallReply& fallback) {
         const CallReply reply = verdict().value_or(fallback);
-        move_request_.reset();
+        pending_key_move_request_.reset();
         answer(reply);
       });
 }
 
 // Records a new preferred leader for a shard, and answers once that node leads. The current leader
 // transfers leadership when it sees the preference (cluster/preferred_leaders.hpp).
-inline void ClusterChanges::set_preferred_leader(const AdminRequest& request,
-                                                 ReplyCallback answer) {
+inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRequest& request,
+                                                                   ReplyCallback answer) {
   const NodeId node = request.node;
   const GroupId shard = request.shard;
   if (shard == kFirstDataGroup && !shard_replicas_.empty())
@@ -612,7 +620,7 @@ inline void ClusterChanges::set_preferred_leader(const AdminRequest& request,
         {CallStatus::kRefused, "node " + std::to_string(node.value) +
                                    " has less than limits.min_free_disk_mb of disk space"});
   }
-  if (placement_->leader_by_priority(*shard_replicas_.at(shard), node) != node)
+  if (placement_->choose_leader_by_priority(*shard_replicas_.at(shard), node) != node)
     return answer({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
   requested_leaders_[shard] = {node, placement_->shard_map()->epoch};
   const auto progress = [this, node, shard] {
@@ -629,9 +637,9 @@ inline void ClusterChanges::set_preferred_leader(const AdminRequest& request,
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
 // So a request stops trying in a group once the target has led that group, or after
-// kMaxTransferAttempts attempts.
-inline void ClusterChanges::transfer_leadership(const AdminRequest& request, bool everywhere,
-                                                ReplyCallback answer) {
+// kMaxLeaderTransferAttempts attempts.
+inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& request,
+                                                          bool everywhere, ReplyCallback answer) {
   const NodeId to = request.node;
   if (!membership_.record()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
@@ -647,7 +655,7 @@ inline void ClusterChanges::transfer_leadership(const AdminRequest& request, boo
     bool is_done = true;
     for (const auto& [id, replica] : cluster_wide_replicas_) {
       const RequestStage group_progress =
-          advance_group_transfer(*replica, to, everywhere, (*transfers)[id]);
+          advance_leadership_transfer(*replica, to, everywhere, (*transfers)[id]);
       if (group_progress == RequestStage::kGivenUp) return group_progress;
       is_done = is_done && group_progress == RequestStage::kDone;
     }
@@ -665,7 +673,7 @@ inline void ClusterChanges::transfer_leadership(const AdminRequest& request, boo
   });
 }
 
-inline ClusterChanges::RequestStage ClusterChanges::advance_group_transfer(
+inline ClusterChangeCoordinator::RequestStage ClusterChangeCoordinator::advance_leadership_transfer(
     Replica& replica, NodeId to, bool everywhere, LeadershipTransfer& transfer) {
   const raft::Raft& raft = replica.raft();
   const bool leads = raft.is_leader();
@@ -678,18 +686,18 @@ inline ClusterChanges::RequestStage ClusterChanges::advance_group_transfer(
     return leads ? RequestStage::kGivenUp : RequestStage::kTransferring;
   }
   transfer.requested_in_term = raft.current_term();
-  if (++transfer.attempts > kMaxTransferAttempts) return RequestStage::kGivenUp;
+  if (++transfer.attempts > kMaxLeaderTransferAttempts) return RequestStage::kGivenUp;
   if (leads) {
     replica.request_leadership_transfer(to);
   } else {
-    send_transfer_request(raft.leader(), to);
+    ask_leader_to_transfer(raft.leader(), to);
   }
   return RequestStage::kTransferring;
 }
 
 // ---- Execution ----------------------------------------------------------------------------------
 
-inline void ClusterChanges::tick() {
+inline void ClusterChangeCoordinator::tick() {
   if (sql_replica_ != nullptr && !sql_replica_->raft().configuration().voters.empty())
     cluster_wide_replicas_[sql_replica_->group()] = sql_replica_;
   sample_commit_indexes();
@@ -699,24 +707,25 @@ inline void ClusterChanges::tick() {
   for (const auto& [id, replica] : shard_replicas_) {
     if (replica->raft().is_leader()) reconcile_configuration(id, *replica);
   }
-  if (leads_system_group()) replace_leaving_leaders();
+  if (leads_system_group()) ask_leaving_leaders_to_transfer();
   if (leads_system_group() && placement_ != nullptr && placement_->shard_map()) {
     // Resume the node removals that an earlier leader began.
     for (const NodeId node : placement_->shard_map()->leaving) {
       if (membership_.member_state(node) != MemberState::kActive) continue;
-      requested_states_.try_emplace(node, RequestedState{MemberState::kLeaving});
+      requested_member_states_.try_emplace(node, RequestedMemberState{MemberState::kLeaving});
     }
   }
   answer_pending_requests();
 }
 
-inline std::optional<ClusterMembership> ClusterChanges::next_membership_record(
+inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membership_record(
     std::uint64_t time_ms) {
   if (!membership_.record()) return std::nullopt;
-  if (new_backup_time_ms_ == membership_.record()->last_backup_ms) new_backup_time_ms_.reset();
-  if (new_backup_time_ms_) {
+  if (backup_time_to_record_ms_ == membership_.record()->last_backup_ms)
+    backup_time_to_record_ms_.reset();
+  if (backup_time_to_record_ms_) {
     ClusterMembership next = *membership_.record();
-    next.last_backup_ms = *new_backup_time_ms_;
+    next.last_backup_ms = *backup_time_to_record_ms_;
     ++next.membership_version;
     return next;
   }
@@ -727,7 +736,8 @@ inline std::optional<ClusterMembership> ClusterChanges::next_membership_record(
     if (next) return next;
     pending_joins_.erase(pending_joins_.begin());
   }
-  for (auto request = requested_states_.begin(); request != requested_states_.end();) {
+  for (auto request = requested_member_states_.begin();
+       request != requested_member_states_.end();) {
     const NodeId node = request->first;
     const MemberState wanted = request->second.state;
     const auto current_state = membership_.member_state(node);
@@ -737,19 +747,20 @@ inline std::optional<ClusterMembership> ClusterChanges::next_membership_record(
                           *current_state != wanted && !(wanted == MemberState::kLeaving && is_last);
     // A request that is not ready is retried in the next tick. FORCE can promote a lagging node,
     // but only after the node has applied the current configurations.
-    const bool ready =
-        possible && (wanted != MemberState::kActive || has_applied_configs(node)) &&
-        (wanted != MemberState::kLeaving || (has_voter_without(node) && is_drained(node) &&
-                                             (request->second.force || can_elect_without(node))));
+    const bool ready = possible &&
+                       (wanted != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
+                       (wanted != MemberState::kLeaving ||
+                        (would_voter_remain_without(node) && is_drained(node) &&
+                         (request->second.force || can_elect_leader_without(node))));
     if (ready) return membership_.record_with_member_state(node, wanted, time_ms);
-    request = possible ? std::next(request) : requested_states_.erase(request);
+    request = possible ? std::next(request) : requested_member_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
     const bool promote = info.state == MemberState::kJoining && options_.auto_promote;
     if (promote && has_caught_up(node)) {
       return membership_.record_with_member_state(node, MemberState::kActive, time_ms);
     }
-    if (info.state == MemberState::kLeaving && is_removed_everywhere(node)) {
+    if (info.state == MemberState::kLeaving && has_left_cluster_wide_groups(node)) {
       return membership_.record_with_member_state(node, MemberState::kRemoved, time_ms);
     }
   }
@@ -758,8 +769,8 @@ inline std::optional<ClusterMembership> ClusterChanges::next_membership_record(
 
 // Changes the Raft configuration of a group that this node leads to match the membership record or
 // the shard map. Changes no members while this node's membership record may be stale.
-inline void ClusterChanges::reconcile_configuration(GroupId group, Replica& replica) {
-  if (!membership_.has_seen_all_founders() && !replica.is_placed()) return;
+inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Replica& replica) {
+  if (!membership_.have_all_founders_started() && !replica.is_on_selected_nodes()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
     // Write the initial members to the log, so that they no longer depend on the node's settings.
@@ -771,13 +782,13 @@ inline void ClusterChanges::reconcile_configuration(GroupId group, Replica& repl
   // system group.
   const bool is_leaving =
       membership_.member_state(membership_.self().node_id) == MemberState::kLeaving;
-  if (is_leaving) return transfer_to_remaining_voter(replica);
+  if (is_leaving) return transfer_leadership_away(replica);
   const raft::Raft& system_raft = system_replica().raft();
   const bool up_to_date =
       system_raft.is_current() && system_raft.last_applied() == system_raft.commit_index();
   if (!has_heard_from_system_leader(group, raft)) return;
-  if (up_to_date && replica.is_placed()) return placement_->reconcile_members(replica);
-  if (!up_to_date || (group != kSystemGroup && !is_system_group_reconciled())) return;
+  if (up_to_date && replica.is_on_selected_nodes()) return placement_->reconcile_members(replica);
+  if (!up_to_date || (group != kSystemGroup && !is_system_group_config_current())) return;
   raft::Configuration roles = membership_.desired_configuration();
   if (roles.voters.empty()) return;
   (void)replica.change_members(std::move(roles.voters), std::move(roles.learners));
@@ -786,8 +797,8 @@ inline void ClusterChanges::reconcile_configuration(GroupId group, Replica& repl
 // Returns whether `node` has applied each group's log up to the index that `index_of` returns. The
 // answer is based on the status that `node` reports once a second.
 template <class IndexOf>
-bool ClusterChanges::has_applied_up_to(NodeId node, IndexOf index_of) const {
-  const auto status = other_nodes_.fresh_status(node);
+bool ClusterChangeCoordinator::has_applied_up_to(NodeId node, IndexOf index_of) const {
+  const auto status = other_nodes_.recent_status_of(node);
   if (!status) return false;
   return std::all_of(
       cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(), [&](const auto& entry) {
@@ -801,13 +812,13 @@ bool ClusterChanges::has_applied_up_to(NodeId node, IndexOf index_of) const {
       });
 }
 
-inline void ClusterChanges::answer_pending_requests() {
+inline void ClusterChangeCoordinator::answer_pending_requests() {
   const std::uint64_t now_ms = clock_.now_ms();
   if (!leads_system_group()) {
     pending_joins_.clear();
-    requested_states_.clear();
+    requested_member_states_.clear();
     requested_leaders_.clear();
-    new_backup_time_ms_.reset();
+    backup_time_to_record_ms_.reset();
   }
   std::erase_if(requested_leaders_, [this](const auto& wanted) {
     const GroupInfo& shard = *placement_->shard_map_entry(wanted.first);
@@ -817,29 +828,30 @@ inline void ClusterChanges::answer_pending_requests() {
   });
   std::deque<PendingRequest> still_waiting;
   for (PendingRequest& waiting : std::exchange(pending_requests_, {})) {
-    RequestStage progress = waiting.progress();
+    RequestStage progress = waiting.poll_stage();
     const bool timed_out = now_ms >= waiting.deadline_ms;
     if (progress == RequestStage::kTransferring && timed_out) progress = RequestStage::kGivenUp;
     if (progress == RequestStage::kDone) {
-      waiting.answer({CallStatus::kAccepted});
+      waiting.reply_callback({CallStatus::kAccepted});
     } else if (progress == RequestStage::kGivenUp) {
-      waiting.answer(
+      waiting.reply_callback(
           {CallStatus::kInProgress,
            std::string(
                "it did not become leader in time: check that it is running and has caught up (") +
                (sql_replica_ != nullptr ? "seshat sql status" : "seshat status") +
                "), and that no other transfer is under way"});
     } else if (progress == RequestStage::kRequested && !leads_system_group()) {
-      waiting.answer({CallStatus::kInProgress, "the leader has changed: try again"});
+      waiting.reply_callback({CallStatus::kInProgress, "the leader has changed: try again"});
     } else if (timed_out && progress == RequestStage::kRequested) {
-      forget_requests(waiting.target_node);
-      waiting.answer(
+      drop_requested_changes_for(waiting.target_node);
+      waiting.reply_callback(
           {CallStatus::kInProgress, "no majority has accepted the change yet: try again"});
-    } else if (was_removed_) {
-      waiting.answer(
+    } else if (was_self_removed_) {
+      waiting.reply_callback(
           {CallStatus::kInProgress, "the change continues, but this node has left the cluster"});
     } else if (timed_out) {
-      waiting.answer({CallStatus::kInProgress, in_progress_message(waiting.target_node)});
+      waiting.reply_callback(
+          {CallStatus::kInProgress, describe_unfinished_change(waiting.target_node)});
     } else {
       still_waiting.push_back(std::move(waiting));
     }

@@ -60,9 +60,9 @@ enum class EventKind : std::uint8_t {
   kRequest,
   kReply,
   // Events that only a real cluster emits, not the simulator
-  kCluster,  // the members' addresses and the shards
-  kFigures,  // request rates and latencies, once a second
-  kLeftOut,  // the number of events that the reader has missed
+  kCluster,       // the members' addresses and the shards
+  kRequestStats,  // request rates and latencies, once a second
+  kMissedEvents,  // the number of events that the reader has missed
   // A correctness check has failed
   kViolation,
 };
@@ -114,7 +114,7 @@ class EventLine {
 
   EventLine& add(std::string_view name, std::string_view value) {
     append_field_name(name);
-    append_quoted(text_, value);
+    append_json_string(text_, value);
     return *this;
   }
   EventLine& add(std::string_view name, const char* value) {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/event_writer.hpp - reports what a node's Raft groups do as a stream of events.
 //
-//   raft::Raft ── on_received, on_step, on_sending ──> EventWriter ── lines of JSON ──> EventSink
+//   raft::Raft ── on_message_received, on_step, before_message_sent ──> EventWriter ── lines of JSON ──> EventSink
 //
 // After each step, the writer compares the Raft core's state with the last reported state, and
 // reports the difference: a new role, new log entries, a higher commit index. The core does not
@@ -12,9 +12,9 @@
 //
 // Replica calls the writer through RaftListener. A program that drives raft::Raft itself does this:
 //
-//   writer.on_received(group, message);      // before raft.step(message)
+//   writer.on_message_received(group, message);      // before raft.step(message)
 //   writer.on_step(group, raft);             // after each call that changes `raft`
-//   writer.on_sending(group, message);       // for each of Ready::messages
+//   writer.before_message_sent(group, message);       // for each of Ready::messages
 //
 // Cost:    none, unless a writer is installed as the node's listener.
 // Threads: none inside; one owner makes every call.
@@ -79,7 +79,7 @@ namespace seshat {
 }
 
 // Returns the name of the message's type, such as "RequestVote", "PreVoteReply" or "Heartbeat".
-[[nodiscard]] std::string_view message_name(const raft::Message& message);
+[[nodiscard]] std::string_view message_type_name(const raft::Message& message);
 
 // Returns a hash of a message's contents, sender and receiver. The hash serves as the id that links
 // the message's "sent" and "received" events.
@@ -90,8 +90,8 @@ class EventWriter final : public RaftListener {
  public:
   // One moment, as read from two clocks.
   struct ClockReadings {
-    std::uint64_t us = 0;       // the timestamp for events
-    std::uint64_t raft_ms = 0;  // the time on the Raft core's clock
+    std::uint64_t event_time_us = 0;  // the timestamp for events
+    std::uint64_t raft_ms = 0;        // the time on the Raft core's clock
   };
   using Clock = std::function<ClockReadings()>;
 
@@ -101,31 +101,32 @@ class EventWriter final : public RaftListener {
   }
 
   // Writes the "start" event of a group. Call it when `raft` has just been restored from disk.
-  void on_start(GroupId group, const raft::Raft& raft) {
-    groups_[group] = {};
-    write_state(group, raft, EventKind::kStart);
+  void on_group_started(GroupId group, const raft::Raft& raft) {
+    reported_states_[group] = {};
+    start_reporting_group(group, raft, EventKind::kStart);
   }
   // Writes the full state of a group, for readers that join the stream at this point. The writer
-  // reports only groups that were passed to this function or to on_start().
-  void write_state(GroupId group, const raft::Raft& raft, EventKind kind = EventKind::kState) {
-    groups_[group].id = group;
-    write_full_state(kind, groups_[group], raft);
+  // reports only groups that were passed to this function or to on_group_started().
+  void start_reporting_group(GroupId group, const raft::Raft& raft,
+                             EventKind kind = EventKind::kState) {
+    reported_states_[group].id = group;
+    write_full_state(kind, reported_states_[group], raft);
   }
   // Sets the client request number that is included in later "appended" events. 0 means none.
   void set_client_request_number(std::uint64_t number) { client_request_number_ = number; }
 
   // ---- RaftListener
   void on_step(GroupId group, const raft::Raft& raft) override;
-  void on_received(GroupId group, const raft::Message& message) override;
-  void on_sending(GroupId group, raft::Message& message) override {
-    if (!groups_.contains(group) || !sink_.wants_event(EventKind::kSent)) return;
+  void on_message_received(GroupId group, const raft::Message& message) override;
+  void before_message_sent(GroupId group, raft::Message& message) override {
+    if (!reported_states_.contains(group) || !sink_.wants_event(EventKind::kSent)) return;
     now_ = clock_();
     report_message(EventKind::kSent, group, message);
   }
 
  private:
   // Restarts of the election timer within this time are reported together.
-  static constexpr std::uint64_t kTimerEventIntervalUs = 50'000;
+  static constexpr std::uint64_t kMinTimerEventIntervalUs = 50'000;
 
   struct TermRun {  // consecutive log entries of one term
     Index first;
@@ -146,13 +147,13 @@ class EventWriter final : public RaftListener {
     std::optional<std::string> refusal;  // why the vote is refused; nullopt: it is granted
   };
   // The state of a group as it was last reported in events.
-  struct ReportedGroup {
+  struct ReportedGroupState {
     GroupId id;
     const raft::Raft* raft = nullptr;
     raft::Role role = raft::Role::kFollower;
     Term term;
     NodeId leader;
-    std::vector<TermRun> log;  // the terms of the log's entries, run-length encoded
+    std::vector<TermRun> log_term_runs;  // the terms of the log's entries, run-length encoded
     Index last_index;
     Index durable_index;
     Index commit_index;
@@ -160,15 +161,16 @@ class EventWriter final : public RaftListener {
     Index first_index_on_disk;
     Index configuration_index;
     raft::Configuration members;
-    std::vector<PeerProgress> progress;  // the followers' progress as last reported
-    std::uint64_t lease_until_ms = 0;    // end of the lease on the Raft core's clock
+    std::vector<PeerProgress> reported_peer_progress;  // the followers' progress as last reported
+    std::uint64_t lease_until_ms = 0;                  // end of the lease on the Raft core's clock
     std::uint64_t election_timeout_ms = 0;
     std::uint64_t election_elapsed_ms = 0;
     std::uint64_t timer_reported_at_us = 0;
     bool has_unreported_timer_restart = false;
-    bool is_installing = false;
+    bool is_installing_snapshot = false;
     bool has_lost_leader_connection = false;
-    std::vector<PeerProgress> peers;  // the followers' progress at the last on_step()
+    std::vector<PeerProgress>
+        latest_peer_progress;  // the followers' progress at the last on_step()
     // The message that Raft is about to handle and, for a RequestVote, this node's decision
     const raft::Message* message = nullptr;
     std::optional<VoteDecision> vote;
@@ -181,14 +183,14 @@ class EventWriter final : public RaftListener {
   };
 
   // Starts an event line with the current time, this node, and the group's id and term.
-  [[nodiscard]] EventLine begin_line(EventKind kind, const ReportedGroup& reported) const {
-    return {now_.us, {node_, reported.id, reported.term}, kind};
+  [[nodiscard]] EventLine begin_line(EventKind kind, const ReportedGroupState& reported) const {
+    return {now_.event_time_us, {node_, reported.id, reported.term}, kind};
   }
   void write_line(EventKind kind, EventLine& line, std::string_view paper_section = {}) {
     sink_.write(kind, line.finish(paper_section));
   }
-  void write_full_state(EventKind kind, ReportedGroup& reported, const raft::Raft& raft);
-  static void copy_state(ReportedGroup& reported, const raft::Raft& raft);
+  void write_full_state(EventKind kind, ReportedGroupState& reported, const raft::Raft& raft);
+  static void copy_raft_state(ReportedGroupState& reported, const raft::Raft& raft);
   // Splits the log into ranges of consecutive entries with the same term.
   [[nodiscard]] static std::vector<TermRun> term_runs_of(const raft::Log& log);
   // Returns the replication progress of each follower. The list is empty unless this node leads.
@@ -203,13 +205,13 @@ class EventWriter final : public RaftListener {
 
   // Writes an event for a Raft message that was sent or received.
   void report_message(EventKind kind, GroupId group, const raft::Message& message);
-  void report_role(ReportedGroup& reported, const raft::Raft& raft);
-  [[nodiscard]] RoleChangeReason why_role_changed(const ReportedGroup& reported,
+  void report_role_change(ReportedGroupState& reported, const raft::Raft& raft);
+  [[nodiscard]] RoleChangeReason why_role_changed(const ReportedGroupState& reported,
                                                   const raft::Raft& raft) const;
-  [[nodiscard]] RoleChangeReason why_became_follower(const ReportedGroup& reported,
+  [[nodiscard]] RoleChangeReason why_became_follower(const ReportedGroupState& reported,
                                                      const raft::Raft& raft) const;
   // Writes the event for a granted or refused vote, if one is pending.
-  void report_vote(ReportedGroup& reported) {
+  void report_vote(ReportedGroupState& reported) {
     if (!reported.vote) return;
     const VoteDecision vote = *std::exchange(reported.vote, std::nullopt);
     const EventKind kind = vote.refusal ? EventKind::kVoteRefused : EventKind::kVoteGiven;
@@ -219,20 +221,21 @@ class EventWriter final : public RaftListener {
     write_line(kind, line, vote.pre_vote ? "thesis 9.6" : "5.2");
   }
   // Writes events for the changes to the Raft log since the last report.
-  void report_log_changes(ReportedGroup& reported, const raft::Raft& raft);
+  void report_log_changes(ReportedGroupState& reported, const raft::Raft& raft);
   // Reports that the log entries after `last_index` were removed.
-  void report_truncation(ReportedGroup& reported, Index last_index) {
+  void report_truncation(ReportedGroupState& reported, Index last_index) {
     reported.last_index = last_index;
     reported.durable_index = std::min(reported.durable_index, last_index);
-    while (!reported.log.empty() && reported.log.back().first > last_index) reported.log.pop_back();
+    while (!reported.log_term_runs.empty() && reported.log_term_runs.back().first > last_index)
+      reported.log_term_runs.pop_back();
     EventLine line = this->begin_line(EventKind::kTruncated, reported);
     write_line(EventKind::kTruncated, line.add("from", last_index + 1), "5.3");
   }
-  void report_appended_entries(ReportedGroup& reported, const raft::Log& log);
-  void report_members(ReportedGroup& reported, const raft::Raft& raft);
+  void report_appended_entries(ReportedGroupState& reported, const raft::Log& log);
+  void report_membership_change(ReportedGroupState& reported, const raft::Raft& raft);
   // Writes a "durable", "committed" or "applied" event if `current_index` is above
   // `reported_index`, and then advances `reported_index`.
-  void report_index_advance(EventKind kind, ReportedGroup& reported, Index& reported_index,
+  void report_index_advance(EventKind kind, ReportedGroupState& reported, Index& reported_index,
                             Index current_index) {
     if (current_index <= reported_index) return;
     if (!sink_.wants_event(kind)) return;
@@ -241,12 +244,13 @@ class EventWriter final : public RaftListener {
     write_line(kind, line.add("last", reported_index), kind == EventKind::kDurable ? "" : "5.3");
   }
   // Writes events for the followers' replication progress and snapshot transfers.
-  void report_peers(ReportedGroup& reported, const raft::Raft& raft);
+  void report_peer_progress(ReportedGroupState& reported, const raft::Raft& raft);
   // Writes an event if a snapshot transfer to a follower has begun or failed. `peer` is the
   // follower's new state, which is compared with its previous state in `reported`.
-  void report_snapshot_transfer(const ReportedGroup& reported, const PeerProgress& peer) {
-    const auto before = std::ranges::find(reported.peers, peer.id, &PeerProgress::id);
-    const bool needed = before != reported.peers.end() && before->needs_snapshot;
+  void report_snapshot_transfer(const ReportedGroupState& reported, const PeerProgress& peer) {
+    const auto before =
+        std::ranges::find(reported.latest_peer_progress, peer.id, &PeerProgress::id);
+    const bool needed = before != reported.latest_peer_progress.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
     // The transfer has failed if next_index has not advanced: a successful transfer moves
     // next_index past the snapshot.
@@ -257,7 +261,7 @@ class EventWriter final : public RaftListener {
     write_line(EventKind::kSnapshot, line, "7");
   }
   // Writes an event if the end time of the leader's lease has changed.
-  void report_lease(ReportedGroup& reported, const raft::Raft& raft) {
+  void report_lease_change(ReportedGroupState& reported, const raft::Raft& raft) {
     const std::uint64_t until_ms = raft.has_lease(now_.raft_ms) ? raft.lease_until_ms() : 0;
     const bool has_ended = until_ms <= now_.raft_ms;
     const bool had_ended = reported.lease_until_ms <= now_.raft_ms;
@@ -265,12 +269,12 @@ class EventWriter final : public RaftListener {
     if (!sink_.wants_event(EventKind::kLease)) return;
     reported.lease_until_ms = until_ms;
     EventLine line = this->begin_line(EventKind::kLease, reported);
-    line.add_time("until", has_ended ? 0 : now_.us + (until_ms - now_.raft_ms) * 1000);
+    line.add_time("until", has_ended ? 0 : now_.event_time_us + (until_ms - now_.raft_ms) * 1000);
     write_line(EventKind::kLease, line, "thesis 6.4");
   }
   // Writes an event if the election timer has restarted. While the timeout is unchanged, writes at
-  // most one event per kTimerEventIntervalUs.
-  void report_election_timer(ReportedGroup& reported, const raft::Raft& raft) {
+  // most one event per kMinTimerEventIntervalUs.
+  void report_election_timer(ReportedGroupState& reported, const raft::Raft& raft) {
     const std::uint64_t election_timeout_ms = raft.election_timeout_ms();
     const std::uint64_t election_elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
     const bool is_new = election_timeout_ms != reported.election_timeout_ms;
@@ -278,11 +282,12 @@ class EventWriter final : public RaftListener {
       reported.has_unreported_timer_restart = true;
     reported.election_timeout_ms = election_timeout_ms;
     reported.election_elapsed_ms = election_elapsed_ms;
-    const bool is_due = is_new || now_.us >= reported.timer_reported_at_us + kTimerEventIntervalUs;
+    const bool is_due =
+        is_new || now_.event_time_us >= reported.timer_reported_at_us + kMinTimerEventIntervalUs;
     if (!reported.has_unreported_timer_restart || !is_due || !sink_.wants_event(EventKind::kTimer))
       return;
     reported.has_unreported_timer_restart = false;
-    reported.timer_reported_at_us = now_.us;
+    reported.timer_reported_at_us = now_.event_time_us;
     EventLine line = this->begin_line(EventKind::kTimer, reported);
     write_line(EventKind::kTimer,
                line.add("timeout", election_timeout_ms).add("elapsed", election_elapsed_ms), "5.2");
@@ -292,7 +297,7 @@ class EventWriter final : public RaftListener {
   Clock clock_;
   EventSink& sink_;
   ClockReadings now_;  // the timestamp for the events that are being written
-  std::map<GroupId, ReportedGroup> groups_;
+  std::map<GroupId, ReportedGroupState> reported_states_;
   std::uint64_t client_request_number_ = 0;
 };
 
@@ -302,8 +307,8 @@ class EventWriter final : public RaftListener {
 
 // ---- Messages -----------------------------------------------------------------------------------
 
-inline std::string_view message_name(const raft::Message& message) {
-  struct MessageNamer {
+inline std::string_view message_type_name(const raft::Message& message) {
+  struct MessageTypeNameVisitor {
     std::string_view operator()(const raft::RequestVote& request) const {
       return request.pre_vote ? "PreVote" : "RequestVote";
     }
@@ -321,14 +326,14 @@ inline std::string_view message_name(const raft::Message& message) {
       return "InstallSnapshot";
     }
   };
-  return std::visit(MessageNamer{}, message.body);
+  return std::visit(MessageTypeNameVisitor{}, message.body);
 }
 
 namespace event_detail {
 
 // A visitor that adds the fields of a Raft message to `line`. Each overload returns the section of
 // the Raft paper that explains the message.
-struct AddMessageFields {
+struct MessageFieldWriter {
   EventLine& line;
 
   std::string_view operator()(const raft::RequestVote& request) const {
@@ -367,8 +372,8 @@ struct AddMessageFields {
 
 inline std::string message_id(GroupId group, const raft::Message& message) {
   EventLine line(0, {message.from, group, message.term}, EventKind::kSent);
-  line.add("to", message.to).add("message", message_name(message));
-  std::visit(event_detail::AddMessageFields{line}, message.body);
+  line.add("to", message.to).add("message", message_type_name(message));
+  std::visit(event_detail::MessageFieldWriter{line}, message.body);
   constexpr std::string_view kBase32Digits = "0123456789abcdefghijklmnopqrstuv";
   std::string id;
   for (std::uint64_t rest = fnv1a(line.finish()); id.size() < 8; rest >>= 5)
@@ -376,10 +381,10 @@ inline std::string message_id(GroupId group, const raft::Message& message) {
   return id;
 }
 
-inline void EventWriter::on_received(GroupId group, const raft::Message& message) {
-  const auto found = groups_.find(group);
-  if (found == groups_.end()) return;
-  ReportedGroup& reported = found->second;
+inline void EventWriter::on_message_received(GroupId group, const raft::Message& message) {
+  const auto found = reported_states_.find(group);
+  if (found == reported_states_.end()) return;
+  ReportedGroupState& reported = found->second;
   now_ = clock_();
   if (sink_.wants_event(EventKind::kReceived)) report_message(EventKind::kReceived, group, message);
   reported.message = &message;
@@ -391,12 +396,12 @@ inline void EventWriter::on_received(GroupId group, const raft::Message& message
 
 inline void EventWriter::report_message(EventKind kind, GroupId group,
                                         const raft::Message& message) {
-  EventLine line = this->begin_line(kind, groups_.at(group));
+  EventLine line = this->begin_line(kind, reported_states_.at(group));
   line.add("id", message_id(group, message));
   if (kind == EventKind::kSent) line.add("to", message.to);
   if (kind == EventKind::kReceived) line.add("from", message.from);
-  line.add("message", message_name(message));
-  write_line(kind, line, std::visit(event_detail::AddMessageFields{line}, message.body));
+  line.add("message", message_type_name(message));
+  write_line(kind, line, std::visit(event_detail::MessageFieldWriter{line}, message.body));
 }
 
 // ---- The whole state ----------------------------------------------------------------------------
@@ -457,7 +462,7 @@ std::string number_rows_json(const List& list, NumbersOf numbers_of) {
 
 // Formats each peer's id, next index and match index as JSON.
 template <class Peers>
-std::string progress_json(const Peers& peers) {
+std::string peer_progress_json(const Peers& peers) {
   return number_rows_json(peers, [](const auto& peer) {
     return std::array{peer.id.value, peer.next_index.value, peer.match_index.value};
   });
@@ -484,15 +489,16 @@ inline std::string_view entry_type_name(raft::EntryType type) {
 
 }  // namespace event_detail
 
-inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reported,
+inline void EventWriter::write_full_state(EventKind kind, ReportedGroupState& reported,
                                           const raft::Raft& raft) {
   now_ = clock_();
-  copy_state(reported, raft);
+  copy_raft_state(reported, raft);
   EventLine line = this->begin_line(kind, reported);
   line.add("role", event_name(event_detail::event_kind_of(reported.role)))
       .add("leader", reported.leader);
   line.add("vote", raft.voted_for());
-  line.add_json("log", event_detail::number_rows_json(reported.log, [](const TermRun& run) {
+  line.add_json("log",
+                event_detail::number_rows_json(reported.log_term_runs, [](const TermRun& run) {
                   return std::array{run.first.value, run.term.value};
                 }));
   line.add("last", reported.last_index)
@@ -501,22 +507,22 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroup& reporte
   line.add("applied", reported.applied_index).add("first", reported.first_index_on_disk);
   line.add_json("members",
                 event_detail::members_json(reported.configuration_index, reported.members));
-  line.add_json("progress", event_detail::progress_json(reported.progress));
+  line.add_json("progress", event_detail::peer_progress_json(reported.reported_peer_progress));
   write_line(kind, line);
-  report_lease(reported, raft);
+  report_lease_change(reported, raft);
   report_election_timer(reported, raft);
 }
 
 // Copies the state of `raft` into `reported`. A "state" event does not include the lease and the
 // election timeout. So these two are reset, which gives each an event of its own.
-inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& raft) {
+inline void EventWriter::copy_raft_state(ReportedGroupState& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
   reported.election_timeout_ms = 0;
   reported.raft = &raft;
   reported.role = raft.role();
   reported.term = raft.current_term();
   reported.leader = raft.leader();
-  reported.log = term_runs_of(raft.log());
+  reported.log_term_runs = term_runs_of(raft.log());
   reported.last_index = raft.log().last_index();
   reported.durable_index = raft.durable_index();
   reported.commit_index = raft.commit_index();
@@ -524,19 +530,20 @@ inline void EventWriter::copy_state(ReportedGroup& reported, const raft::Raft& r
   reported.first_index_on_disk = raft.first_index();
   reported.configuration_index = raft.configuration_index();
   reported.members = raft.configuration();
-  reported.progress = peer_progress_of(raft);
-  reported.is_installing = raft.is_installing();
+  reported.reported_peer_progress = peer_progress_of(raft);
+  reported.is_installing_snapshot = raft.is_installing();
 }
 
 // ---- Steps --------------------------------------------------------------------------------------
 
 inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
-  const auto found = groups_.find(group);
-  if (found == groups_.end()) return;
-  ReportedGroup& reported = found->second;
+  const auto found = reported_states_.find(group);
+  if (found == reported_states_.end()) return;
+  ReportedGroupState& reported = found->second;
   now_ = clock_();
   reported.raft = &raft;
-  if (std::exchange(reported.is_installing, raft.is_installing()) && !raft.is_installing()) {
+  if (std::exchange(reported.is_installing_snapshot, raft.is_installing()) &&
+      !raft.is_installing()) {
     EventLine line = this->begin_line(EventKind::kSnapshot, reported);
     write_line(EventKind::kSnapshot, line.add("what", "installed").add("last", raft.last_applied()),
                "7");
@@ -544,22 +551,22 @@ inline void EventWriter::on_step(GroupId group, const raft::Raft& raft) {
     reported.message = nullptr;
     return;
   }
-  report_role(reported, raft);
+  report_role_change(reported, raft);
   report_vote(reported);
   report_log_changes(reported, raft);
-  report_members(reported, raft);
+  report_membership_change(reported, raft);
   report_index_advance(EventKind::kDurable, reported, reported.durable_index, raft.durable_index());
   report_index_advance(EventKind::kCommitted, reported, reported.commit_index, raft.commit_index());
   report_index_advance(EventKind::kApplied, reported, reported.applied_index, raft.last_applied());
-  report_peers(reported, raft);
-  report_lease(reported, raft);
+  report_peer_progress(reported, raft);
+  report_lease_change(reported, raft);
   report_election_timer(reported, raft);
   reported.message = nullptr;
 }
 
 // ---- Roles and votes
 
-inline void EventWriter::report_role(ReportedGroup& reported, const raft::Raft& raft) {
+inline void EventWriter::report_role_change(ReportedGroupState& reported, const raft::Raft& raft) {
   const bool is_unchanged = raft.role() == reported.role && raft.current_term() == reported.term &&
                             raft.leader() == reported.leader;
   if (is_unchanged) return;
@@ -574,8 +581,8 @@ inline void EventWriter::report_role(ReportedGroup& reported, const raft::Raft& 
   write_line(kind, line.add("why", reason.text), reason.paper_section);
 }
 
-inline EventWriter::RoleChangeReason EventWriter::why_role_changed(const ReportedGroup& reported,
-                                                                   const raft::Raft& raft) const {
+inline EventWriter::RoleChangeReason EventWriter::why_role_changed(
+    const ReportedGroupState& reported, const raft::Raft& raft) const {
   const raft::Configuration& members = raft.configuration();
   const bool is_only_voter = !members.is_joint() && members.voters == std::vector{raft.id()};
   const bool got_timeout_now = reported.message != nullptr &&
@@ -598,7 +605,7 @@ inline EventWriter::RoleChangeReason EventWriter::why_role_changed(const Reporte
 }
 
 inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
-    const ReportedGroup& reported, const raft::Raft& raft) const {
+    const ReportedGroupState& reported, const raft::Raft& raft) const {
   const std::string leader = "node " + std::to_string(raft.leader().value);
   if (raft.current_term() > reported.term) {
     if (raft.leader() != NodeId{}) return {leader + " leads a higher term", "5.1"};
@@ -623,12 +630,13 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
 
 // Writes events for compacted, truncated and appended entries. To find a truncation, it compares
 // terms: logs that agree on the term of an entry agree on all entries before it (§5.3).
-inline void EventWriter::report_log_changes(ReportedGroup& reported, const raft::Raft& raft) {
+inline void EventWriter::report_log_changes(ReportedGroupState& reported, const raft::Raft& raft) {
   const raft::Log& log = raft.log();
   if (raft.first_index() > reported.first_index_on_disk) {
     reported.first_index_on_disk = raft.first_index();
-    while (reported.log.size() > 1 && reported.log[1].first <= reported.first_index_on_disk) {
-      reported.log.erase(reported.log.begin());
+    while (reported.log_term_runs.size() > 1 &&
+           reported.log_term_runs[1].first <= reported.first_index_on_disk) {
+      reported.log_term_runs.erase(reported.log_term_runs.begin());
     }
     EventLine line = this->begin_line(EventKind::kCompacted, reported);
     write_line(EventKind::kCompacted, line.add("first", reported.first_index_on_disk), "7");
@@ -637,8 +645,8 @@ inline void EventWriter::report_log_changes(ReportedGroup& reported, const raft:
   if (reported.last_index < log.base_index())
     return write_full_state(EventKind::kState, reported, raft);
   Index last_matching = std::min(reported.last_index, log.last_index());
-  for (auto run = reported.log.rbegin();
-       run != reported.log.rend() && last_matching > log.base_index();) {
+  for (auto run = reported.log_term_runs.rbegin();
+       run != reported.log_term_runs.rend() && last_matching > log.base_index();) {
     if (run->first > last_matching) {
       ++run;
     } else if (run->term != log.term_at(last_matching)) {
@@ -654,7 +662,8 @@ inline void EventWriter::report_log_changes(ReportedGroup& reported, const raft:
 }
 
 // Writes one "appended" event for each run of new entries with the same term and type.
-inline void EventWriter::report_appended_entries(ReportedGroup& reported, const raft::Log& log) {
+inline void EventWriter::report_appended_entries(ReportedGroupState& reported,
+                                                 const raft::Log& log) {
   while (reported.last_index < log.last_index()) {
     const raft::Entry& first = log.at(reported.last_index + 1);
     Index last_index = first.index;
@@ -662,8 +671,8 @@ inline void EventWriter::report_appended_entries(ReportedGroup& reported, const 
            log.at(last_index + 1).type == first.type) {
       ++last_index;
     }
-    if (reported.log.empty() || reported.log.back().term != first.term) {
-      reported.log.push_back({first.index, first.term});
+    if (reported.log_term_runs.empty() || reported.log_term_runs.back().term != first.term) {
+      reported.log_term_runs.push_back({first.index, first.term});
     }
     reported.last_index = last_index;
     EventLine line = this->begin_line(EventKind::kAppended, reported);
@@ -674,7 +683,8 @@ inline void EventWriter::report_appended_entries(ReportedGroup& reported, const 
   }
 }
 
-inline void EventWriter::report_members(ReportedGroup& reported, const raft::Raft& raft) {
+inline void EventWriter::report_membership_change(ReportedGroupState& reported,
+                                                  const raft::Raft& raft) {
   if (raft.configuration_index() == reported.configuration_index &&
       raft.configuration() == reported.members) {
     return;
@@ -691,15 +701,18 @@ inline void EventWriter::report_members(ReportedGroup& reported, const raft::Raf
 
 // Writes events for the followers' progress and for snapshot transfers. A busy sink may skip
 // progress events, but snapshot events are always written.
-inline void EventWriter::report_peers(ReportedGroup& reported, const raft::Raft& raft) {
+inline void EventWriter::report_peer_progress(ReportedGroupState& reported,
+                                              const raft::Raft& raft) {
   std::vector<PeerProgress> peers = peer_progress_of(raft);
   for (const PeerProgress& peer : peers) report_snapshot_transfer(reported, peer);
-  reported.peers = std::move(peers);
-  if (!raft.is_leader()) return reported.progress.clear();
-  if (reported.peers == reported.progress || !sink_.wants_event(EventKind::kProgress)) return;
-  reported.progress = reported.peers;
+  reported.latest_peer_progress = std::move(peers);
+  if (!raft.is_leader()) return reported.reported_peer_progress.clear();
+  if (reported.latest_peer_progress == reported.reported_peer_progress ||
+      !sink_.wants_event(EventKind::kProgress))
+    return;
+  reported.reported_peer_progress = reported.latest_peer_progress;
   EventLine line = this->begin_line(EventKind::kProgress, reported);
-  line.add_json("peers", event_detail::progress_json(reported.progress));
+  line.add_json("peers", event_detail::peer_progress_json(reported.reported_peer_progress));
   write_line(EventKind::kProgress, line, "5.3");
 }
 

@@ -7,18 +7,18 @@
 //   waiter.on_done() <─────── ForwardedReply{id, outcome} ────── replies once it is applied
 //
 //   request_read_index() ──── ForwardedRequest{id, after_id} ──> confirms that it leads (ReadIndex)
-//   waiter.on_readable(), <── ForwardedReply{id, index, time} ── replies with its applied index
+//   waiter.on_read_allowed(), <── ForwardedReply{id, index, time} ── replies with its applied index
 //   once `index` is applied
 //
-//   read_remotely() ───────── RpcRequest{id, body} ────────────> confirms that it leads (ReadIndex)
+//   forward_read_to_leader() ───────── RpcRequest{id, body} ────────────> confirms that it leads (ReadIndex)
 //   waiter.on_done() <─────── RpcReply{id, body} ─────────────── executes the read and replies
 //
-// request_read_index() batches the reads of one loop iteration. read_remotely() is for a node that
+// request_read_index() batches the reads of one loop iteration. forward_read_to_leader() is for a node that
 // has no replica of the group.
 //
 // Guarantees: Requests of one node arrive in order or are lost, and are never sent twice. A leader
 //             accepts only requests that were sent to it in its current term. A write that was sent
-//             but not answered may have been applied; it fails with kUnknown or kTimeout. A write
+//             but not answered may have been applied; it fails with kOutcomeUnknown or kTimeout. A write
 //             that was refused or never sent was not applied. A read sees the earlier writes of its
 //             connection, answered or not.
 // Bounds:     For each group, a node has at most kMaxPendingRequests requests in flight, and about
@@ -26,7 +26,7 @@
 //             Further requests are refused with kBusy. To avoid that, the owner holds back writes
 //             while should_delay_writes() is true.
 //             A leader executes remote reads only as fast as it can send their replies.
-//             While its log is full, a leader queues up to kMaxDelayedBytes of requests, each for
+//             While its log is full, a leader queues up to kMaxDelayedRequestBytes of requests, each for
 //             up to half its timeout. Beyond these limits, it refuses writes with kLogFull.
 // Threads:    the loop.
 // Needs:      cluster/replica.hpp, format/records.hpp. The owner sends the messages (Host).
@@ -53,17 +53,17 @@
 namespace seshat {
 
 // Forwards client requests from a follower to the leader, and serves them on the leader.
-class Forwarding {
+class RequestForwarder {
  public:
   static constexpr std::size_t kMaxPendingRequests = 65536;
   static constexpr std::size_t kMaxPendingSizeBytes = 64U << 20;
   // Limits the size of the requests that wait for room in a log, summed over all groups.
-  static constexpr std::size_t kMaxDelayedBytes = 32U << 20;
+  static constexpr std::size_t kMaxDelayedRequestBytes = 32U << 20;
   // A request's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
   static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
   // How long a follower still waits for replies from the old leader after it has learned of a new
   // leader. A deposed leader still answers the requests that it has received.
-  static constexpr std::uint64_t kOldLeaderTimeoutMs = 500;
+  static constexpr std::uint64_t kOldLeaderReplyTimeoutMs = 500;
 
   // Whether a message was queued for sending to a peer.
   enum class SendResult : std::uint8_t { kQueued, kNotSent, kTooLarge };
@@ -71,25 +71,26 @@ class Forwarding {
   // The services that Forwarding needs from the node that owns it.
   class Host {
    public:
-    virtual SendResult send_forwarded(NodeId to, Forwarded forwarded) = 0;
+    virtual SendResult send_forwarding_message(NodeId to, ForwardedMessage forwarded) = 0;
     // Proposes a forwarded operation, with the same checks as for a local client. Returns its
     // index. If it is refused, calls waiter.on_failed() and returns 0.
-    virtual Index propose_forwarded(GroupId group, const std::string& operation,
-                                    Waiter& waiter) = 0;
+    virtual Index propose_forwarded_write(GroupId group, const std::string& operation,
+                                          Waiter& waiter) = 0;
     // Returns whether this node accepts forwarded requests. Returns false during shutdown.
     [[nodiscard]] virtual bool accepts_forwarded_requests() const = 0;
     // Returns the timestamp that this node, as the group's leader, would put into a new log entry.
-    [[nodiscard]] virtual std::uint64_t leader_time_ms(GroupId group) const = 0;
+    [[nodiscard]] virtual std::uint64_t leader_clock_ms(GroupId group) const = 0;
     // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
-    [[nodiscard]] virtual std::optional<Leadership> remote_leader(GroupId /*group*/) const {
+    [[nodiscard]] virtual std::optional<Leadership> leader_if_no_local_replica(
+        GroupId /*group*/) const {
       return std::nullopt;
     }
     // ---- RPCs (remote reads and backups). A Waiter gets the reply in Outcome::reply.
     virtual SendResult send_rpc(NodeId /*to*/, EncodedMessage&& /*message*/) {
       return SendResult::kNotSent;
     }
-    virtual void serve_rpc(MessageKind /*kind*/, GroupId /*group*/, const std::string& /*body*/,
-                           Waiter& waiter) {
+    virtual void serve_rpc(EncodedMessageKind /*kind*/, GroupId /*group*/,
+                           const std::string& /*body*/, Waiter& waiter) {
       waiter.on_failed(Refusal::kNotLeader);
     }
     // Returns whether the send queue to node `to` has room for another reply to a remote read.
@@ -101,16 +102,17 @@ class Forwarding {
 
   // Creates the forwarder for `replicas`. `timeout_ms` is how long to wait for a reply. `first_id`
   // should be random, so that request ids are not reused after a restart. `listener` may be null.
-  Forwarding(std::map<GroupId, Replica*> replicas, const Clock& clock, std::uint64_t timeout_ms,
-             std::uint64_t first_id, Host& host, RaftListener* listener = nullptr)
+  RequestForwarder(std::map<GroupId, Replica*> replicas, const Clock& clock,
+                   std::uint64_t timeout_ms, std::uint64_t first_id, Host& host,
+                   RaftListener* listener = nullptr)
       : replicas_(std::move(replicas)),
         clock_(clock),
         reply_timeout_ms_(timeout_ms),
         last_request_id_(first_id),
         host_(host),
-        listener_(listener) {}
-  Forwarding(const Forwarding&) = delete;
-  Forwarding& operator=(const Forwarding&) = delete;
+        raft_listener_(listener) {}
+  RequestForwarder(const RequestForwarder&) = delete;
+  RequestForwarder& operator=(const RequestForwarder&) = delete;
 
   // Registers this node's replica of a group.
   void add_replica(Replica& replica) { replicas_[replica.group()] = &replica; }
@@ -120,24 +122,25 @@ class Forwarding {
   // the write is refused, calls waiter.on_failed() and returns 0.
   std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
                               OperationType type = OperationType::kCommand);
-  // Calls waiter.on_readable() when the local replica is current enough for a linearizable read.
+  // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable read.
   // `after_id` is the id from forward_write() of a write that the read must see, or 0.
   void request_read_index(GroupId group, std::uint64_t after_id, Waiter& waiter) {
     const bool follows_write = has_write_in_flight(after_id);
-    ReadBatch& batch = read_batches_[{group, follows_write}];
+    ReadBatch& batch = unsent_read_batches_[{group, follows_write}];
     if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
   // Sends a read to the leader for execution. Remote reads and
   // writes use different queues, so the read is held back until the write `after_id` is answered.
-  void read_remotely(GroupId group, std::uint64_t after_id, std::string body, Waiter& waiter) {
+  void forward_read_to_leader(GroupId group, std::uint64_t after_id, std::string body,
+                              Waiter& waiter) {
     if (in_flight_write_ids_.contains(after_id)) {
       sent_requests_.at(after_id).dependent_reads.emplace_back(std::move(body), &waiter);
       return;
     }
-    const Leadership to = leadership(group);
-    if (to.leader == NodeId{}) return waiter.on_failed(no_leader_refusal(group));
-    start_rpc(to.leader, MessageKind::kRemoteRead, {0, group, body, after_id, to.term},
+    const Leadership to = leadership_of(group);
+    if (to.leader == NodeId{}) return waiter.on_failed(refusal_for_unknown_leader(group));
+    start_rpc(to.leader, EncodedMessageKind::kRemoteRead, {0, group, body, after_id, to.term},
               reply_timeout_ms_, waiter);
   }
   // Sets how long a forwarded request normally waits for the leader's reply.
@@ -149,12 +152,12 @@ class Forwarding {
   }
   void send_backup_request(NodeId node, std::string_view body, std::uint64_t timeout_ms,
                            Waiter& waiter) {
-    start_rpc(node, MessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
+    start_rpc(node, EncodedMessageKind::kBackupRequest, {0, {}, body, 0, {}}, timeout_ms, waiter);
   }
   // Returns the latest clock reading received from the current leader, or 0 if there is none.
-  [[nodiscard]] std::uint64_t last_leader_time_ms(GroupId group) const {
-    const auto found = last_leader_time_ms_.find(group);
-    return found == last_leader_time_ms_.end() ? 0 : found->second;
+  [[nodiscard]] std::uint64_t last_seen_leader_clock_ms(GroupId group) const {
+    const auto found = last_seen_leader_clock_ms_.find(group);
+    return found == last_seen_leader_clock_ms_.end() ? 0 : found->second;
   }
   // Returns whether a write with an id up to `up_to_id` is still unanswered.
   [[nodiscard]] bool has_write_in_flight(std::uint64_t up_to_id) const {
@@ -173,11 +176,11 @@ class Forwarding {
     return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
                                                load->second.size_bytes >= kMaxPendingSizeBytes);
   }
-  [[nodiscard]] bool has_queued_remote_reads() const { return !remote_reads_.empty(); }
+  [[nodiscard]] bool has_queued_remote_reads() const { return !remote_read_queues_.empty(); }
   [[nodiscard]] bool has_delayed_requests() const { return !delayed_requests_.empty(); }
   // Returns the number of this node's requests that have no answer yet.
   [[nodiscard]] std::size_t pending_request_count() const {
-    return sent_requests_.size() + read_batches_.size();
+    return sent_requests_.size() + unsent_read_batches_.size();
   }
 
   // ---- events
@@ -190,9 +193,9 @@ class Forwarding {
     if (found == sent_requests_.end() || found->second.to != from)
       return;  // the request has timed out
     auto request = take_sent_request(found);
-    complete_request(request.mapped(), reply);
+    complete_sent_request(request.mapped(), reply);
     for (auto& [body, reader] : request.mapped().dependent_reads) {
-      read_remotely(request.mapped().group, reply.id, std::move(body), *reader);
+      forward_read_to_leader(request.mapped().group, reply.id, std::move(body), *reader);
     }
   }
   // Handles a request or reply of an RPC.
@@ -200,22 +203,22 @@ class Forwarding {
   // Fails all requests in flight to `peer`. Call it when a stream to or from the peer breaks.
   void on_peer_down(NodeId peer) {
     fail_requests_if([&](const SentRequest& request) { return request.to == peer; },
-                     Refusal::kUnknown);
+                     Refusal::kOutcomeUnknown);
   }
   void on_leadership_changed(GroupId group);
   // Fails the forwarded requests that have timed out.
   void tick();
   // Sends the reads batched in this loop iteration, and executes the remote reads of other nodes.
-  void flush_reads() {
-    for (auto& [key, batch] : std::exchange(read_batches_, {})) {
+  void process_queued_reads() {
+    for (auto& [key, batch] : std::exchange(unsent_read_batches_, {})) {
       send_read_batch(key.first, std::move(batch));
     }
     if (has_queued_remote_reads()) run_remote_reads();
   }
   // Fails all waiting requests. Call it when this node has failed or is stopping.
-  void fail_all_requests(Refusal unsent_read_refusal = Refusal::kStorage) {
-    fail_requests_if([](const SentRequest&) { return true; }, Refusal::kUnknown);
-    for (auto& [key, batch] : std::exchange(read_batches_, {})) {
+  void fail_all_requests(Refusal unsent_read_refusal = Refusal::kDiskFailed) {
+    fail_requests_if([](const SentRequest&) { return true; }, Refusal::kOutcomeUnknown);
+    for (auto& [key, batch] : std::exchange(unsent_read_batches_, {})) {
       for (Waiter* reader : batch.readers) reader->on_failed(unsent_read_refusal);
     }
   }
@@ -245,21 +248,22 @@ class Forwarding {
   };
   // A request from another node. Deleted when it has been answered.
   struct IncomingRequest final : Waiter {
-    IncomingRequest(Forwarding& owner, NodeId from, std::uint64_t id, GroupId group, bool is_read)
+    IncomingRequest(RequestForwarder& owner, NodeId from, std::uint64_t id, GroupId group,
+                    bool is_read)
         : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
     void on_done(const Outcome& outcome) override { owner.reply_to_request(*this, outcome); }
-    void on_readable() override {
-      rpc_kind ? owner.remote_reads_[{from, group}].queue.push_back(this)
+    void on_read_allowed() override {
+      rpc_kind ? owner.remote_read_queues_[{from, group}].queue.push_back(this)
                : owner.reply_with_read_index(*this);
     }
     void on_failed(Refusal refusal) override { owner.reply_to_request(*this, refusal); }
     [[nodiscard]] TraceHandle trace_handle() const override { return trace; }
-    Forwarding& owner;
+    RequestForwarder& owner;
     NodeId from;
     std::uint64_t id;
     GroupId group;
     bool is_read;
-    std::optional<MessageKind> rpc_kind;
+    std::optional<EncodedMessageKind> rpc_kind;
     std::string body;               // the payload of an RPC
     std::uint64_t deadline_ms = 0;  // when the sender of a remote read stops waiting
     bool is_running = false;
@@ -273,7 +277,7 @@ class Forwarding {
     friend auto operator<=>(const IncomingRequestId&, const IncomingRequestId&) = default;
   };
   // The queued and running reads that one other node has forwarded for one group.
-  struct RemoteReads {
+  struct RemoteReadQueue {
     std::deque<IncomingRequest*> queue;
     std::size_t running_count = 0;
   };
@@ -292,29 +296,32 @@ class Forwarding {
     std::size_t count = 0;
     std::size_t size_bytes = 0;
   };
-  using IncomingMap = std::map<IncomingRequestId, std::unique_ptr<IncomingRequest>>;
+  using IncomingRequestMap = std::map<IncomingRequestId, std::unique_ptr<IncomingRequest>>;
 
-  [[nodiscard]] const raft::Raft& raft(GroupId group) const { return replicas_.at(group)->raft(); }
-  [[nodiscard]] Leadership leadership(GroupId group) const {
-    const auto remote = host_.remote_leader(group);
+  [[nodiscard]] const raft::Raft& raft_of(GroupId group) const {
+    return replicas_.at(group)->raft();
+  }
+  [[nodiscard]] Leadership leadership_of(GroupId group) const {
+    const auto remote = host_.leader_if_no_local_replica(group);
     return remote ? *remote : replicas_.at(group)->leadership();
   }
   // Returns whether an overdue request should keep waiting, because its leader is slow but alive.
-  [[nodiscard]] bool awaits_slow_leader(const SentRequest& request, std::uint64_t now_ms) const {
+  [[nodiscard]] bool should_wait_for_slow_leader(const SentRequest& request,
+                                                 std::uint64_t now_ms) const {
     if (request.leader_is_gone || !replicas_.contains(request.group) ||
         now_ms + reply_timeout_ms_ >= request.deadline_ms + slow_leader_timeout_ms_)
       return false;
-    return host_.remote_leader(request.group) ||
-           raft(request.group).election_elapsed_ms(now_ms) < reply_timeout_ms_;
+    return host_.leader_if_no_local_replica(request.group) ||
+           raft_of(request.group).election_elapsed_ms(now_ms) < reply_timeout_ms_;
   }
-  [[nodiscard]] bool has_listener() const {
-    return listener_ != nullptr && listener_->is_listening;
+  [[nodiscard]] bool has_active_listener() const {
+    return raft_listener_ != nullptr && raft_listener_->is_listening;
   }
   // Reports a request event to the listener. `steps` are the trace steps that the leader sent, if
-  // any. Call it only if has_listener().
+  // any. Call it only if has_active_listener().
   void report_request_event(RequestEvent::Kind kind, GroupId group, const Waiter& waiter,
                             const std::vector<TraceStep>* steps = nullptr) const {
-    listener_->on_request({kind, waiter.trace_handle().id, group, 0, steps});
+    raft_listener_->on_request_event({kind, waiter.trace_handle().id, group, 0, steps});
   }
   // Records the leader's reply in the traces of the requests that waited for it.
   void trace_leader_reply(const SentRequest& request, const ForwardedReply& reply) const {
@@ -332,13 +339,15 @@ class Forwarding {
     std::uint32_t lowest_us = 0;
     for (const Waiter* waiter : waiters) {
       const TraceHandle traced = waiter->trace_handle();
-      if (traced) lowest_us = lowest_us == 0 ? traced.min_us : std::min(lowest_us, traced.min_us);
+      if (traced)
+        lowest_us =
+            lowest_us == 0 ? traced.min_duration_us : std::min(lowest_us, traced.min_duration_us);
     }
     return lowest_us;
   }
   // Registers a request to the node `to` as in flight, and sets its deadline.
-  SentRequest& add_sent_request(std::uint64_t id, GroupId group, NodeId to, Term term,
-                                std::size_t size_bytes = 0) {
+  SentRequest& track_sent_request(std::uint64_t id, GroupId group, NodeId to, Term term,
+                                  std::size_t size_bytes = 0) {
     InFlightTotals& load = in_flight_totals_[group];
     load = {load.count + 1, load.size_bytes + size_bytes};
     // A large request gets extra time to cross the network and to be written to two disks.
@@ -348,14 +357,14 @@ class Forwarding {
   }
   // Asks the group's leader for the read index of a batch of reads.
   void send_read_batch(GroupId group, ReadBatch batch);
-  void start_rpc(NodeId to, MessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
+  void start_rpc(NodeId to, EncodedMessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
                  Waiter& waiter);
   // Starts or refuses a request that node `from` has forwarded. `rpc_kind` is set only for RPCs.
-  void serve_request(NodeId from, const ForwardedRequest& request,
-                     std::optional<MessageKind> rpc_kind);
+  void serve_incoming_request(NodeId from, const ForwardedRequest& request,
+                              std::optional<EncodedMessageKind> rpc_kind);
   // Executes the queued reads of nodes that have no replica.
   void run_remote_reads();
-  void complete_request(SentRequest& request, ForwardedReply& reply);
+  void complete_sent_request(SentRequest& request, ForwardedReply& reply);
   // Fails the waiters of `request`: a write with `write_refusal`, reads with `read_refusal`. An RPC
   // counts as a read, unless `write_refusal` is kReplyTooLarge or kRetry.
   static void fail_waiters(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
@@ -366,10 +375,10 @@ class Forwarding {
     for (Waiter* reader : request.readers) reader->on_failed(read_refusal);
   }
   // Returns why a request is refused while `group` has no known leader.
-  [[nodiscard]] Refusal no_leader_refusal(GroupId group) const {
+  [[nodiscard]] Refusal refusal_for_unknown_leader(GroupId group) const {
     // A backup request belongs to no Raft group, so there may be no replica for `group`.
     if (!replicas_.contains(group)) return Refusal::kNotLeader;
-    return leadership(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
+    return leadership_of(group).lacks_quorum ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   template <class Predicate>
   void fail_requests_if(Predicate matches, Refusal write_refusal);
@@ -392,14 +401,15 @@ class Forwarding {
     }
     return {};
   }
-  SendResult send_reply(NodeId to, std::optional<MessageKind> rpc_kind, ForwardedReply reply) {
-    if (!rpc_kind) return host_.send_forwarded(to, std::move(reply));
+  SendResult send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind,
+                        ForwardedReply reply) {
+    if (!rpc_kind) return host_.send_forwarding_message(to, std::move(reply));
     return host_.send_rpc(
-        to, {rpc_kind == MessageKind::kRemoteRead ? MessageKind::kRemoteReply
-                                                  : MessageKind::kBackupReply,
+        to, {rpc_kind == EncodedMessageKind::kRemoteRead ? EncodedMessageKind::kRemoteReply
+                                                         : EncodedMessageKind::kBackupReply,
              protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
   }
-  void send_refusal(NodeId to, std::optional<MessageKind> rpc_kind, std::uint64_t id,
+  void send_refusal(NodeId to, std::optional<EncodedMessageKind> rpc_kind, std::uint64_t id,
                     Refusal refusal) {
     (void)send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
   }
@@ -426,16 +436,17 @@ class Forwarding {
     ForwardedReply reply;
     reply.index = replica.raft().last_applied();
     replica.send_commit_index(incoming.from);
-    reply.time_ms = host_.leader_time_ms(incoming.group);
+    reply.time_ms = host_.leader_clock_ms(incoming.group);
     finish_incoming_request(incoming, std::move(reply));
   }
   // Sends `reply` and deletes `incoming`. If the reply is lost, the requesting node times out.
   void finish_incoming_request(IncomingRequest& incoming, ForwardedReply reply) {
     const IncomingRequestId key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
-      reply.steps = listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
-    const std::optional<MessageKind> rpc_kind = incoming.rpc_kind;
-    if (incoming.is_running) --remote_reads_[{key.from, key.group}].running_count;
+      reply.steps =
+          raft_listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
+    const std::optional<EncodedMessageKind> rpc_kind = incoming.rpc_kind;
+    if (incoming.is_running) --remote_read_queues_[{key.from, key.group}].running_count;
     (incoming.is_read ? incoming_reads_ : incoming_writes_).erase(key);  // this deletes `incoming`
     --incoming_request_counts_[{key.from, key.group}];
     reply.id = key.id;
@@ -449,26 +460,26 @@ class Forwarding {
   std::uint64_t slow_leader_timeout_ms_ = 0;
   std::uint64_t last_request_id_;
   Host& host_;
-  RaftListener* const listener_;
+  RaftListener* const raft_listener_;
 
   // This node's requests in flight, by id. Ids increase in the order of sending.
   SentRequestMap sent_requests_;
   std::set<std::uint64_t> in_flight_write_ids_;  // ids of the writes in sent_requests_
   std::map<GroupId, InFlightTotals> in_flight_totals_;
   // Unsent reads, by group and by whether they follow an unanswered write.
-  std::map<std::pair<GroupId, bool>, ReadBatch> read_batches_;
+  std::map<std::pair<GroupId, bool>, ReadBatch> unsent_read_batches_;
   // The latest clock reading received from each group's current leader.
-  std::map<GroupId, std::uint64_t> last_leader_time_ms_;
+  std::map<GroupId, std::uint64_t> last_seen_leader_clock_ms_;
   std::map<GroupId, Index> last_answered_write_index_;
 
   // The unanswered writes and reads that other nodes have forwarded to this node.
-  IncomingMap incoming_writes_;
-  IncomingMap incoming_reads_;
+  IncomingRequestMap incoming_writes_;
+  IncomingRequestMap incoming_reads_;
   std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_request_counts_;
-  std::map<std::pair<NodeId, GroupId>, RemoteReads> remote_reads_;
+  std::map<std::pair<NodeId, GroupId>, RemoteReadQueue> remote_read_queues_;
   // Requests that wait for room in the log; empty queues are erased.
   std::map<GroupId, std::deque<DelayedRequest>> delayed_requests_;
-  std::size_t delayed_bytes_ = 0;
+  std::size_t delayed_request_bytes_ = 0;
 };
 
 // =================================================================================================
@@ -477,22 +488,22 @@ class Forwarding {
 
 // ---- The follower -------------------------------------------------------------------------------
 
-inline std::uint64_t Forwarding::forward_write(GroupId group, std::string operation, Waiter& waiter,
-                                               OperationType type) {
-  const auto [to, term, lacks_quorum] = leadership(group);
+inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string operation,
+                                                     Waiter& waiter, OperationType type) {
+  const auto [to, term, lacks_quorum] = leadership_of(group);
   const std::size_t size_bytes = operation.size();
   const auto refuse = [&](Refusal refusal) {
     waiter.on_failed(refusal);
     return std::uint64_t{0};
   };
-  if (to == NodeId{}) return refuse(no_leader_refusal(group));
+  if (to == NodeId{}) return refuse(refusal_for_unknown_leader(group));
   const InFlightTotals& load = in_flight_totals_[group];
   if (load.count >= kMaxPendingRequests || load.size_bytes >= kMaxPendingSizeBytes)
     return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
-  if (has_listener()) request.steps_from_us = lowest_trace_threshold_us({&waiter});
-  switch (host_.send_forwarded(to, std::move(request))) {
+  if (has_active_listener()) request.steps_from_us = lowest_trace_threshold_us({&waiter});
+  switch (host_.send_forwarding_message(to, std::move(request))) {
     case SendResult::kNotSent:
       return refuse(Refusal::kNotLeader);
     case SendResult::kTooLarge:
@@ -500,43 +511,44 @@ inline std::uint64_t Forwarding::forward_write(GroupId group, std::string operat
     case SendResult::kQueued:
       break;
   }
-  if (has_listener()) report_request_event(RequestEvent::Kind::kForward, group, waiter);
+  if (has_active_listener()) report_request_event(RequestEvent::Kind::kForward, group, waiter);
   in_flight_write_ids_.insert(id);
-  SentRequest& sent = add_sent_request(id, group, to, term, size_bytes);
+  SentRequest& sent = track_sent_request(id, group, to, term, size_bytes);
   sent.waiter = &waiter;
   sent.type = type;
   return id;
 }
 
-inline void Forwarding::send_read_batch(GroupId group, ReadBatch batch) {
+inline void RequestForwarder::send_read_batch(GroupId group, ReadBatch batch) {
   const auto refuse = [&](Refusal refusal) {
     for (Waiter* reader : batch.readers) reader->on_failed(refusal);
   };
-  if (raft(group).is_leader()) {  // this node became the leader after the reads were queued
-    for (Waiter* reader : batch.readers) replicas_.at(group)->read({}, *reader);
+  if (raft_of(group).is_leader()) {  // this node became the leader after the reads were queued
+    for (Waiter* reader : batch.readers) replicas_.at(group)->start_linearizable_read({}, *reader);
     return;
   }
   // This node's replica may have moved away after the reads were queued.
-  if (host_.remote_leader(group)) return refuse(Refusal::kNotLeader);
-  const NodeId to = raft(group).leader();
-  if (to == NodeId{}) return refuse(no_leader_refusal(group));
+  if (host_.leader_if_no_local_replica(group)) return refuse(Refusal::kNotLeader);
+  const NodeId to = raft_of(group).leader();
+  if (to == NodeId{}) return refuse(refusal_for_unknown_leader(group));
   if (in_flight_totals_[group].count >= kMaxPendingRequests) return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
-  ForwardedRequest request{id, group, {}, batch.after_id, raft(group).current_term()};
-  if (has_listener()) request.steps_from_us = lowest_trace_threshold_us(batch.readers);
-  if (host_.send_forwarded(to, std::move(request)) != SendResult::kQueued) {
+  ForwardedRequest request{id, group, {}, batch.after_id, raft_of(group).current_term()};
+  if (has_active_listener()) request.steps_from_us = lowest_trace_threshold_us(batch.readers);
+  if (host_.send_forwarding_message(to, std::move(request)) != SendResult::kQueued) {
     return refuse(Refusal::kNotLeader);
   }
-  if (has_listener()) {
+  if (has_active_listener()) {
     for (const Waiter* reader : batch.readers) {
       report_request_event(RequestEvent::Kind::kRequestReadIndex, group, *reader);
     }
   }
-  add_sent_request(id, group, to, raft(group).current_term()).readers = std::move(batch.readers);
+  track_sent_request(id, group, to, raft_of(group).current_term()).readers =
+      std::move(batch.readers);
 }
 
-inline void Forwarding::start_rpc(NodeId to, MessageKind kind, RpcRequest request,
-                                  std::uint64_t timeout_ms, Waiter& waiter) {
+inline void RequestForwarder::start_rpc(NodeId to, EncodedMessageKind kind, RpcRequest request,
+                                        std::uint64_t timeout_ms, Waiter& waiter) {
   if (in_flight_totals_[request.group].count >= kMaxPendingRequests)
     return waiter.on_failed(Refusal::kBusy);
   request.id = ++last_request_id_;
@@ -544,18 +556,19 @@ inline void Forwarding::start_rpc(NodeId to, MessageKind kind, RpcRequest reques
       host_.send_rpc(to, {kind, protobuf::encode<proto::RpcRequest>(request)});
   if (result == SendResult::kTooLarge) return waiter.on_failed(Refusal::kRequestTooLarge);
   if (result == SendResult::kNotSent) return waiter.on_failed(Refusal::kNotLeader);
-  SentRequest& sent = add_sent_request(request.id, request.group, to, request.term);
+  SentRequest& sent = track_sent_request(request.id, request.group, to, request.term);
   sent.deadline_ms = clock_.now_ms() + timeout_ms;
   sent.is_rpc = true;
   sent.waiter = &waiter;
 }
 
-inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
-  if (message.kind == MessageKind::kRemoteRead || message.kind == MessageKind::kBackupRequest) {
+inline void RequestForwarder::receive(NodeId from, const EncodedMessage& message) {
+  if (message.kind == EncodedMessageKind::kRemoteRead ||
+      message.kind == EncodedMessageKind::kBackupRequest) {
     RpcRequest rpc;
     if (!protobuf::decode<proto::RpcRequest>(message.bytes, rpc)) return;
-    return serve_request(from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term},
-                         message.kind);
+    return serve_incoming_request(
+        from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term}, message.kind);
   }
   RpcReply rpc;
   if (!protobuf::decode<proto::RpcReply>(message.bytes, rpc)) return;
@@ -564,17 +577,18 @@ inline void Forwarding::receive(NodeId from, const EncodedMessage& message) {
               .id = rpc.id, .refusal = rpc.refusal, .index = {}, .reply = std::string(rpc.body)});
 }
 
-inline void Forwarding::complete_request(SentRequest& request, ForwardedReply& reply) {
-  if (has_listener()) trace_leader_reply(request, reply);
+inline void RequestForwarder::complete_sent_request(SentRequest& request, ForwardedReply& reply) {
+  if (has_active_listener()) trace_leader_reply(request, reply);
   if (reply.refusal != 0) {
     // A newer node may send a refusal code that this version does not know.
     const bool is_known = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRetry);
-    const Refusal refusal = is_known ? static_cast<Refusal>(reply.refusal) : Refusal::kUnknown;
-    return fail_waiters(request, refusal, no_leader_refusal(request.group));
+    const Refusal refusal =
+        is_known ? static_cast<Refusal>(reply.refusal) : Refusal::kOutcomeUnknown;
+    return fail_waiters(request, refusal, refusal_for_unknown_leader(request.group));
   }
   if (request.waiter != nullptr) {
     if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kRetry)) {
-      return request.waiter->on_failed(Refusal::kUnknown);
+      return request.waiter->on_failed(Refusal::kOutcomeUnknown);
     }
     Index& answered = last_answered_write_index_[request.group];
     answered = std::max(answered, reply.index);
@@ -583,29 +597,30 @@ inline void Forwarding::complete_request(SentRequest& request, ForwardedReply& r
     decode_integer_or_detail(outcome, reply.integer, request.type);
     return request.waiter->on_done(outcome);
   }
-  if (host_.remote_leader(request.group))
-    return fail_waiters(request, Refusal::kUnknown, Refusal::kNotLeader);
-  if (request.term == raft(request.group).current_term()) {
-    std::uint64_t& latest_ms = last_leader_time_ms_[request.group];
+  if (host_.leader_if_no_local_replica(request.group))
+    return fail_waiters(request, Refusal::kOutcomeUnknown, Refusal::kNotLeader);
+  if (request.term == raft_of(request.group).current_term()) {
+    std::uint64_t& latest_ms = last_seen_leader_clock_ms_[request.group];
     latest_ms = std::max(latest_ms, reply.time_ms);
   }
   for (Waiter* reader : request.readers)
-    replicas_.at(request.group)->read_when_applied(reply.index, *reader);
+    replicas_.at(request.group)->notify_reader_when_applied(reply.index, *reader);
 }
 
 // Fails the requests in flight for which `matches` is true. Writes fail with `write_refusal`; reads
 // fail with a timeout or a no-leader error. New requests that a waiter sends from its on_failed()
 // callback are not affected.
 template <class Predicate>
-void Forwarding::fail_requests_if(Predicate matches, Refusal write_refusal) {
+void RequestForwarder::fail_requests_if(Predicate matches, Refusal write_refusal) {
   const std::uint64_t last = last_request_id_;
   for (auto at = sent_requests_.begin(); at != sent_requests_.end() && at->first <= last;) {
     const std::uint64_t id = at->first;
     if (matches(at->second)) {
       auto request = take_sent_request(at);
       const bool too_late = write_refusal == Refusal::kTimeout;
-      fail_waiters(request.mapped(), write_refusal,
-                   too_late ? Refusal::kTimeout : no_leader_refusal(request.mapped().group));
+      fail_waiters(
+          request.mapped(), write_refusal,
+          too_late ? Refusal::kTimeout : refusal_for_unknown_leader(request.mapped().group));
       for (const auto& read : request.mapped().dependent_reads)
         read.second->on_failed(Refusal::kNotLeader);
     }
@@ -615,12 +630,12 @@ void Forwarding::fail_requests_if(Predicate matches, Refusal write_refusal) {
 
 // Forgets the old leader's clock reading, and shortens the deadlines of requests to the old leader.
 // Deadlines do not change until the election ends, because the old leader may be elected again.
-inline void Forwarding::on_leadership_changed(GroupId group) {
+inline void RequestForwarder::on_leadership_changed(GroupId group) {
   if (!replicas_.contains(group)) return;
-  last_leader_time_ms_.erase(group);
-  const auto [leader, term, lacks_quorum] = leadership(group);
+  last_seen_leader_clock_ms_.erase(group);
+  const auto [leader, term, lacks_quorum] = leadership_of(group);
   if (leader == NodeId{}) return;
-  const std::uint64_t deadline_ms = clock_.now_ms() + kOldLeaderTimeoutMs;
+  const std::uint64_t deadline_ms = clock_.now_ms() + kOldLeaderReplyTimeoutMs;
   for (auto& [id, request] : sent_requests_) {
     const bool is_awaited = request.to == leader && request.term == term;
     if (request.group != group || is_awaited || request.leader_is_gone) continue;
@@ -629,15 +644,15 @@ inline void Forwarding::on_leadership_changed(GroupId group) {
   }
 }
 
-inline void Forwarding::tick() {
+inline void RequestForwarder::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   const auto is_overdue = [&](bool leader_is_gone) {
     return [this, now_ms, leader_is_gone](const SentRequest& request) {
       return request.leader_is_gone == leader_is_gone && request.deadline_ms <= now_ms &&
-             !awaits_slow_leader(request, now_ms);
+             !should_wait_for_slow_leader(request, now_ms);
     };
   };
-  fail_requests_if(is_overdue(true), Refusal::kUnknown);
+  fail_requests_if(is_overdue(true), Refusal::kOutcomeUnknown);
   fail_requests_if(is_overdue(false), Refusal::kTimeout);
 }
 
@@ -645,39 +660,39 @@ inline void Forwarding::tick() {
 
 // Serves a forwarded request, or queues it while the log is full. A read that must see an earlier
 // write uses the same queue, so that it can't overtake the write.
-inline void Forwarding::receive(NodeId from, const ForwardedRequest& request) {
+inline void RequestForwarder::receive(NodeId from, const ForwardedRequest& request) {
   const bool is_ordered = !request.operation.empty() || request.after_id != 0;
-  const bool is_full = replicas_.contains(request.group) && raft(request.group).log_is_full();
+  const bool is_full = replicas_.contains(request.group) && raft_of(request.group).log_is_full();
   if (!is_ordered || (!is_full && !delayed_requests_.contains(request.group)))
-    return serve_request(from, request, std::nullopt);
+    return serve_incoming_request(from, request, std::nullopt);
   std::deque<DelayedRequest>& queue = delayed_requests_[request.group];
   queue.push_back({from, request, clock_.now_ms() + reply_timeout_ms_ / 2});
-  delayed_bytes_ += queue.back().size_bytes();
+  delayed_request_bytes_ += queue.back().size_bytes();
 }
 
-inline void Forwarding::serve_delayed_requests() {
+inline void RequestForwarder::serve_delayed_requests() {
   for (auto& [group, queue] : delayed_requests_) {
     for (; !queue.empty(); queue.pop_front()) {
       const DelayedRequest& next = queue.front();
       const bool may_wait = clock_.now_ms() < next.deadline_ms &&
-                            delayed_bytes_ <= kMaxDelayedBytes &&
+                            delayed_request_bytes_ <= kMaxDelayedRequestBytes &&
                             host_.accepts_forwarded_requests();
-      if (may_wait && raft(group).log_is_full()) break;
-      delayed_bytes_ -= next.size_bytes();
-      serve_request(next.from, next.request, std::nullopt);
+      if (may_wait && raft_of(group).log_is_full()) break;
+      delayed_request_bytes_ -= next.size_bytes();
+      serve_incoming_request(next.from, next.request, std::nullopt);
     }
   }
   std::erase_if(delayed_requests_, [](const auto& each) { return each.second.empty(); });
 }
 
-inline void Forwarding::serve_request(NodeId from, const ForwardedRequest& request,
-                                      std::optional<MessageKind> rpc_kind) {
+inline void RequestForwarder::serve_incoming_request(NodeId from, const ForwardedRequest& request,
+                                                     std::optional<EncodedMessageKind> rpc_kind) {
   const IncomingRequestId key{from, request.group, request.id};
   const bool is_read = request.operation.empty() || rpc_kind;
-  const bool is_for_any_node = rpc_kind == MessageKind::kBackupRequest;
-  IncomingMap& all = is_read ? incoming_reads_ : incoming_writes_;
+  const bool is_for_any_node = rpc_kind == EncodedMessageKind::kBackupRequest;
+  IncomingRequestMap& all = is_read ? incoming_reads_ : incoming_writes_;
   const bool is_in_term =
-      replicas_.contains(request.group) && request.term == raft(request.group).current_term();
+      replicas_.contains(request.group) && request.term == raft_of(request.group).current_term();
   const bool can_serve =
       (is_in_term || is_for_any_node) && host_.accepts_forwarded_requests() && !all.contains(key);
   if (!can_serve) return send_refusal(from, rpc_kind, request.id, Refusal::kNotLeader);
@@ -686,11 +701,11 @@ inline void Forwarding::serve_request(NodeId from, const ForwardedRequest& reque
   ++count;
   IncomingRequest& incoming = *(all[key] = std::make_unique<IncomingRequest>(
                                     *this, from, request.id, request.group, is_read));
-  if (request.steps_from_us != 0 && listener_ != nullptr) {
-    incoming.trace = listener_->begin_forwarded_trace(request.steps_from_us);
+  if (request.steps_from_us != 0 && raft_listener_ != nullptr) {
+    incoming.trace = raft_listener_->begin_forwarded_trace(request.steps_from_us);
   }
   if (!is_read) {
-    const Index index = host_.propose_forwarded(request.group, request.operation, incoming);
+    const Index index = host_.propose_forwarded_write(request.group, request.operation, incoming);
     const auto pending = incoming_writes_.find(key);  // not found if the write was already answered
     if (pending != incoming_writes_.end()) pending->second->index = index;
     return;
@@ -704,15 +719,15 @@ inline void Forwarding::serve_request(NodeId from, const ForwardedRequest& reque
   const Index after = request.after_id == 0
                           ? Index{}
                           : last_incoming_write_index({from, request.group, request.after_id});
-  if (replica.can_read_now(after)) return incoming.on_readable();
-  replica.read(after, incoming);
+  if (replica.can_read_now(after)) return incoming.on_read_allowed();
+  replica.start_linearizable_read(after, incoming);
 }
 
 // Executes queued remote reads, a few at a time and only while their replies can be sent. A reply
 // may be a million times as large as its request, so unsent replies could otherwise exhaust memory.
-inline void Forwarding::run_remote_reads() {
+inline void RequestForwarder::run_remote_reads() {
   constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
-  for (auto& [key, reads] : remote_reads_) {
+  for (auto& [key, reads] : remote_read_queues_) {
     while (!reads.queue.empty() && reads.running_count < kMaxRunningReads &&
            host_.has_room_for_reply(key.first)) {
       IncomingRequest& incoming = *reads.queue.front();
@@ -721,11 +736,11 @@ inline void Forwarding::run_remote_reads() {
       ++reads.running_count;
       clock_.now_ms() > incoming.deadline_ms
           ? incoming.on_failed(Refusal::kTimeout)
-          : host_.serve_rpc(MessageKind::kRemoteRead, incoming.group,
+          : host_.serve_rpc(EncodedMessageKind::kRemoteRead, incoming.group,
                             std::exchange(incoming.body, {}), incoming);
     }
   }
-  std::erase_if(remote_reads_, [](const auto& each) {
+  std::erase_if(remote_read_queues_, [](const auto& each) {
     return each.second.queue.empty() && each.second.running_count == 0;
   });
 }

@@ -3,7 +3,7 @@
 // one.
 //
 //   first start    settings ──────────> Origin, written to disk before the node opens a port
-//   later starts   Origin + settings ─> resolve_origin(): the same Origin, a warning, or an error
+//   later starts   Origin + settings ─> reconcile_origin_with_settings(): the same Origin, a warning, or an error
 //
 // A node may be restarted with different settings: a founder without cluster.initial_members, or a
 // joining node without cluster.join_addr. Without the stored Origin, such a node would create a
@@ -43,7 +43,7 @@ struct FoundingSettings {
   // Whether a node without data decides by itself to create a cluster or to join one.
   bool auto_join = false;
 };
-[[nodiscard]] inline FoundingSettings founding_settings(const Config& config) {
+[[nodiscard]] inline FoundingSettings make_founding_settings(const Config& config) {
   FoundingSettings settings;
   settings.id = NodeId{config.node.id};
   settings.addr = config.node.advertise_addr;
@@ -58,25 +58,25 @@ struct FoundingSettings {
 
 // What the data directory records about the node's earlier runs.
 struct StoredFoundingState {
-  Origin origin;                            // how the node was first started
-  std::string cluster_id;                   // empty: not in a cluster yet
-  std::optional<ClusterMembership> record;  // the system group's membership record
-  bool is_empty = true;                     // the node has no log and no vote
-  std::size_t shards = 1;                   // the cluster's initial shard count; 0: unknown
+  NodeOrigin origin;                                   // how the node was first started
+  std::string cluster_id;                              // empty: not in a cluster yet
+  std::optional<ClusterMembership> membership_record;  // the system group's membership record
+  bool is_empty = true;                                // the node has no log and no vote
+  std::size_t shards = 1;  // the cluster's initial shard count; 0: unknown
 
-  [[nodiscard]] bool has_cluster() const { return !cluster_id.empty() || record; }
+  [[nodiscard]] bool belongs_to_cluster() const { return !cluster_id.empty() || membership_record; }
 };
 
-// The result of resolve_origin().
-struct ResolvedOrigin {
-  Origin origin;
+// The result of reconcile_origin_with_settings().
+struct ReconciledOrigin {
+  NodeOrigin origin;
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
 // Returns a hash of the founding settings. Nodes compare their hashes until their cluster has an
 // id. The hash is FNV-1a over "id=addr," for each founder, then over `shards` if that exceeds 1.
-[[nodiscard]] inline std::uint64_t founders_hash(const std::map<NodeId, std::string>& founders,
-                                                 std::uint32_t shards) {
+[[nodiscard]] inline std::uint64_t hash_founding_settings(
+    const std::map<NodeId, std::string>& founders, std::uint32_t shards) {
   std::uint64_t hash = kFnv1aOffsetBasis;
   for (const auto& [id, addr] : founders)
     hash = fnv1a(std::to_string(id.value) + "=" + addr + ",", hash);
@@ -85,7 +85,7 @@ struct ResolvedOrigin {
 
 // Returns the Origin for a new data directory: whether the node founds a cluster or joins one. With
 // auto_join, a node counts as joining until it becomes a founder.
-[[nodiscard]] inline Origin origin_from_settings(const FoundingSettings& settings) {
+[[nodiscard]] inline NodeOrigin origin_from_settings(const FoundingSettings& settings) {
   if (settings.auto_join) return {{}, settings.initial_members.begin()->second};
   if (!settings.join_addr.empty()) return {{}, settings.join_addr};
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
@@ -93,8 +93,8 @@ struct ResolvedOrigin {
 }
 // Returns how a restarted node was first started (its Origin), with its addresses updated from
 // `settings`. Contradictory settings cause an error, or a warning if the node is in a cluster.
-[[nodiscard]] Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
-                                                    const FoundingSettings& settings);
+[[nodiscard]] Result<ReconciledOrigin> reconcile_origin_with_settings(
+    const StoredFoundingState& stored, const FoundingSettings& settings);
 
 namespace founding_detail {
 
@@ -109,7 +109,7 @@ inline std::string to_text(const Founders& founders) {
   return text;
 }
 
-inline std::string to_text(const Origin& origin) {
+inline std::string to_text(const NodeOrigin& origin) {
   if (origin.has_join_address()) return "it was started to join the cluster of " + origin.join_addr;
   if (origin.founders.size() == 1) return "it was started as the only member of a cluster";
   return "it was started with cluster.initial_members " + to_text(origin.founders);
@@ -117,7 +117,8 @@ inline std::string to_text(const Origin& origin) {
 
 // Returns whether `settings` contradict how the node was first started. The only member of a
 // cluster may change its address, because no other node connects to it.
-inline bool contradicts_origin(const Origin& origin, const FoundingSettings& settings) {
+inline bool settings_contradict_first_start(const NodeOrigin& origin,
+                                            const FoundingSettings& settings) {
   if (!settings.join_addr.empty()) return !origin.has_join_address();
   if (settings.initial_members.empty()) return false;
   if (origin.has_join_address()) return true;
@@ -126,8 +127,8 @@ inline bool contradicts_origin(const Origin& origin, const FoundingSettings& set
 }
 
 // Returns the error for cluster settings that contradict how this node was first started.
-inline Error contradiction_error(const StoredFoundingState& stored,
-                                 const FoundingSettings& settings) {
+inline Error conflicting_settings_error(const StoredFoundingState& stored,
+                                        const FoundingSettings& settings) {
   const std::string key =
       settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr";
   const std::string now =
@@ -145,7 +146,8 @@ inline Error contradiction_error(const StoredFoundingState& stored,
   return Error{std::move(what)};
 }
 
-inline std::string ignored_setting_warning(const Origin& origin, const FoundingSettings& settings) {
+inline std::string ignored_setting_warning(const NodeOrigin& origin,
+                                           const FoundingSettings& settings) {
   return std::string(settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr") +
          " is ignored, because this node already belongs to a cluster: " + to_text(origin) +
          ". You can remove the setting: it counts only with an empty data directory "
@@ -155,7 +157,7 @@ inline std::string ignored_setting_warning(const Origin& origin, const FoundingS
 inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
                                              const FoundingSettings& settings) {
   const std::string setting = "cluster.shards = " + std::to_string(settings.shards);
-  if (stored.has_cluster()) {
+  if (stored.belongs_to_cluster()) {
     return setting + " is ignored, because this cluster was founded with " +
            format_shard_count(stored.shards) + ". To change that, use seshat reshard";
   }
@@ -166,13 +168,13 @@ inline std::string shard_count_mismatch_text(const StoredFoundingState& stored,
 
 }  // namespace founding_detail
 
-inline Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
-                                             const FoundingSettings& settings) {
-  if (!stored.origin.is_recorded()) return Error{std::string(kDataTooOldError)};
-  ResolvedOrigin resolved{stored.origin, {}};
+inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredFoundingState& stored,
+                                                               const FoundingSettings& settings) {
+  if (!stored.origin.has_founded_or_joined()) return Error{std::string(kDataTooOldError)};
+  ReconciledOrigin resolved{stored.origin, {}};
   if (settings.shards != 1 && stored.shards != 0 && settings.shards != stored.shards) {
     const std::string problem = founding_detail::shard_count_mismatch_text(stored, settings);
-    if (!stored.has_cluster()) return Error{problem};
+    if (!stored.belongs_to_cluster()) return Error{problem};
     resolved.warning = problem;
   }
   if (settings.auto_join && stored.origin.founders.size() == 1 &&
@@ -184,13 +186,15 @@ inline Result<ResolvedOrigin> resolve_origin(const StoredFoundingState& stored,
         std::to_string(settings.id.value) + " to that list on ALL nodes, before you start them"};
   }
   const bool accepts_any_list =
-      settings.auto_join && (stored.origin.has_join_address() || stored.has_cluster());
-  if (!accepts_any_list && founding_detail::contradicts_origin(stored.origin, settings)) {
-    if (!stored.has_cluster()) return founding_detail::contradiction_error(stored, settings);
+      settings.auto_join && (stored.origin.has_join_address() || stored.belongs_to_cluster());
+  if (!accepts_any_list &&
+      founding_detail::settings_contradict_first_start(stored.origin, settings)) {
+    if (!stored.belongs_to_cluster())
+      return founding_detail::conflicting_settings_error(stored, settings);
     resolved.warning = founding_detail::ignored_setting_warning(stored.origin, settings);
     return resolved;
   }
-  Origin& origin = resolved.origin;
+  NodeOrigin& origin = resolved.origin;
   // Use the new join address, because the node at the old one may no longer exist.
   if (origin.has_join_address() && !settings.join_addr.empty())
     origin.join_addr = settings.join_addr;

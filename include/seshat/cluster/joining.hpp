@@ -36,23 +36,23 @@ class ClusterJoiner {
 
   ClusterJoiner(std::string addr, SendRpc send_rpc)
       : member_addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
-  ClusterJoiner(AutoFounding founding, SendRpc send_rpc)
-      : send_rpc_(std::move(send_rpc)), auto_founding_(std::move(founding)) {}
+  ClusterJoiner(FoundingDecider founding, SendRpc send_rpc)
+      : send_rpc_(std::move(send_rpc)), founding_decider_(std::move(founding)) {}
 
   // Starts the next attempt to join, if one is due. Call it every tick with this node's handshake.
   void tick(std::uint64_t now_ms, const Hello& hello) {
     now_ms_ = now_ms;
     own_hello_ = hello;
     const bool has_ended =
-        membership_ || fatal_error_ || (auto_founding_ && auto_founding_->origin());
-    if (is_request_in_flight_ || has_ended || now_ms < next_attempt_ms_) return;
-    tried_addr_count_ = redirects_ = 0;
-    ++attempts_;
+        membership_ || fatal_error_ || (founding_decider_ && founding_decider_->node_origin());
+    if (is_request_in_flight_ || has_ended || now_ms < next_attempt_at_ms_) return;
+    tried_addr_count_ = redirect_count_ = 0;
+    ++attempt_count_;
     try_next_address();
   }
 
   // Adds a member's address to the addresses that join requests are sent to.
-  void add_address(const std::string& addr) {
+  void add_member_address(const std::string& addr) {
     if (addr.empty() ||
         std::find(member_addrs_.begin(), member_addrs_.end(), addr) != member_addrs_.end())
       return;
@@ -67,12 +67,12 @@ class ClusterJoiner {
   [[nodiscard]] const std::optional<std::string>& fatal_error() const { return fatal_error_; }
 
   // Returns the state of automatic founding, or null if cluster.auto_join is off.
-  [[nodiscard]] AutoFounding* auto_founding() {
-    return auto_founding_ ? &*auto_founding_ : nullptr;
+  [[nodiscard]] FoundingDecider* founding_decider() {
+    return founding_decider_ ? &*founding_decider_ : nullptr;
   }
   // Returns a description of what this node is waiting for, to be used in log messages.
   [[nodiscard]] std::string wait_reason() const {
-    return auto_founding_ ? wait_reason_ : "the node at " + member_addrs_.front();
+    return founding_decider_ ? wait_reason_ : "the node at " + member_addrs_.front();
   }
 
   static constexpr std::uint64_t kRetryIntervalMs = 2'000;
@@ -83,11 +83,11 @@ class ClusterJoiner {
  private:
   void send_join_request(const std::string& addr) {
     is_request_in_flight_ = true;
-    if (auto_founding_) auto_founding_->begin_join_request();
+    if (founding_decider_) founding_decider_->on_join_request_started();
     send_rpc_(addr,
               {own_hello_.node_id,
                own_hello_.cluster_id,
-               JoinRequest{own_hello_, auto_founding_.has_value()},
+               JoinRequest{own_hello_, founding_decider_.has_value()},
                {}},
               [this, addr](const Result<CallReply>& answer) {
                 is_request_in_flight_ = false;
@@ -96,11 +96,12 @@ class ClusterJoiner {
   }
   void on_reply(const std::string& addr, const Result<CallReply>& answer) {
     if (!answer) {
-      if (!auto_founding_ || last_problem_.empty()) last_problem_ = answer.error().text;
+      if (!founding_decider_ || last_failure_reason_.empty())
+        last_failure_reason_ = answer.error().text;
       return try_next_address();
     }
-    if (auto_founding_) auto_founding_->on_join_reply(*answer);
-    if (auto_founding_ && auto_founding_->origin()) return;
+    if (founding_decider_) founding_decider_->on_join_reply(*answer);
+    if (founding_decider_ && founding_decider_->node_origin()) return;
     // The node that replied has no cluster yet either, so try the next address.
     if (answer->founder && answer->founder->is_undecided) return try_next_address();
     switch (answer->status) {
@@ -111,17 +112,17 @@ class ClusterJoiner {
           fatal_error_ = addr + " accepted this node, but did not send the list of members";
         return;
       case CallStatus::kNotLeader:
-        last_problem_ = addr + " replied: " + answer->reason;
-        if (auto_founding_ && answer->leader_addr.empty())
-          last_problem_ += " (if it has lost its majority for good, see docs/recovery.md)";
-        add_address(answer->leader_addr);
+        last_failure_reason_ = addr + " replied: " + answer->reason;
+        if (founding_decider_ && answer->leader_addr.empty())
+          last_failure_reason_ += " (if it has lost its majority for good, see docs/recovery.md)";
+        add_member_address(answer->leader_addr);
         // Follow only a few redirects, because two nodes may each report the other as the leader.
-        if (!answer->leader_addr.empty() && ++redirects_ <= 3)
+        if (!answer->leader_addr.empty() && ++redirect_count_ <= 3)
           return send_join_request(answer->leader_addr);
         return try_next_address();
       case CallStatus::kNotReady:
       case CallStatus::kInProgress:
-        last_problem_ = addr + " replied: " + answer->reason;
+        last_failure_reason_ = addr + " replied: " + answer->reason;
         return try_next_address();
       case CallStatus::kDuplicateId:
       case CallStatus::kWrongCluster:
@@ -133,39 +134,40 @@ class ClusterJoiner {
   void try_next_address() {
     if (tried_addr_count_ < member_addrs_.size())
       return send_join_request(member_addrs_[tried_addr_count_++]);
-    next_attempt_ms_ = now_ms_ + (auto_founding_ ? kAutoJoinRetryIntervalMs : kRetryIntervalMs);
-    if (auto_founding_) {
-      wait_reason_ = auto_founding_->end_join_round(now_ms_);
+    next_attempt_at_ms_ =
+        now_ms_ + (founding_decider_ ? kAutoJoinRetryIntervalMs : kRetryIntervalMs);
+    if (founding_decider_) {
+      wait_reason_ = founding_decider_->end_join_round(now_ms_);
       if (wait_reason_.empty()) wait_reason_ = "the existing cluster";
-      if (!last_problem_.empty())
-        wait_reason_ += "; one reason: " + std::exchange(last_problem_, {});
+      if (!last_failure_reason_.empty())
+        wait_reason_ += "; one reason: " + std::exchange(last_failure_reason_, {});
       return;
     }
-    if (attempts_ < kMaxAttempts) return;
+    if (attempt_count_ < kMaxAttempts) return;
     std::string addr_list;
     for (const std::string& addr : member_addrs_)
       addr_list += (addr_list.empty() ? "" : ", ") + addr;
     fatal_error_ =
         "this node could not join the cluster, after " + std::to_string(kMaxAttempts) +
-        " attempts at " + addr_list + ": " + last_problem_ +
+        " attempts at " + addr_list + ": " + last_failure_reason_ +
         ". Check that a member listens there (its --internal-addr), and that the cluster "
         "has a leader (seshat status)";
   }
 
   std::vector<std::string> member_addrs_;
   SendRpc send_rpc_;
-  std::optional<AutoFounding> auto_founding_;
+  std::optional<FoundingDecider> founding_decider_;
   std::string wait_reason_ = "the other nodes";
   Hello own_hello_;
   std::uint64_t now_ms_ = 0;
-  std::uint64_t next_attempt_ms_ = 0;
-  std::size_t attempts_ = 0;
+  std::uint64_t next_attempt_at_ms_ = 0;
+  std::size_t attempt_count_ = 0;
   std::size_t tried_addr_count_ = 0;  // how many of member_addrs_ were asked in this attempt
-  std::size_t redirects_ = 0;         // redirects followed in this attempt
+  std::size_t redirect_count_ = 0;    // redirects followed in this attempt
   // The shard map from the reply to the join request.
   ShardMap shard_map_;
   bool is_request_in_flight_ = false;
-  std::string last_problem_;
+  std::string last_failure_reason_;
   std::optional<ClusterMembership> membership_;
   std::optional<std::string> fatal_error_;
 };

@@ -3,7 +3,7 @@
 //
 //   initial_members ─┐                 ┌─> why_peer_is_refused(): whether to accept a peer
 //   handshakes ──────┼──> Membership ──┼─> may_vote(): whether this node may vote
-//   system group ────┘                 ├─> membership_proposal(): the next membership record
+//   system group ────┘                 ├─> next_record_to_propose(): the next membership record
 //                                      └─> desired_configuration(): the voters and learners
 //
 // The system group stores the membership record, which has the desired state of each member. Each
@@ -58,17 +58,17 @@ class Membership {
   void set_founders(std::map<NodeId, std::string> addresses,
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
     founder_incarnations_ = std::move(incarnations);
-    is_joiner_ = !addresses.contains(self_.node_id);
+    joins_existing_cluster_ = !addresses.contains(self_.node_id);
     set_initial_members(std::move(addresses));
   }
 
   // Keeps this node's recorded address ("a.example.com") if its current address is only the short
   // form ("a"). Peers may be unable to resolve the short form. Call it if the address was guessed
   // from the host name.
-  void keep_qualified_addr() {
+  void keep_own_fully_qualified_addr() {
     const std::string recorded = peer_addr(self_.node_id);
-    const std::optional<HostPort> before = split_address(recorded);
-    const std::optional<HostPort> now = split_address(self_.addr);
+    const std::optional<HostPort> before = split_host_port(recorded);
+    const std::optional<HostPort> now = split_host_port(self_.addr);
     if (before && now && before->port == now->port && before->host.starts_with(now->host + "."))
       self_.addr = recorded;
   }
@@ -79,49 +79,49 @@ class Membership {
   // Returns why a peer must be refused and how to fix that, or nullopt to accept the peer.
   [[nodiscard]] std::optional<std::string> why_peer_is_refused(const Hello& hello) const;
   // Returns whether the sender of `hello` was removed and still has its old data directory.
-  [[nodiscard]] bool was_removed(const Hello& hello) const {
-    if (is_fenced(hello.incarnation)) return true;
+  [[nodiscard]] bool is_from_removed_member(const Hello& hello) const {
+    if (is_incarnation_fenced(hello.incarnation)) return true;
     if (!record_) return false;
     const auto member = record_->members.find(hello.node_id);
     return member != record_->members.end() && member->second.state == MemberState::kRemoved &&
            member->second.incarnation == hello.incarnation;
   }
   // Returns whether a shard recovery has banned the data directory with the id `incarnation`.
-  [[nodiscard]] bool is_fenced(std::uint64_t incarnation) const {
+  [[nodiscard]] bool is_incarnation_fenced(std::uint64_t incarnation) const {
     return std::ranges::count(fenced_incarnations_, incarnation) != 0;
   }
-  void apply_shard_map(const ShardMap& map) {
+  void update_from_shard_map(const ShardMap& map) {
     fenced_incarnations_ = map.fenced;
     self_.shards = initial_shard_count(map);
     set_initial_members(initial_members_);
   }
   // Returns whether `peer` has joined so recently that this node does not list it yet. Such a peer
   // knows the cluster id, and can only have learned that id from a member.
-  [[nodiscard]] bool has_just_joined(const Hello& peer) const {
-    return is_from_this_cluster(peer) && !was_removed(peer) &&
+  [[nodiscard]] bool is_from_unlisted_new_member(const Hello& peer) const {
+    return is_from_this_cluster(peer) && !is_from_removed_member(peer) &&
            !member_addrs().contains(peer.node_id);
   }
   // Returns whether the peer's membership record is from before this node joined. Two nodes that
   // join at the same time refuse each other until they have received the newer record.
-  [[nodiscard]] bool is_unaware_of_our_join(const Hello& peer) const {
-    return is_from_this_cluster(peer) && peer.membership_version < version_at_join_;
+  [[nodiscard]] bool peer_predates_our_join(const Hello& peer) const {
+    return is_from_this_cluster(peer) && peer.membership_version < membership_version_at_join_;
   }
   // Records that this node has accepted the peer that sent `hello`.
   void on_peer_accepted(const Hello& hello) {
     peer_hellos_[hello.node_id] = hello;
-    reset_silence_timer(hello);
+    reset_peer_silence_timer(hello);
   }
   // Records that the peer that sent `hello` has refused this node.
   void on_refused_by_peer(const Hello& hello);
   // Records that the peer `id` has accepted this node.
-  void on_accepted_by_peer(NodeId id) { refusing_peers_.erase(id); }
+  void on_accepted_by_peer(NodeId id) { peers_that_refused_us_.erase(id); }
   void forget_peer(NodeId id) { peer_hellos_.erase(id); }
   // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder that
   // has been stopped would still keep the others from founding the cluster. Call this once a second
   // on a node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
   // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
-  [[nodiscard]] bool has_peer_incarnation(NodeId id, std::uint64_t incarnation) const {
+  [[nodiscard]] bool peer_incarnation_matches(NodeId id, std::uint64_t incarnation) const {
     const auto found = peer_hellos_.find(id);
     return found != peer_hellos_.end() && found->second.incarnation == incarnation;
   }
@@ -140,7 +140,7 @@ class Membership {
   [[nodiscard]] const std::optional<ClusterMembership>& record() const { return record_; }
   // Returns the membership record that the leader should propose, or nullopt if the current one is
   // up to date. A new cluster gets the id `fresh_cluster_id`.
-  [[nodiscard]] std::optional<ClusterMembership> membership_proposal(
+  [[nodiscard]] std::optional<ClusterMembership> next_record_to_propose(
       const std::string& fresh_cluster_id, std::uint64_t time_ms) const;
 
   // ---- the cluster version (format/cluster_version.hpp)
@@ -150,7 +150,7 @@ class Membership {
   // Returns a copy of the membership record with a higher cluster version, if all members accept
   // that version and are connected. Otherwise returns nullopt. All members must be connected
   // because one that is down may restart with an older release.
-  [[nodiscard]] std::optional<ClusterMembership> upgraded_record(
+  [[nodiscard]] std::optional<ClusterMembership> record_with_upgraded_version(
       const std::function<bool(NodeId)>& is_connected) const;
 
   // ---- members
@@ -164,13 +164,13 @@ class Membership {
   // Returns the voters and learners that the groups should have according to the membership record.
   [[nodiscard]] raft::Configuration desired_configuration() const;
   // Returns whether every founder has started, or is being removed.
-  [[nodiscard]] bool has_seen_all_founders() const {
+  [[nodiscard]] bool have_all_founders_started() const {
     return record_ && std::ranges::none_of(record_->members, [](const auto& member) {
              return has_never_started(member.second);
            });
   }
   // Returns whether all members can run Lua scripts. Ignores founders that have never started.
-  [[nodiscard]] bool all_have_lua() const {
+  [[nodiscard]] bool all_members_support_lua() const {
     return !record_ || std::ranges::none_of(record_->members, [](const auto& member) {
       return is_active_or_joining(member.second) && lacks_lua(member.second.capabilities);
     });
@@ -194,9 +194,9 @@ class Membership {
   [[nodiscard]] bool may_vote(GroupId group, bool has_voted) const;
   // Returns a peer that keeps this new node from voting: the peer has data, or knows that this node
   // once had data. Returns nullopt if there is no such peer, or once a membership record exists.
-  [[nodiscard]] std::optional<NodeId> vote_blocked_by() const;
+  [[nodiscard]] std::optional<NodeId> peer_blocking_our_vote() const;
   // Returns whether the membership record lists this node with its current data directory.
-  [[nodiscard]] bool is_self_listed() const {
+  [[nodiscard]] bool is_self_recorded_as_member() const {
     if (!record_) return false;
     const auto member = record_->members.find(self_.node_id);
     return member != record_->members.end() && member->second.state != MemberState::kRemoved &&
@@ -238,13 +238,13 @@ class Membership {
   [[nodiscard]] const std::string& cluster_id() const { return self_.cluster_id; }
 
  private:
-  [[nodiscard]] bool has_different_shard_count(const Hello& hello) const {
+  [[nodiscard]] bool peer_shard_count_differs(const Hello& hello) const {
     return hello.shards != 0 && self_.shards != 0 && hello.shards != self_.shards;
   }
   // Sets the initial members and their addresses, and updates their hash for the handshake.
   void set_initial_members(std::map<NodeId, std::string> addresses) {
     initial_members_ = std::move(addresses);
-    self_.members_hash = founders_hash(initial_members_, self_.shards);
+    self_.members_hash = hash_founding_settings(initial_members_, self_.shards);
   }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
   static void copy_from_hello(const Hello& hello, NodeInfo& info) {
@@ -280,15 +280,15 @@ class Membership {
     const auto peer = peer_hellos_.find(id);
     return peer == peer_hellos_.end() ? 0 : peer->second.incarnation;
   }
-  [[nodiscard]] std::optional<std::string> why_release_too_old(const Hello& hello) const {
+  [[nodiscard]] std::optional<std::string> why_peer_release_is_too_old(const Hello& hello) const {
     if (hello.max_cluster_version() >= cluster_version()) return std::nullopt;
     return "node " + std::to_string(hello.node_id.value) +
            " runs a release of seshat that is older than the cluster's version, " +
-           version_text(cluster_version()) + ": upgrade it";
+           cluster_version_to_string(cluster_version()) + ": upgrade it";
   }
-  [[nodiscard]] std::optional<CallReply> check_address_conflict(const Hello& hello) const;
+  [[nodiscard]] std::optional<CallReply> refusal_if_address_taken(const Hello& hello) const;
   // Returns an error text if the sender of `hello` belongs to another cluster, otherwise nullopt.
-  [[nodiscard]] std::optional<std::string> why_other_cluster(const Hello& hello) const;
+  [[nodiscard]] std::optional<std::string> describe_cluster_mismatch(const Hello& hello) const;
   [[nodiscard]] bool is_from_this_cluster(const Hello& hello) const {
     return !hello.cluster_id.empty() && hello.cluster_id == self_.cluster_id;
   }
@@ -301,12 +301,12 @@ class Membership {
   // checks are skipped.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
-    return hello.membership_version > ours && !why_other_cluster(hello);
+    return hello.membership_version > ours && !describe_cluster_mismatch(hello);
   }
   // Restarts the timer after which a silent peer is forgotten. A peer that already has a cluster
   // with the same founders is never forgotten. Otherwise this node could found a second cluster
   // while that peer restarts.
-  void reset_silence_timer(const Hello& hello) {
+  void reset_peer_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       peer_silence_secs_.erase(hello.node_id);
     } else {
@@ -316,13 +316,15 @@ class Membership {
 
   // This node's own identity and addresses.
   LocalNodeInfo self_;
-  bool is_joiner_ = false;             // this node joins a cluster instead of founding it
-  std::uint64_t version_at_join_ = 0;  // the membership version at which this process joined
+  bool joins_existing_cluster_ = false;  // this node joins a cluster instead of founding it
+  std::uint64_t membership_version_at_join_ =
+      0;  // the membership version at which this process joined
   std::map<NodeId, std::string> initial_members_;
   // The ids of the founders' data directories, as agreed through cluster.auto_join.
   std::map<NodeId, std::uint64_t> founder_incarnations_;
   std::map<NodeId, Hello> peer_hellos_;  // the last accepted handshake of each peer
-  std::set<NodeId> refusing_peers_;  // peers that refused this node and have not accepted it since
+  std::set<NodeId>
+      peers_that_refused_us_;  // peers that refused this node and have not accepted it since
   // How long each peer has been silent. forget_silent_peers() ignores peers that are not listed.
   std::map<NodeId, std::uint64_t> peer_silence_secs_;
   // The data directory ids of nodes that a shard recovery declared lost. These nodes are refused.
@@ -347,24 +349,25 @@ inline Hello Membership::make_hello(bool log_is_empty, bool voted_for_another) c
 
 inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& hello) const {
   const std::string node_name = "node " + std::to_string(hello.node_id.value);
-  if (hello.min_protocol_version > kMaxProtocolVersion ||
-      hello.max_protocol_version < kMinProtocolVersion) {
+  if (hello.min_protocol_version > kMaxPeerProtocolVersion ||
+      hello.max_protocol_version < kMinPeerProtocolVersion) {
     return node_name + " speaks peer protocol " + std::to_string(hello.min_protocol_version) +
            " to " + std::to_string(hello.max_protocol_version) + ", this node " +
-           std::to_string(kMinProtocolVersion) + " to " + std::to_string(kMaxProtocolVersion) +
+           std::to_string(kMinPeerProtocolVersion) + " to " +
+           std::to_string(kMaxPeerProtocolVersion) +
            ": use versions of seshat that are at most one release apart";
   }
   if (hello.node_id == self_.node_id) {
     return node_name + " has the same node.id as this node: give each node its own node.id";
   }
-  if (has_different_shard_count(hello)) {
+  if (peer_shard_count_differs(hello)) {
     return node_name + " has " + format_shard_count(hello.shards) + ", this node " +
            format_shard_count(self_.shards) +
            ": give all founders the same cluster.shards, and an empty data directory to those "
            "that had another number";
   }
   if (peer_has_newer_record(hello)) return std::nullopt;
-  if (was_removed(hello)) {
+  if (is_from_removed_member(hello)) {
     return node_name +
            " was removed from this cluster: to return, it must join with an empty data directory " +
            "(seshat join)";
@@ -378,8 +381,8 @@ inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& h
     return node_name + " is not a member of this cluster: let it join (seshat join), or check " +
            "cluster.initial_members";
   }
-  if (auto problem = why_other_cluster(hello)) return problem;
-  if (auto problem = why_release_too_old(hello)) return problem;
+  if (auto problem = describe_cluster_mismatch(hello)) return problem;
+  if (auto problem = why_peer_release_is_too_old(hello)) return problem;
   const std::uint64_t known = known_incarnation(hello.node_id);
   if (known == 0 || known == hello.incarnation) return std::nullopt;
   return node_name +
@@ -390,7 +393,7 @@ inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& h
          std::to_string(hello.node_id.value) + ") and let it join again";
 }
 
-inline std::optional<std::string> Membership::why_other_cluster(const Hello& hello) const {
+inline std::optional<std::string> Membership::describe_cluster_mismatch(const Hello& hello) const {
   const std::string node_name = "node " + std::to_string(hello.node_id.value);
   if (!self_.cluster_id.empty() && !hello.cluster_id.empty()) {
     if (self_.cluster_id == hello.cluster_id) return std::nullopt;
@@ -415,8 +418,8 @@ inline void Membership::on_refused_by_peer(const Hello& hello) {
   const bool founds_another =
       hello.empty && hello.cluster_id.empty() && hello.members_hash != self_.members_hash;
   if (founds_another) return on_accepted_by_peer(hello.node_id);
-  refusing_peers_.insert(hello.node_id);
-  reset_silence_timer(hello);
+  peers_that_refused_us_.insert(hello.node_id);
+  reset_peer_silence_timer(hello);
 }
 
 // Forgets the peers that have been disconnected for more than kMaxSilentSecs. The delay allows for
@@ -429,12 +432,12 @@ inline void Membership::forget_silent_peers(const std::function<bool(NodeId)>& i
     constexpr std::uint64_t kMaxSilentSecs = 5;
     if (peer.second <= kMaxSilentSecs) return false;
     peer_hellos_.erase(peer.first);
-    refusing_peers_.erase(peer.first);
+    peers_that_refused_us_.erase(peer.first);
     return true;
   });
 }
 
-inline std::optional<ClusterMembership> Membership::membership_proposal(
+inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     const std::string& fresh_cluster_id, std::uint64_t time_ms) const {
   ClusterMembership next = record_.value_or(ClusterMembership{});
   if (next.cluster_id.empty()) next.cluster_id = fresh_cluster_id;
@@ -460,7 +463,7 @@ inline std::optional<ClusterMembership> Membership::membership_proposal(
   return next;
 }
 
-inline std::optional<ClusterMembership> Membership::upgraded_record(
+inline std::optional<ClusterMembership> Membership::record_with_upgraded_version(
     const std::function<bool(NodeId)>& is_connected) const {
   ClusterVersion version = self_.max_cluster_version();
   if (!record_ || version <= cluster_version() || self_.holds_version) return std::nullopt;
@@ -506,7 +509,7 @@ inline raft::Configuration Membership::desired_configuration() const {
 }
 
 // Returns a refusal if another member already has the address of the joining node.
-inline std::optional<CallReply> Membership::check_address_conflict(const Hello& hello) const {
+inline std::optional<CallReply> Membership::refusal_if_address_taken(const Hello& hello) const {
   for (const auto& [id, info] : record_->members) {
     const bool taken = id != hello.node_id && info.addr == hello.addr;
     if (!taken || info.state == MemberState::kRemoved) continue;
@@ -537,7 +540,7 @@ inline CallReply Membership::make_join_reply(const Hello& hello) const {
     return {CallStatus::kRefused, node_name + " has no address for peers: set " +
                                       "node.internal_addr or node.advertise_addr"};
   }
-  if (was_removed(hello)) {
+  if (is_from_removed_member(hello)) {
     return {CallStatus::kRefused, node_name + " was removed from this cluster and still has its " +
                                       "old data: start it with an empty node.data_dir"};
   }
@@ -549,16 +552,17 @@ inline CallReply Membership::make_join_reply(const Hello& hello) const {
                 ": use another node.id, or remove that node first (seshat leave " +
                 std::to_string(hello.node_id.value) + ")"};
   }
-  if (auto taken = check_address_conflict(hello)) return *std::move(taken);
-  if (auto problem = why_release_too_old(hello)) return {CallStatus::kRefused, *std::move(problem)};
-  if (has_different_shard_count(hello)) {
+  if (auto taken = refusal_if_address_taken(hello)) return *std::move(taken);
+  if (auto problem = why_peer_release_is_too_old(hello))
+    return {CallStatus::kRefused, *std::move(problem)};
+  if (peer_shard_count_differs(hello)) {
     return {.status = CallStatus::kRefused,
             .reason = "the cluster has " + format_shard_count(self_.shards) + ", but " + node_name +
                       " has " + format_shard_count(hello.shards) +
                       ": start it with the same version of seshat, and "
                       "with an empty node.data_dir"};
   }
-  if (lacks_lua(hello.capabilities) && all_have_lua()) {
+  if (lacks_lua(hello.capabilities) && all_members_support_lua()) {
     return {CallStatus::kRefused,
             node_name +
                 " was built without Lua, but the logs of this cluster may contain scripts: `make "
@@ -603,7 +607,7 @@ inline ClusterMembership Membership::record_with_member_state(NodeId id, MemberS
 }
 
 inline void Membership::on_join_accepted(const ClusterMembership& membership) {
-  version_at_join_ = membership.membership_version;
+  membership_version_at_join_ = membership.membership_version;
   if (record_) return;
   self_.cluster_id = membership.cluster_id;
   std::map<NodeId, std::string> addresses;
@@ -621,7 +625,7 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
 // With a membership record:
 // - A node that is listed with its current data directory may vote in the system group. In a data
 //   group it may vote only after its promotion: if its id was used before, older log entries may
-//   name it as the only voter (ClusterChanges::has_applied_configs).
+//   name it as the only voter (ClusterChangeCoordinator::has_applied_latest_raft_configs).
 // - A node that is not listed may not vote. A leader exists and will add the node.
 //
 // Without a membership record:
@@ -636,15 +640,15 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
     const bool promoted = info.state == MemberState::kActive || info.promoted_at_ms != 0;
     return info.incarnation == self_.incarnation && (group == kSystemGroup || promoted);
   }
-  if (is_joiner_) return false;
+  if (joins_existing_cluster_) return false;
   if (!self_.started_empty || has_voted || !founder_incarnations_.empty()) return true;
   if (!self_.cluster_id.empty()) return false;
-  return !vote_blocked_by();
+  return !peer_blocking_our_vote();
 }
 
-inline std::optional<NodeId> Membership::vote_blocked_by() const {
+inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
   if (record_) return std::nullopt;
-  if (!refusing_peers_.empty()) return *refusing_peers_.begin();
+  if (!peers_that_refused_us_.empty()) return *peers_that_refused_us_.begin();
   // Allow voting if no founder (initial member) has a log entry. There has then never been a
   // leader, so it is harmless if this node has forgotten a vote. Without this rule, a founder that
   // voted early would forever keep later founders from voting.

@@ -41,18 +41,19 @@ class MessageReorderBuffer {
   // If the waiting messages exceed this total size, the oldest ones stop waiting.
   static constexpr std::size_t kMaxQueuedBytes = 16 << 20;
 
-  using Deliver =
+  using DeliverCallback =
       std::function<void(bool is_sharded, std::string_view channel, std::string_view text)>;
 
-  MessageReorderBuffer(const Clock& clock, Deliver deliver)
+  MessageReorderBuffer(const Clock& clock, DeliverCallback deliver)
       : clock_(clock), deliver_(std::move(deliver)) {}
 
   // Accepts message `id`, which must be delivered after message `predecessor`. Returns true if the
   // caller must deliver the message now. Otherwise queues the message for deliver_ready_messages().
-  [[nodiscard]] bool admit_or_queue(MessageId id, MessageId predecessor, bool is_sharded,
-                                    std::string_view channel, std::string_view text) {
-    Source& source = sources_[id.source];
-    if (source.queue.empty() && is_handled(predecessor)) {
+  [[nodiscard]] bool pass_through_or_queue(PubSubMessageId id, PubSubMessageId predecessor,
+                                           bool is_sharded, std::string_view channel,
+                                           std::string_view text) {
+    SourceQueue& source = source_queues_[id.source];
+    if (source.queue.empty() && is_handled_or_lost(predecessor)) {
       mark_handled(id);
       return true;
     }
@@ -64,8 +65,8 @@ class MessageReorderBuffer {
   }
   // Marks message `id` and all earlier messages of its source as handled. This unblocks the
   // messages that wait for them.
-  void mark_handled(MessageId id) {
-    std::uint64_t& last_handled_number = sources_[id.source].last_handled_number;
+  void mark_handled(PubSubMessageId id) {
+    std::uint64_t& last_handled_number = source_queues_[id.source].last_handled_number;
     last_handled_number = std::max(last_handled_number, id.number);
     may_have_ready_messages_ = queued_bytes_ != 0;
   }
@@ -75,22 +76,22 @@ class MessageReorderBuffer {
   [[nodiscard]] bool may_have_ready_messages() const { return may_have_ready_messages_; }
   // Delivers the messages that need not wait any more.
   void deliver_ready_messages() {
-    while (queued_bytes_ != 0 && (deliver_unblocked() || unblock_oldest_message())) {
+    while (queued_bytes_ != 0 && (deliver_unblocked_messages() || unblock_oldest_if_over_limit())) {
     }
     may_have_ready_messages_ = false;
   }
   // Delivers the waiting messages of `node` and forgets its sequence numbers. If the node restarts,
   // it numbers its messages from 1 again.
   void flush_and_forget_node(NodeId node) {
-    Source& source = sources_[node];
+    SourceQueue& source = source_queues_[node];
     while (!source.queue.empty()) deliver_queue_head(node, source);
-    sources_.erase(node);
+    source_queues_.erase(node);
   }
 
  private:
   struct WaitingMessage {
     std::uint64_t number;
-    MessageId predecessor;  // the message that must be delivered first
+    PubSubMessageId predecessor;  // the message that must be delivered first
     std::uint64_t deadline_ms;
     bool is_sharded;
     std::string channel;
@@ -101,7 +102,7 @@ class MessageReorderBuffer {
     }
   };
   // The ordering state for one source of messages: a node, or the log of a group.
-  struct Source {
+  struct SourceQueue {
     std::deque<WaitingMessage> queue;
     std::uint64_t last_handled_number = 0;
     // The sequence number of a message that never arrived and is no longer awaited. Lower numbers
@@ -111,14 +112,14 @@ class MessageReorderBuffer {
 
   // Returns whether message `id` was handled or lost, so that no other message must wait for it.
   // Also true for the number 0, which means "no predecessor".
-  [[nodiscard]] bool is_handled(MessageId id) const {
+  [[nodiscard]] bool is_handled_or_lost(PubSubMessageId id) const {
     if (id.number == 0) return true;
-    const auto found = sources_.find(id.source);
-    return found != sources_.end() && (id.number <= found->second.last_handled_number ||
-                                       id.number == found->second.lost_message_number);
+    const auto found = source_queues_.find(id.source);
+    return found != source_queues_.end() && (id.number <= found->second.last_handled_number ||
+                                             id.number == found->second.lost_message_number);
   }
   // Removes the first waiting message from the queue of `source`, and delivers it.
-  void deliver_queue_head(NodeId node, Source& source) {
+  void deliver_queue_head(NodeId node, SourceQueue& source) {
     const WaitingMessage first = std::move(source.queue.front());
     source.queue.pop_front();
     queued_bytes_ -= first.size_bytes();
@@ -126,10 +127,10 @@ class MessageReorderBuffer {
     deliver_(first.is_sharded, first.channel, first.text);
   }
   // Delivers the messages whose predecessors were handled. Returns whether it delivered any.
-  bool deliver_unblocked() {
+  bool deliver_unblocked_messages() {
     const std::size_t before_bytes = queued_bytes_;
-    for (auto& [node, source] : sources_) {
-      while (!source.queue.empty() && is_handled(source.queue.front().predecessor)) {
+    for (auto& [node, source] : source_queues_) {
+      while (!source.queue.empty() && is_handled_or_lost(source.queue.front().predecessor)) {
         deliver_queue_head(node, source);
       }
     }
@@ -137,23 +138,23 @@ class MessageReorderBuffer {
   }
   // Unblocks the oldest waiting message if it has timed out or the queues exceed kMaxQueuedBytes.
   // Returns whether a message was unblocked.
-  bool unblock_oldest_message() {
+  bool unblock_oldest_if_over_limit() {
     const WaitingMessage* oldest = nullptr;
-    for (const auto& [node, source] : sources_) {
+    for (const auto& [node, source] : source_queues_) {
       if (source.queue.empty()) continue;
       const WaitingMessage& first = source.queue.front();
       if (oldest == nullptr || first.deadline_ms < oldest->deadline_ms) oldest = &first;
     }
     if (oldest == nullptr) return false;
     if (clock_.now_ms() < oldest->deadline_ms && queued_bytes_ <= kMaxQueuedBytes) return false;
-    sources_[oldest->predecessor.source].lost_message_number = oldest->predecessor.number;
+    source_queues_[oldest->predecessor.source].lost_message_number = oldest->predecessor.number;
     return true;
   }
 
   const Clock& clock_;
-  const Deliver deliver_;
+  const DeliverCallback deliver_;
   // The waiting messages and delivery progress of each publisher.
-  std::map<NodeId, Source> sources_;
+  std::map<NodeId, SourceQueue> source_queues_;
   std::size_t queued_bytes_ = 0;
   bool may_have_ready_messages_ = false;
 };

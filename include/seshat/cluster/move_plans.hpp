@@ -21,17 +21,18 @@
 
 namespace seshat::move_plans {
 
-inline constexpr std::string_view kNothingToMove = "nothing has to move";
+inline constexpr std::string_view kNothingToMoveMessage = "nothing has to move";
 // The first words of the two error messages that an operator can override with FORCE.
-inline constexpr std::string_view kDividesDatabase0Error = "this divides database 0 among shards";
-inline constexpr std::string_view kSeparatesDatabasesError =
+inline constexpr std::string_view kSplitsDatabase0ErrorPrefix =
+    "this divides database 0 among shards";
+inline constexpr std::string_view kSeparatesDatabasesErrorPrefix =
     "this puts databases into different shards";
 
 // Returns the lowest group id that is neither in the map nor in `taken`.
 [[nodiscard]] inline GroupId unused_group_id(const ShardMap& map, std::set<GroupId> taken = {}) {
   taken.merge(key_owning_groups(map));
   taken.insert(map.retired.begin(), map.retired.end());
-  for (const GroupInfo& group : groups_of(map)) taken.insert(group.id);
+  for (const GroupInfo& group : all_groups_of(map)) taken.insert(group.id);
   GroupId id;
   while (taken.contains(id)) ++id.value;
   return id;
@@ -57,16 +58,16 @@ inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::u
 
 namespace detail {
 
-[[nodiscard]] inline KeySet keys_of(const ShardMap& map, GroupId id) {
+[[nodiscard]] inline KeySet keys_owned_by_shard(const ShardMap& map, GroupId id) {
   const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
-  return found == map.shards.end() ? KeySet{} : found->keys();
+  return found == map.shards.end() ? KeySet{} : found->owned_keys();
 }
 
 // Returns the id of a reusable empty shard that is not in `taken`, or else an id for a new shard.
-[[nodiscard]] inline GroupId spare_or_new_shard(const ShardMap& map,
-                                                const std::set<GroupId>& taken) {
+[[nodiscard]] inline GroupId pick_empty_or_new_shard(const ShardMap& map,
+                                                     const std::set<GroupId>& taken) {
   for (const GroupInfo& shard : map.shards) {
-    if (!shard.has_keys() && !shard.is_abandoned && !taken.contains(shard.id)) return shard.id;
+    if (!shard.owns_keys() && !shard.is_abandoned && !taken.contains(shard.id)) return shard.id;
   }
   return unused_group_id(map, taken);
 }
@@ -114,7 +115,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   for (const GroupId id : routing.shards()) {
     if (id != kFirstDataGroup && shards.size() < request.shards) shards.insert(id);
   }
-  while (shards.size() < request.shards) shards.insert(spare_or_new_shard(map, shards));
+  while (shards.size() < request.shards) shards.insert(pick_empty_or_new_shard(map, shards));
   std::map<GroupId, KeySet> incoming_keys;
   distribute_key_units(routing, 0, kSlotCount,
                        database_0_shards.empty() ? shards : database_0_shards, incoming_keys);
@@ -127,7 +128,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
 }
 
 // Returns the keys that each shard must receive to carry out a reshard or move request.
-[[nodiscard]] inline Result<std::map<GroupId, KeySet>> incoming_keys_for(
+[[nodiscard]] inline Result<std::map<GroupId, KeySet>> incoming_keys_by_shard(
     const ShardMap& map, const AdminRequest& request) {
   using IncomingKeys = std::map<GroupId, KeySet>;
   const Error too_many{"a cluster can have 1 to " + std::to_string(kMaxShards) + " shards"};
@@ -137,15 +138,16 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   }
   const KeySet& keys = *request.keys;
   if (request.shard == GroupId{}) {
-    if (std::ranges::any_of(map.shards, [&](const auto& shard) { return shard.keys() == keys; }))
+    if (std::ranges::any_of(map.shards,
+                            [&](const auto& shard) { return shard.owned_keys() == keys; }))
       return IncomingKeys{};
     if (key_owning_groups(map).size() >= kMaxShards) return too_many;
-    return IncomingKeys{{spare_or_new_shard(map, {}), keys}};
+    return IncomingKeys{{pick_empty_or_new_shard(map, {}), keys}};
   }
   if (!key_owning_groups(map).contains(request.shard))
     return Error{"there is no shard " + std::to_string(request.shard.value) +
                  "; seshat shards lists them, and --to new adds one"};
-  const KeySet missing = keys - keys_of(map, request.shard);
+  const KeySet missing = keys - keys_owned_by_shard(map, request.shard);
   return missing.empty() ? IncomingKeys{} : IncomingKeys{{request.shard, missing}};
 }
 
@@ -166,7 +168,7 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   map.founding_shards = initial_shard_count(map);
   for (std::uint32_t i = RoutingTable(map).database_count(); i < kMaxDatabases; ++i)
     map.shards.front().databases.push_back(i);
-  const auto incoming_keys = incoming_keys_for(map, request);
+  const auto incoming_keys = incoming_keys_by_shard(map, request);
   if (!incoming_keys) return incoming_keys.error();
   map.plan = {.goal = describe_move_request(request)};
   for (const auto& [to, keys] : *incoming_keys) {
@@ -193,7 +195,7 @@ inline void cancel_plan(MovePlan& plan) {
 // Gives the plan's next move a new destination shard. Cancels the plan if no group id is left.
 inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shards) {
   unusable_shards.merge(key_owning_groups(map));
-  const GroupId other = spare_or_new_shard(map, unusable_shards);
+  const GroupId other = pick_empty_or_new_shard(map, unusable_shards);
   if (other.value >= kMaxGroups) return cancel_plan(*map.plan);
   map.plan->targets.front().to = other;
 }
@@ -208,8 +210,8 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
   move.decision = has_moved ? Move::Decision::kMoved : Move::Decision::kCancelled;
   plan.failures = has_moved ? plan.failures / 2 : std::min(plan.failures + 1, kMaxMoveSizeHalvings);
   if (!has_moved) return;
-  set_shard_keys(map, move.to, keys_of(map, move.to) + move.keys, epoch);
-  set_shard_keys(map, move.from, keys_of(map, move.from) - move.keys, epoch);
+  set_shard_keys(map, move.to, keys_owned_by_shard(map, move.to) + move.keys, epoch);
+  set_shard_keys(map, move.from, keys_owned_by_shard(map, move.from) - move.keys, epoch);
   map.routing_epoch = epoch;
   plan.moved_units += static_cast<std::uint32_t>(move.keys.to_bitset().count());
   KeySet& left = plan.targets.front().keys;
@@ -242,10 +244,11 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
   const Result<ShardMap> next = detail::map_with_move_plan(map, request);
   if (!next) return CallReply{CallStatus::kRefused, next.error().text};
   if (!has_pending_key_moves(*next))
-    return CallReply{CallStatus::kAccepted, std::string(kNothingToMove)};
-  if (request.force || key_scope_of(*next) <= key_scope_of(map)) return std::nullopt;
-  const std::string change(key_scope_of(*next) == KeyScope::Kind::kSlot ? kDividesDatabase0Error
-                                                                        : kSeparatesDatabasesError);
+    return CallReply{CallStatus::kAccepted, std::string(kNothingToMoveMessage)};
+  if (request.force || script_key_scope_of(*next) <= script_key_scope_of(map)) return std::nullopt;
+  const std::string change(script_key_scope_of(*next) == KeyScope::Kind::kSlot
+                               ? kSplitsDatabase0ErrorPrefix
+                               : kSeparatesDatabasesErrorPrefix);
   return CallReply{
       CallStatus::kRefused,
       change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
@@ -255,12 +258,13 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
 // keys left to move.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
   const auto& [to, wanted] = map.plan->targets.front();
-  const KeyUnits candidate_units =
+  const KeyUnitBitset candidate_units =
       (wanted.slots.empty() ? wanted : KeySet{wanted.slots}).to_bitset();
   for (const GroupInfo& shard : map.shards) {
-    const KeyUnits units = candidate_units & shard.keys().to_bitset();
+    const KeyUnitBitset units = candidate_units & shard.owned_keys().to_bitset();
     if (units.none()) continue;
-    const bool is_divisible = wanted.slots.empty() || key_scope_of(map) == KeyScope::Kind::kSlot;
+    const bool is_divisible =
+        wanted.slots.empty() || script_key_scope_of(map) == KeyScope::Kind::kSlot;
     std::size_t left =
         std::max<std::size_t>(units.count() >> (is_divisible ? map.plan->failures : 0), 1);
     Move move{.from = shard.id, .to = to};
@@ -275,7 +279,7 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
 }
 
 // The inputs of advance_plan(): the cluster's state as the leader of the system group sees it.
-struct LeaderView {
+struct PlannerInputs {
   std::uint64_t epoch = 0;              // the epoch (version) that the changed shard map will have
   std::optional<AdminRequest> request;  // an operator's pending request, if any
   MoveReport report;                    // the latest progress report from the node that sends keys
@@ -289,9 +293,9 @@ struct LeaderView {
 
 // Advances the resharding plan in `map` by one state transition, if possible. If a shard is added,
 // the caller must choose the new shard's replicas.
-inline void advance_plan(ShardMap& map, const LeaderView& view) {
+inline void advance_plan(ShardMap& map, const PlannerInputs& view) {
   if (!view.request && !has_pending_key_moves(map)) return;
-  const KeyScope::Kind rules = key_scope_of(map);
+  const KeyScope::Kind rules = script_key_scope_of(map);
   const bool is_requested = view.request && !reply_for_move_request(map, *view.request);
   if (is_requested && view.request->action == AdminAction::kCancelMoves) {
     detail::cancel_plan(*map.plan);
@@ -320,7 +324,7 @@ inline void advance_plan(ShardMap& map, const LeaderView& view) {
     Move move = next_move(map);
     move.number = view.epoch;
     move.sender = view.leader_of(move.from);
-    if (std::ranges::count(groups_of(map), move.to, &GroupInfo::id) == 0) {
+    if (std::ranges::count(all_groups_of(map), move.to, &GroupInfo::id) == 0) {
       map.shards.push_back({.id = move.to, .is_placed = true});
       std::ranges::sort(map.shards, {}, &GroupInfo::id);
     } else if (move.sender != NodeId{} && view.can_reach(move.sender) &&
@@ -328,7 +332,7 @@ inline void advance_plan(ShardMap& map, const LeaderView& view) {
       map.move = move;
     }
   }
-  if (key_scope_of(map) != rules) map.routing_epoch = map.rules_since = view.epoch;
+  if (script_key_scope_of(map) != rules) map.routing_epoch = map.rules_since = view.epoch;
 }
 
 }  // namespace seshat::move_plans

@@ -34,16 +34,17 @@ class MoveThrottle {
   // Counts bytes that the key migration has sent, for the fixed rate limit of must_pause().
   void record_sent_bytes(std::uint64_t size_bytes) { bytes_since_rate_check_ += size_bytes; }
   // Counts a log entry of the key migration itself, so that it is not mistaken for client traffic.
-  void record_move_entry() { ++move_entry_count_; }
+  void count_migration_log_entry() { ++migration_log_entry_count_; }
 
   // Returns whether the key migration must wait before it copies more data. `mb_per_sec` is a fixed
   // rate limit, or 0 to adapt to client load. activity() must return the current ClientActivity.
   template <class Activity>
   [[nodiscard]] bool must_pause(std::uint64_t now_ms, std::uint64_t mb_per_sec, Activity activity) {
-    if (mb_per_sec != 0) return exceeds_rate_limit(now_ms * 1000, mb_per_sec);
+    if (mb_per_sec != 0) return must_pause_for_rate_limit(now_ms * 1000, mb_per_sec);
     bytes_since_rate_check_ = 0;
-    if (now_ms >= period_end_ms_) begin_period(now_ms, end_period(now_ms, activity()));
-    return now_ms < pause_end_ms_;
+    if (now_ms >= period_ends_at_ms_)
+      begin_measurement_period(now_ms, end_measurement_period(now_ms, activity()));
+    return now_ms < pause_ends_at_ms_;
   }
 
  private:
@@ -51,9 +52,9 @@ class MoveThrottle {
   static constexpr std::uint64_t kWorkPeriodMs = 200;
   // The length of the longest pause, which measures the clients' normal speed.
   static constexpr std::uint64_t kBaselinePauseMs = 800;
-  static constexpr int kMaxPeriodsPerBaseline = 16;
+  static constexpr int kMaxPeriodsBetweenBaselines = 16;
   // The fraction of their normal speed that clients should keep while keys move.
-  static constexpr double kTargetClientSpeed = 0.8;
+  static constexpr double kTargetClientSpeedRatio = 0.8;
 
   // The client traffic in one period, or a decaying sum over several of them.
   struct PeriodTraffic {
@@ -78,31 +79,33 @@ class MoveThrottle {
   };
 
   // Ends the current measurement period, and returns the client traffic during that period.
-  [[nodiscard]] PeriodTraffic end_period(std::uint64_t now_ms, const ClientActivity& now) {
+  [[nodiscard]] PeriodTraffic end_measurement_period(std::uint64_t now_ms,
+                                                     const ClientActivity& now) {
     // The difference is clamped at 0, because CONFIG RESETSTAT resets the counters.
     const auto since = [](std::uint64_t from, std::uint64_t to) {
       return static_cast<double>(to - std::min(from, to));
     };
     const ClientActivity began = std::exchange(activity_at_period_begin_, now).value_or(now);
-    const std::uint64_t began_ms = std::exchange(period_begin_ms_, now_ms).value_or(now_ms);
+    const std::uint64_t began_ms = std::exchange(period_began_at_ms_, now_ms).value_or(now_ms);
     return {since(began_ms, now_ms),
-            since(began.requests + std::exchange(move_entry_count_, 0), now.requests),
+            since(began.requests + std::exchange(migration_log_entry_count_, 0), now.requests),
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
   }
 
   // Begins a period, which is either a baseline pause, or a shorter pause followed by work.
-  void begin_period(std::uint64_t now_ms, const PeriodTraffic& ended) {
+  void begin_measurement_period(std::uint64_t now_ms, const PeriodTraffic& ended) {
     std::uint64_t pause_ms = 0;
-    if (pause_end_ms_ == period_end_ms_) {  // the period had no work
-      baseline_.add(ended);
+    if (pause_ends_at_ms_ == period_ends_at_ms_) {  // the period had no work
+      baseline_traffic_.add(ended);
       periods_since_baseline_ = 0;
-    } else if (ended.has_clients() || baseline_.has_clients()) {
-      const bool needs_baseline =
-          !baseline_.has_clients() || ++periods_since_baseline_ == kMaxPeriodsPerBaseline;
-      pause_ms = needs_baseline ? kBaselinePauseMs : next_pause_ms(ended, now_ms - pause_end_ms_);
+    } else if (ended.has_clients() || baseline_traffic_.has_clients()) {
+      const bool needs_baseline = !baseline_traffic_.has_clients() ||
+                                  ++periods_since_baseline_ == kMaxPeriodsBetweenBaselines;
+      pause_ms = needs_baseline ? kBaselinePauseMs
+                                : next_pause_duration_ms(ended, now_ms - pause_ends_at_ms_);
     }
-    pause_end_ms_ = now_ms + pause_ms;
-    period_end_ms_ = pause_end_ms_ + (pause_ms == kBaselinePauseMs ? 0 : kWorkPeriodMs);
+    pause_ends_at_ms_ = now_ms + pause_ms;
+    period_ends_at_ms_ = pause_ends_at_ms_ + (pause_ms == kBaselinePauseMs ? 0 : kWorkPeriodMs);
   }
 
   // Returns the clients' speed in `period`, as a fraction of their normal speed. The measured
@@ -112,22 +115,23 @@ class MoveThrottle {
     // The periods are too short to measure request rates below this value. Adding it to both rates
     // damps that noise.
     constexpr double kNoiseRequestsPerSec = 50;
-    return std::min(baseline_.round_trip_us() / period.round_trip_us(),
+    return std::min(baseline_traffic_.round_trip_us() / period.round_trip_us(),
                     (period.requests_per_second() + kNoiseRequestsPerSec) /
-                        (baseline_.requests_per_second() + kNoiseRequestsPerSec));
+                        (baseline_traffic_.requests_per_second() + kNoiseRequestsPerSec));
   }
 
-  // Returns how long to pause so that clients keep kTargetClientSpeed. For example, if they have
+  // Returns how long to pause so that clients keep kTargetClientSpeedRatio. For example, if they have
   // lost 100 ms in the period `ended`, the next period must last 500 ms.
-  [[nodiscard]] std::uint64_t next_pause_ms(const PeriodTraffic& ended,
-                                            std::uint64_t worked_ms) const {
+  [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& ended,
+                                                     std::uint64_t worked_ms) const {
     const double lost_ms = ended.duration_ms * (1 - relative_client_speed(ended));
-    const double pause_ms = lost_ms / (1 - kTargetClientSpeed) - static_cast<double>(worked_ms);
+    const double pause_ms =
+        lost_ms / (1 - kTargetClientSpeedRatio) - static_cast<double>(worked_ms);
     return static_cast<std::uint64_t>(std::clamp<double>(pause_ms, 0, kBaselinePauseMs));
   }
 
   // Returns whether the key move must pause to stay below `mb_per_sec`.
-  [[nodiscard]] bool exceeds_rate_limit(std::uint64_t now_us, std::uint64_t mb_per_sec) {
+  [[nodiscard]] bool must_pause_for_rate_limit(std::uint64_t now_us, std::uint64_t mb_per_sec) {
     // A pause can end one tick too late. The sender may then exceed the rate to make up for at most
     // this much lost time.
     constexpr std::uint64_t kMaxCatchUpUs = 100'000;
@@ -136,24 +140,24 @@ class MoveThrottle {
     // Client writes are still copied during a pause. Their bytes must not extend the pause.
     if (now_us < resume_at_us_) return true;
     const std::uint64_t bytes = std::exchange(bytes_since_rate_check_, 0);
-    if (std::exchange(is_paused_, false)) return false;
+    if (std::exchange(is_paused_by_rate_limit_, false)) return false;
     resume_at_us_ += std::min(bytes * 1'000'000 / (mb_per_sec << 20), kMaxPauseUs);
     if (resume_at_us_ + kMaxCatchUpUs < now_us) resume_at_us_ = now_us - kMaxCatchUpUs;
-    is_paused_ = now_us < resume_at_us_;
-    return is_paused_;
+    is_paused_by_rate_limit_ = now_us < resume_at_us_;
+    return is_paused_by_rate_limit_;
   }
 
   // State for adaptive pacing
-  PeriodTraffic baseline_;
+  PeriodTraffic baseline_traffic_;
   int periods_since_baseline_ = 0;
   std::optional<ClientActivity> activity_at_period_begin_;
-  std::optional<std::uint64_t> period_begin_ms_;
-  std::uint64_t pause_end_ms_ = 0;
-  std::uint64_t period_end_ms_ = 0;
+  std::optional<std::uint64_t> period_began_at_ms_;
+  std::uint64_t pause_ends_at_ms_ = 0;
+  std::uint64_t period_ends_at_ms_ = 0;
   // The number of log entries that the key migration itself has added in the current period.
-  std::uint64_t move_entry_count_ = 0;
+  std::uint64_t migration_log_entry_count_ = 0;
   // State for pacing at a fixed rate
-  bool is_paused_ = false;
+  bool is_paused_by_rate_limit_ = false;
   std::uint64_t bytes_since_rate_check_ = 0;
   std::uint64_t resume_at_us_ = 0;
 };

@@ -15,7 +15,7 @@
 // empty and gets no messages. The reports of step 4 tell such a node where to send requests.
 //
 // If a shard loses its majority for good, an operator can recover it from its last replica
-// (recover_shard()). The shard map first bans the lost nodes, and names one survivor. Only then
+// (try_recover_as_sole_voter()). The shard map first bans the lost nodes, and names one survivor. Only then
 // does the survivor continue as the only voter.
 //
 // Guarantees: A node counts as removed from a shard only if a leader has committed the removal, and
@@ -62,50 +62,53 @@ class Placement {
     const RoutingTable& routing;
     const Clock& clock;
     std::function<bool(NodeId)> can_reach;  // also true for this node itself
-    PreferredLeaders::StatusOf status_of;
+    PreferredLeaderEnforcer::NodeStatusLookup status_of;
     std::uint32_t replication_factor = 0;  // used only when a cluster is founded
     // How long a node may be unreachable before its replicas move to other nodes; 0: forever.
     std::uint64_t replace_after_ms = 0;
   };
   // Changes to the shard map that operators have requested.
-  struct Overrides {
+  struct OperatorOverrides {
     std::map<GroupId, NodeId> leaders = {};  // the requested leader of each shard
     std::vector<NodeId> leaving = {};        // nodes that were asked to leave the cluster
     bool wants_sql = false;
-    std::optional<AdminRequest> moves = {};  // a request to reshard, move keys or cancel moves
+    std::optional<AdminRequest> key_move_request =
+        {};  // a request to reshard, move keys or cancel moves
   };
 
   explicit Placement(Dependencies environment)
-      : dependencies_(std::move(environment)), preferred_leaders_(dependencies_.status_of) {}
+      : dependencies_(std::move(environment)),
+        preferred_leader_enforcer_(dependencies_.status_of) {}
 
   // Registers this node's Replica object of a group. Call it for each group in the shard map.
   void add_replica(Replica& replica) {
     replicas_[replica.group()] = &replica;
-    if (!replica.is_placed()) return;
-    shards_by_id_.at(replica.group().value) = &shards_.emplace_back();
-    shards_.back().replica = &replica;
-    shards_.back().had_leader_at_ms = dependencies_.clock.now_ms();
+    if (!replica.is_on_selected_nodes()) return;
+    shard_states_by_id_.at(replica.group().value) = &shard_states_.emplace_back();
+    shard_states_.back().replica = &replica;
+    shard_states_.back().had_leader_at_ms = dependencies_.clock.now_ms();
   }
 
   // ---- the map
   void set_shard_map(std::optional<ShardMap> map) { shard_map_ = std::move(map); }
   [[nodiscard]] const std::optional<ShardMap>& shard_map() const { return shard_map_; }
   // Returns the desired shard map, which the system group's leader proposes if shard_map() differs.
-  [[nodiscard]] ShardMap desired_shard_map(const Overrides& overrides) const;
+  [[nodiscard]] ShardMap desired_shard_map(const OperatorOverrides& overrides) const;
   // Returns the entry for `shard` in the shard map, or null if no map is recorded yet.
   [[nodiscard]] const GroupInfo* shard_map_entry(GroupId shard) const {
     return shard_map_ ? &*std::ranges::find(shard_map_->shards, shard, &GroupInfo::id) : nullptr;
   }
-  [[nodiscard]] bool is_leaving(NodeId node) const {
+  [[nodiscard]] bool is_node_leaving(NodeId node) const {
     return shard_map_ && contains_node(shard_map_->leaving, node);
   }
   // Returns the shards that still have `node` as a member, or whose leader may still add it. Call
   // it on the leader of the system group.
   [[nodiscard]] std::vector<GroupId> shards_on_node(NodeId node) const {
     std::vector<GroupId> found;
-    for (const ShardState& shard : shards_) {
+    for (const ShardState& shard : shard_states_) {
       if (shard_map_ && shard_map_entry(shard.id())->is_abandoned) continue;
-      const bool is_gone = shard_map_ && has_current_report(shard) && !shard.members.has(node) &&
+      const bool is_gone = shard_map_ && is_member_report_current(shard) &&
+                           !shard.members.has(node) &&
                            !contains_node(shard_map_entry(shard.id())->replicas, node);
       if (!is_gone) found.push_back(shard.id());
     }
@@ -116,50 +119,51 @@ class Placement {
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
-  // Transfers leadership to the group's preferred leader; see PreferredLeaders. The leaders of all
+  // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer. The leaders of all
   // groups must reach each other. So if this node is cut off from some peers, it picks a fully
   // connected voter instead, if there is one.
-  void apply_leader_preference(Replica& replica, bool is_unused) {
+  void transfer_to_preferred_leader(Replica& replica, bool is_unused) {
     if (!shard_map_) return;
-    const GroupInfo* info = is_placed(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
+    const GroupInfo* info =
+        is_on_selected_nodes(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
     // Ignore a preferred leader that is about to lose its replica. The shard map may name such a
     // node for a shard without keys.
     NodeId preferred = info != nullptr && contains_node(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
                            : self_id();
     if (leader_priorities_.has_unequal_priorities() && replica.raft().is_leader() &&
-        !is_partly_partitioned()) {
-      preferred = leader_by_priority(replica, preferred);
-      preferred_leaders_.restart_stability_timer(replica.group(), preferred,
-                                                 dependencies_.clock.now_ms());
+        !is_self_partially_partitioned()) {
+      preferred = choose_leader_by_priority(replica, preferred);
+      preferred_leader_enforcer_.delay_transfer_to_new_target(replica.group(), preferred,
+                                                              dependencies_.clock.now_ms());
     }
-    const bool must_transfer = is_partly_partitioned() && replica.raft().is_leader();
-    if (must_transfer) preferred = well_connected_voter(replica);
-    preferred_leaders_.tick(replica, preferred, is_unused, dependencies_.clock.now_ms(),
-                            info != nullptr ? info->preferred_in : 0, must_transfer);
+    const bool must_transfer = is_self_partially_partitioned() && replica.raft().is_leader();
+    if (must_transfer) preferred = pick_fully_connected_voter(replica);
+    preferred_leader_enforcer_.tick(replica, preferred, is_unused, dependencies_.clock.now_ms(),
+                                    info != nullptr ? info->preferred_in : 0, must_transfer);
   }
 
   // Transfers the SQL group's leadership if another node has a higher node.leader_priority.
-  void apply_leader_priority(Replica& replica) {
-    if (leader_priorities_.has_unequal_priorities() && !is_partly_partitioned() &&
+  void transfer_leadership_by_priority(Replica& replica) {
+    if (leader_priorities_.has_unequal_priorities() && !is_self_partially_partitioned() &&
         !replica.is_transferring_leadership())
-      apply_leader_preference(replica, false);
+      transfer_to_preferred_leader(replica, false);
   }
   // Returns the node that should lead the group: `preferred`, unless an eligible node has a higher
   // node.leader_priority.
-  [[nodiscard]] NodeId leader_by_priority(const Replica& replica, NodeId preferred) const;
+  [[nodiscard]] NodeId choose_leader_by_priority(const Replica& replica, NodeId preferred) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
   // true if it did. Call it every tick while the shard has no leader.
-  [[nodiscard]] bool recover_shard(GroupId id);
+  [[nodiscard]] bool try_recover_as_sole_voter(GroupId id);
 
   // ---- moves of keys (node/moves.hpp)
   void on_move_report(const MoveReport& report) {
-    if (report.move < move_report_.move) return;
-    move_report_ = report;
-    if (report.state != MoveReport::State::kCopying) last_ended_move_ = report;
+    if (report.move < latest_move_report_.move) return;
+    latest_move_report_ = report;
+    if (report.state != MoveReport::State::kCopying) last_ended_move_report_ = report;
   }
   // Records that both the source and the target shard have finished the key move with this id.
-  void on_move_finished(std::uint64_t move) { finished_move_number_ = move; }
+  void on_move_finished(std::uint64_t move) { last_finished_move_number_ = move; }
 
   // ---- reports
   // Adds the reachable voters and the state of the shards to `own`, this node's status report.
@@ -169,24 +173,24 @@ class Placement {
   // Returns whether the local replicas, their members or their leadership have changed since the
   // last call. If so, the caller should broadcast this node's status now, because peers wait for
   // these changes.
-  [[nodiscard]] bool take_status_changed();
-  // Recomputes this node's view of each shard. Returns the shards whose replica_generation() or
-  // remote_leader() has changed. Call it on every tick, after passing a peer's status to
+  [[nodiscard]] bool poll_own_status_changed();
+  // Recomputes this node's view of each shard. Returns the shards whose local_replica_generation() or
+  // leader_if_no_local_replica() has changed. Call it on every tick, after passing a peer's status to
   // on_peer_status(), and when a connection ends.
   [[nodiscard]] std::vector<GroupId> refresh_shard_states();
 
   // ---- what this node knows, for any group
   // Returns whether `group` is a shard with replicas on selected nodes instead of on all nodes.
-  [[nodiscard]] bool is_placed(GroupId group) const {
-    return group.value < kMaxGroups && shards_by_id_[group.value] != nullptr;
+  [[nodiscard]] bool is_on_selected_nodes(GroupId group) const {
+    return group.value < kMaxGroups && shard_states_by_id_[group.value] != nullptr;
   }
   // Returns whether this node is partly partitioned: for several seconds, it has been unable to
   // reach a node that one of its peers can reach.
-  [[nodiscard]] bool is_partly_partitioned() const {
+  [[nodiscard]] bool is_self_partially_partitioned() const {
     return partitioned_since_ms_ &&
            dependencies_.clock.now_ms() >=
                *partitioned_since_ms_ +
-                   (shards_.empty() ? kSingleShardPartitionDelayMs : kPartitionDelayMs);
+                   (shard_states_.empty() ? kOneShardPartitionDetectionMs : kPartitionDetectionMs);
   }
   // Returns whether this node or one of its peers reaches `node`.
   [[nodiscard]] bool can_any_node_reach(NodeId node) const {
@@ -198,22 +202,25 @@ class Placement {
   [[nodiscard]] bool has_disk_space(NodeId node) const { return !low_disk_nodes_.contains(node); }
   // Returns a number that changes each time this node gains a replica of `group`, or 0 while it has
   // no replica.
-  [[nodiscard]] std::uint64_t replica_generation(GroupId group) const {
-    if (!is_placed(group)) return 1;
+  [[nodiscard]] std::uint64_t local_replica_generation(GroupId group) const {
+    if (!is_on_selected_nodes(group)) return 1;
     return shard_state(group).has_replica ? shard_state(group).replicas_created : 0;
   }
-  [[nodiscard]] bool has_replica(GroupId group) const { return replica_generation(group) != 0; }
+  [[nodiscard]] bool has_local_replica(GroupId group) const {
+    return local_replica_generation(group) != 0;
+  }
   // Returns whether this node was removed from the members of `group`.
   [[nodiscard]] bool is_self_removed_from(GroupId group) const {
-    return is_placed(group) && shard_state(group).is_removed;
+    return is_on_selected_nodes(group) && shard_state(group).is_self_removed;
   }
   // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
-  [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const {
-    return has_replica(group) ? std::nullopt : std::optional(shard_state(group).remote_leadership);
+  [[nodiscard]] std::optional<Leadership> leader_if_no_local_replica(GroupId group) const {
+    return has_local_replica(group) ? std::nullopt
+                                    : std::optional(shard_state(group).remote_leadership);
   }
   [[nodiscard]] NodeId leader(GroupId group) const {
-    return has_replica(group) ? replicas_.at(group)->raft().leader()
-                              : shard_state(group).remote_leadership.leader;
+    return has_local_replica(group) ? replicas_.at(group)->raft().leader()
+                                    : shard_state(group).remote_leadership.leader;
   }
   // Returns the usage statistics that the shard's leader last reported to this node.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
@@ -223,15 +230,15 @@ class Placement {
  private:
   static constexpr std::uint64_t kReconcileIntervalMs = 100;
   // The delay before a leadership transfer is retried. Each failed transfer delays writes.
-  static constexpr std::uint64_t kTransferRetryIntervalMs = 3'000;
-  // How long a link must be down before is_partly_partitioned() reports a partial partition. All
+  static constexpr std::uint64_t kLeaderTransferRetryIntervalMs = 3'000;
+  // How long a link must be down before is_self_partially_partitioned() reports a partial partition. All
   // nodes notice a crash within this time, so a crash is not mistaken for a partition.
-  static constexpr std::uint64_t kPartitionDelayMs = 3'000;
-  // The value used instead of kPartitionDelayMs in a cluster with one shard. It is longer because a
+  static constexpr std::uint64_t kPartitionDetectionMs = 3'000;
+  // The value used instead of kPartitionDetectionMs in a cluster with one shard. It is longer because a
   // partial partition makes no key of such a cluster unavailable.
-  static constexpr std::uint64_t kSingleShardPartitionDelayMs = 15'000;
+  static constexpr std::uint64_t kOneShardPartitionDetectionMs = 15'000;
   // A shard without keys is abandoned after it has had no leader for this long.
-  static constexpr std::uint64_t kAbandonShardAfterMs = 10'000;
+  static constexpr std::uint64_t kAbandonEmptyShardAfterMs = 10'000;
 
   // What a node has reported about its replica of a shard.
   struct ReplicaReport {
@@ -257,7 +264,7 @@ class Placement {
     bool wants_recovery = false;
     // State computed by refresh_shard_states()
     bool has_replica = false;
-    bool is_removed = false;
+    bool is_self_removed = false;
     std::uint64_t replicas_created = 0;
     Leadership remote_leadership;  // the reported leader, used while this node has no replica
     std::uint64_t had_quorum_at_ms = 0;
@@ -265,7 +272,7 @@ class Placement {
     // current time, so that the outage does not count against the shard.
     std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
-    std::uint64_t next_check_ms = 0;
+    std::uint64_t next_check_at_ms = 0;
     Index commit_index_at_last_check;
   };
 
@@ -274,48 +281,51 @@ class Placement {
   }
   // Returns whether this node leads, its commit index is up to date, and its latest configuration
   // is committed and not joint.
-  [[nodiscard]] static bool leads_with_committed_members(const raft::Raft& raft) {
+  [[nodiscard]] static bool is_leader_with_committed_config(const raft::Raft& raft) {
     return raft.is_leader() && raft.is_current() && raft.configuration_index() != Index{} &&
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
   }
   [[nodiscard]] NodeId self_id() const { return dependencies_.membership.self().node_id; }
   [[nodiscard]] const ShardState& shard_state(GroupId shard) const {
-    return *shards_by_id_.at(shard.value);
+    return *shard_states_by_id_.at(shard.value);
   }
-  [[nodiscard]] Index system_applied_index() const {
+  [[nodiscard]] Index system_group_applied_index() const {
     return replicas_.at(kSystemGroup)->raft().last_applied();
   }
   // Returns the epoch (version) that the next shard map will have.
-  [[nodiscard]] std::uint64_t next_epoch() const { return system_applied_index().value + 1; }
+  [[nodiscard]] std::uint64_t next_shard_map_epoch() const {
+    return system_group_applied_index().value + 1;
+  }
   // Returns whether `shard.members` was reported by a leader that knew the current shard map.
-  [[nodiscard]] bool has_current_report(const ShardState& shard) const {
+  [[nodiscard]] bool is_member_report_current(const ShardState& shard) const {
     return shard.leader_system_index != Index{} &&
-           shard.leader_system_index >= system_applied_index();
+           shard.leader_system_index >= system_group_applied_index();
   }
   // Returns whether an up-to-date report shows that the shard's Raft members are exactly the
   // replicas in the shard map.
-  [[nodiscard]] bool members_match_map(const ShardState& shard) const {
-    return has_current_report(shard) &&
+  [[nodiscard]] bool members_match_shard_map(const ShardState& shard) const {
+    return is_member_report_current(shard) &&
            shard.members == raft::Configuration{shard_map_entry(shard.id())->replicas, {}, {}};
   }
   // Returns the voting members of the cluster as a whole, rather than of one shard.
   [[nodiscard]] std::vector<NodeId> cluster_voters() const;
   // Picks another voter that reports no broken links, or this node if there is none.
-  [[nodiscard]] NodeId well_connected_voter(const Replica& replica) const;
+  [[nodiscard]] NodeId pick_fully_connected_voter(const Replica& replica) const;
   void detect_partial_partition();
   // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for it.
-  [[nodiscard]] bool is_leaderless_spare(const ShardState& shard) const {
-    return shard_map_ && leader(shard.id()) == NodeId{} && !shard_map_entry(shard.id())->has_keys();
+  [[nodiscard]] bool is_empty_and_leaderless(const ShardState& shard) const {
+    return shard_map_ && leader(shard.id()) == NodeId{} &&
+           !shard_map_entry(shard.id())->owns_keys();
   }
-  void abandon_leaderless_spare_shards(ShardMap& map) const;
+  void abandon_leaderless_empty_shards(ShardMap& map) const;
   // Returns the empty shards that can't be reused, because they were abandoned or have neither a
   // leader nor a quorum.
-  [[nodiscard]] std::set<GroupId> unusable_spare_shards() const;
-  void update_placement(ShardMap& map, const Overrides& overrides) const;
+  [[nodiscard]] std::set<GroupId> unusable_empty_shards() const;
+  void update_placement(ShardMap& map, const OperatorOverrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] ReplicaHosts without_dead_hosts(const ReplicaHosts& hosts,
                                                 std::size_t needed) const;
-  [[nodiscard]] MoveStatus move_status(const ShardMap& map) const;
+  [[nodiscard]] MoveStatus key_move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
   void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId id,
@@ -325,20 +335,20 @@ class Placement {
   [[nodiscard]] Leadership reported_leadership(const ShardState& shard) const;
 
   const Dependencies dependencies_;
-  PreferredLeaders preferred_leaders_;
+  PreferredLeaderEnforcer preferred_leader_enforcer_;
   LeaderPriorities leader_priorities_;
   std::map<GroupId, Replica*> replicas_;
-  std::deque<ShardState> shards_;  // shards that are replicated on chosen nodes, not on all
-  std::array<ShardState*, kMaxGroups> shards_by_id_{};
+  std::deque<ShardState> shard_states_;  // shards that are replicated on chosen nodes, not on all
+  std::array<ShardState*, kMaxGroups> shard_states_by_id_{};
   std::set<NodeId> low_disk_nodes_;
   std::map<NodeId, std::vector<NodeId>> reachable_nodes_by_peer_;
   std::optional<std::uint64_t> partitioned_since_ms_;
   std::optional<ShardMap> shard_map_;
-  MoveReport move_report_;
-  MoveReport last_ended_move_;
-  std::uint64_t finished_move_number_ = 0;
+  MoveReport latest_move_report_;
+  MoveReport last_ended_move_report_;
+  std::uint64_t last_finished_move_number_ = 0;
   std::map<NodeId, std::uint64_t> last_reachable_at_ms_;
-  std::vector<std::uint64_t> last_reported_state_;  // as of the last take_status_changed()
+  std::vector<std::uint64_t> last_status_fingerprint_;  // as of the last poll_own_status_changed()
 };
 
 // =================================================================================================
@@ -356,16 +366,16 @@ inline std::vector<NodeId> Placement::cluster_voters() const {
   return voters;
 }
 
-inline ShardMap Placement::desired_shard_map(const Overrides& overrides) const {
-  ShardMap map = shard_map_ ? *shard_map_ : dependencies_.routing.map();
+inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides) const {
+  ShardMap map = shard_map_ ? *shard_map_ : dependencies_.routing.shard_map();
   if (map.replication_factor == 0) map.replication_factor = dependencies_.replication_factor;
   if (shard_map_) {
     if (dependencies_.membership.cluster_version() >= ClusterVersion::k1_1)
-      abandon_leaderless_spare_shards(map);
-    move_plans::advance_plan(map,
-                             {next_epoch(), overrides.moves, move_report_, finished_move_number_,
-                              dependencies_.can_reach, [this](GroupId id) { return leader(id); },
-                              unusable_spare_shards()});
+      abandon_leaderless_empty_shards(map);
+    move_plans::advance_plan(
+        map, {next_shard_map_epoch(), overrides.key_move_request, latest_move_report_,
+              last_finished_move_number_, dependencies_.can_reach,
+              [this](GroupId id) { return leader(id); }, unusable_empty_shards()});
   }
   if (std::ranges::any_of(map.shards, &GroupInfo::is_placed) && dependencies_.membership.record())
     update_placement(map, overrides);
@@ -376,34 +386,34 @@ inline ShardMap Placement::desired_shard_map(const Overrides& overrides) const {
       std::ranges::count(map.other_groups, GroupKind::kSql, &GroupInfo::kind) == 0) {
     map.other_groups.push_back({.id = move_plans::unused_group_id(map), .kind = GroupKind::kSql});
   }
-  if (map != shard_map_) map.epoch = next_epoch();
+  if (map != shard_map_) map.epoch = next_shard_map_epoch();
   return map;
 }
 
-// Marks shards without keys as abandoned once they have had no leader for kAbandonShardAfterMs.
+// Marks shards without keys as abandoned once they have had no leader for kAbandonEmptyShardAfterMs.
 // Group ids are scarce, so a shard is abandoned only if it blocks a key move or a node's removal.
-inline void Placement::abandon_leaderless_spare_shards(ShardMap& map) const {
+inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
-    if (!is_placed(info.id) || !is_leaderless_spare(shard_state(info.id))) continue;
+    if (!is_on_selected_nodes(info.id) || !is_empty_and_leaderless(shard_state(info.id))) continue;
     const bool blocks = !map.leaving.empty() || key_owning_groups(map).contains(info.id) ||
                         (map.move && map.move->from == info.id);
     if (blocks && dependencies_.clock.now_ms() >=
-                      shard_state(info.id).had_leader_at_ms + kAbandonShardAfterMs)
+                      shard_state(info.id).had_leader_at_ms + kAbandonEmptyShardAfterMs)
       info.is_abandoned = true;
   }
 }
 
-inline std::set<GroupId> Placement::unusable_spare_shards() const {
+inline std::set<GroupId> Placement::unusable_empty_shards() const {
   std::set<GroupId> found;
-  for (const ShardState& shard : shards_) {
+  for (const ShardState& shard : shard_states_) {
     if (shard_map_entry(shard.id())->is_abandoned ||
-        (is_leaderless_spare(shard) && reported_leadership(shard).lacks_quorum))
+        (is_empty_and_leaderless(shard) && reported_leadership(shard).lacks_quorum))
       found.insert(shard.id());
   }
   return found;
 }
 
-inline void Placement::update_placement(ShardMap& map, const Overrides& overrides) const {
+inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& overrides) const {
   ReplicaHosts hosts;
   for (const auto& [node, info] : dependencies_.membership.record()->members) {
     if (info.state == MemberState::kActive)
@@ -420,7 +430,7 @@ inline void Placement::update_placement(ShardMap& map, const Overrides& override
     if (chosen == overrides.leaders.end() || !contains_node(shard.replicas, chosen->second))
       continue;
     shard.preferred_leader = chosen->second;
-    shard.preferred_in = next_epoch();
+    shard.preferred_in = next_shard_map_epoch();
   }
   choose_recovery_nodes(map, hosts);
 }
@@ -444,16 +454,17 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   }
   const bool is_stable =
       map == shard_map_ && !has_pending_key_moves(map) &&
-      std::ranges::all_of(
-          shards_,
-          [&](auto& each) { return members_match_map(each) || is_leaderless_spare(each); }) &&
+      std::ranges::all_of(shard_states_,
+                          [&](auto& each) {
+                            return members_match_shard_map(each) || is_empty_and_leaderless(each);
+                          }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
   const bool has_changed = is_stable ? rebalance_one_replica(used, hosts)
                                      : !shard_map_ || map.shards != shard_map_->shards ||
                                            owners != key_owning_groups(*shard_map_);
-  if (has_changed) balance_leaders(used.shards);
+  if (has_changed) balance_preferred_leaders(used.shards);
   for (GroupInfo& shard : used.shards) {
-    if (is_placed(shard.id)) continue;  // set `founders` only for new shards
+    if (is_on_selected_nodes(shard.id)) continue;  // set `founders` only for new shards
     for (const NodeId node : shard.replicas)
       shard.founders[node] = dependencies_.membership.record()->members.at(node).incarnation;
   }
@@ -466,12 +477,12 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t needed) const {
   const auto is_led = [this](const ShardState& shard) {
-    return leader(shard.id()) != NodeId{} || is_leaderless_spare(shard);
+    return leader(shard.id()) != NodeId{} || is_empty_and_leaderless(shard);
   };
   const auto can_replace = [](const auto& host) {
     return host.second.is_reachable && host.second.has_disk_space;
   };
-  if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shards_, is_led) ||
+  if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shard_states_, is_led) ||
       static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < needed)
     return hosts;
   ReplicaHosts live_hosts = hosts;
@@ -483,7 +494,7 @@ inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
   return live_hosts;
 }
 
-inline MoveStatus Placement::move_status(const ShardMap& map) const {
+inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
   if (!map.plan) return {};
   const MovePlan& plan = *map.plan;
   MoveStatus status{plan.number,
@@ -502,15 +513,16 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
           ? "copying " + move.keys.to_string() + " from " + name(move.from) + " to " + name(move.to)
           : "deleting the copy of " + move.keys.to_string() + " in " +
                 name(move.decision == Move::Decision::kMoved ? move.from : move.to);
-  if (move_report_.move == move.number) {
-    status.sent_bytes = move_report_.sent_bytes;
-    status.problem = move_report_.problem;
+  if (latest_move_report_.move == move.number) {
+    status.sent_bytes = latest_move_report_.sent_bytes;
+    status.problem = latest_move_report_.problem;
     const std::size_t units =
         move.decision == Move::Decision::kNone ? move.keys.to_bitset().count() : 0;
-    status.percent += static_cast<std::uint32_t>(units * move_report_.percent / plan.total_units);
+    status.percent +=
+        static_cast<std::uint32_t>(units * latest_move_report_.percent / plan.total_units);
   }
-  if (status.problem.empty() && last_ended_move_.move > plan.number)
-    status.problem = last_ended_move_.problem;
+  if (status.problem.empty() && last_ended_move_report_.move > plan.number)
+    status.problem = last_ended_move_report_.problem;
   status.percent = std::min(status.percent, 99U);
   for (const GroupId id : {move.to, move.from, kSystemGroup}) {
     if (replicas_.contains(id) && leader(id) == NodeId{})
@@ -526,9 +538,9 @@ inline MoveStatus Placement::move_status(const ShardMap& map) const {
 // newest replica.
 inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
-    if (!is_placed(info.id)) continue;
+    if (!is_on_selected_nodes(info.id)) continue;
     const ShardState& shard = shard_state(info.id);
-    if (!hosts.contains(info.survivor) || members_match_map(shard)) info.survivor = {};
+    if (!hosts.contains(info.survivor) || members_match_shard_map(shard)) info.survivor = {};
     if (map.leaving.empty() || leader(info.id) != NodeId{}) continue;
     std::tuple<Index, bool, NodeId> newest;
     for (const auto& [node, host] : hosts) {
@@ -551,8 +563,8 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
 // Makes this node the shard's only voter after the shard has lost its majority. The shard map must
 // first name this node as the survivor and ban the lost nodes. The local Raft configuration may be
 // stale, so members that have left the cluster or no longer have a replica are ignored.
-inline bool Placement::recover_shard(GroupId id) {
-  ShardState& shard = *shards_by_id_.at(id.value);
+inline bool Placement::try_recover_as_sole_voter(GroupId id) {
+  ShardState& shard = *shard_states_by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
   const Membership& membership = dependencies_.membership;
   shard.wants_recovery = false;
@@ -562,8 +574,8 @@ inline bool Placement::recover_shard(GroupId id) {
   for (const auto& [node, info] : membership.record()->members) {
     if (node == self_id() || !members.has(node) || info.state != MemberState::kActive) continue;
     if (dependencies_.status_of(node) && !shard.replica_reports.contains(node)) continue;
-    if (!is_leaving(node) || dependencies_.can_reach(node)) return false;
-    are_others_fenced = are_others_fenced && membership.is_fenced(info.incarnation);
+    if (!is_node_leaving(node) || dependencies_.can_reach(node)) return false;
+    are_others_fenced = are_others_fenced && membership.is_incarnation_fenced(info.incarnation);
   }
   shard.wants_recovery = !are_others_fenced || shard_map_entry(id)->survivor != self_id();
   if (!shard.wants_recovery) shard.replica->recover_as_sole_voter();
@@ -575,11 +587,12 @@ inline bool Placement::recover_shard(GroupId id) {
 // Adds the shard's new nodes as learners, and changes the voters once the learners have caught up.
 // A leader that is to be removed transfers leadership first, so that it loses no writes in flight.
 inline void Placement::reconcile_members(Replica& replica) {
-  ShardState& shard = *shards_by_id_.at(replica.group().value);
+  ShardState& shard = *shard_states_by_id_.at(replica.group().value);
   const raft::Raft& raft = replica.raft();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
-  if (!shard_map_ || !leads_with_committed_members(raft) || now_ms < shard.next_check_ms) return;
-  shard.next_check_ms = now_ms + kReconcileIntervalMs;
+  if (!shard_map_ || !is_leader_with_committed_config(raft) || now_ms < shard.next_check_at_ms)
+    return;
+  shard.next_check_at_ms = now_ms + kReconcileIntervalMs;
   const Index required = std::exchange(shard.commit_index_at_last_check, raft.commit_index());
   const std::vector<NodeId>& wanted = shard_map_entry(shard.id())->replicas;
   std::vector<NodeId> voters = raft.configuration().voters;
@@ -595,7 +608,7 @@ inline void Placement::reconcile_members(Replica& replica) {
   const auto successor = std::ranges::find_first_of(ready, voters);
   if (successor != ready.end()) {
     replica.request_leadership_transfer(*successor);
-    shard.next_check_ms = now_ms + kTransferRetryIntervalMs;
+    shard.next_check_at_ms = now_ms + kLeaderTransferRetryIntervalMs;
     return;
   }
   voters.insert(voters.end(), added.begin(), added.end());
@@ -605,9 +618,10 @@ inline void Placement::reconcile_members(Replica& replica) {
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
 // shards are distributed among them. The groups that are on every node all choose the first of the
 // tied nodes.
-inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId preferred) const {
-  std::vector<NodeId> nodes =
-      replica.is_placed() ? shard_map_entry(replica.group())->replicas : cluster_voters();
+inline NodeId Placement::choose_leader_by_priority(const Replica& replica, NodeId preferred) const {
+  std::vector<NodeId> nodes = replica.is_on_selected_nodes()
+                                  ? shard_map_entry(replica.group())->replicas
+                                  : cluster_voters();
   std::erase_if(nodes, [&](NodeId node) {
     return node != self_id() &&
            (!dependencies_.can_reach(node) || !replica.can_become_leader(node));
@@ -618,18 +632,19 @@ inline NodeId Placement::leader_by_priority(const Replica& replica, NodeId prefe
                leader_priorities_.priority_of(self_id())) >=
           leader_priorities_.priority_of(best.front()))
     return preferred;
-  return best[replica.is_placed() ? replica.group().value % best.size() : 0];
+  return best[replica.is_on_selected_nodes() ? replica.group().value % best.size() : 0];
 }
 
 // Returns a voter that is not partly partitioned, or this node if there is none. The choice rotates
 // every second, because a voter may lag too much to take over. A voter whose disk has recently
 // stalled is chosen only as a last resort.
-inline NodeId Placement::well_connected_voter(const Replica& replica) const {
+inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) const {
   std::vector<NodeId> healthy_voters;
   NodeId last_choice = self_id();
   for (const NodeId voter : replica.raft().configuration().voters) {
     if (voter == self_id() || !dependencies_.can_reach(voter)) continue;
-    if (replica.is_placed() && !contains_node(shard_map_entry(replica.group())->replicas, voter))
+    if (replica.is_on_selected_nodes() &&
+        !contains_node(shard_map_entry(replica.group())->replicas, voter))
       continue;
     const std::optional<NodeStatus> status = dependencies_.status_of(voter);
     if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
@@ -655,7 +670,7 @@ inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& ra
              !found->lacks_replica && !found->has_forgotten;
     };
     if (has_applied(id, raft.configuration_index()) &&
-        has_applied(kSystemGroup, system_applied_index())) {
+        has_applied(kSystemGroup, system_group_applied_index())) {
       ready.push_back(peer.id);
     }
   }
@@ -667,13 +682,13 @@ inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& ra
 
 inline void Placement::add_shard_state_to(NodeStatus& own) const {
   std::ranges::copy_if(cluster_voters(), std::back_inserter(own.reached), dependencies_.can_reach);
-  own.has_cut_link = is_partly_partitioned();
+  own.has_cut_link = is_self_partially_partitioned();
   for (GroupStatus& status : own.groups) {
-    if (!is_placed(status.group)) continue;
+    if (!is_on_selected_nodes(status.group)) continue;
     const raft::Raft& raft = shard_state(status.group).replica->raft();
-    status.lacks_replica = !has_replica(status.group);
+    status.lacks_replica = !has_local_replica(status.group);
     status.wants_recovery = shard_state(status.group).wants_recovery;
-    if (leads_with_committed_members(raft)) status.members = raft.configuration();
+    if (is_leader_with_committed_config(raft)) status.members = raft.configuration();
   }
 }
 
@@ -684,7 +699,7 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
   leader_priorities_.on_peer_status(from, status);
   const auto system = std::ranges::find(status.groups, kSystemGroup, &GroupStatus::group);
   if (system == status.groups.end()) return;
-  for (ShardState& shard : shards_) {
+  for (ShardState& shard : shard_states_) {
     const auto group = std::ranges::find(status.groups, shard.id(), &GroupStatus::group);
     if (group == status.groups.end()) continue;
     shard.replica_reports.erase(from);
@@ -709,17 +724,17 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
   }
 }
 
-inline bool Placement::take_status_changed() {
-  if (shards_.empty()) return false;
-  std::vector<std::uint64_t> state = {system_applied_index().value};
-  for (const ShardState& shard : shards_) {
+inline bool Placement::poll_own_status_changed() {
+  if (shard_states_.empty()) return false;
+  std::vector<std::uint64_t> state = {system_group_applied_index().value};
+  for (const ShardState& shard : shard_states_) {
     const raft::Raft& raft = shard.replica->raft();
     const bool has_applied_members = raft.last_applied() >= raft.configuration_index();
-    state.insert(state.end(),
-                 {replica_generation(shard.id()), leads_with_committed_members(raft) ? 1U : 0U,
-                  has_applied_members ? raft.configuration_index().value : 0});
+    state.insert(state.end(), {local_replica_generation(shard.id()),
+                               is_leader_with_committed_config(raft) ? 1U : 0U,
+                               has_applied_members ? raft.configuration_index().value : 0});
   }
-  return std::exchange(last_reported_state_, state) != state;
+  return std::exchange(last_status_fingerprint_, state) != state;
 }
 
 // Detects whether a peer reaches a node that this node does not. A connected node counts as reached
@@ -747,15 +762,15 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
   detect_partial_partition();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
   std::vector<GroupId> changed;
-  for (ShardState& shard : shards_) {
+  for (ShardState& shard : shard_states_) {
     const raft::Raft& raft = shard.replica->raft();
     if (leader(shard.id()) != NodeId{} || leader(kSystemGroup) == NodeId{})
       shard.had_leader_at_ms = now_ms;
     const raft::Position log_end{raft.log().last_term(), raft.log().last_index()};
-    shard.is_removed = !shard.members.voters.empty() && !shard.members.has(self_id()) &&
-                       log_end <= shard.members_position && !raft.is_leader();
+    shard.is_self_removed = !shard.members.voters.empty() && !shard.members.has(self_id()) &&
+                            log_end <= shard.members_position && !raft.is_leader();
     const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
-    const bool has_replica = is_member && !shard.is_removed && !raft.is_empty();
+    const bool has_replica = is_member && !shard.is_self_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
     // Peer connections may still be opening, and clients do not retry after a NOQUORUM error. So
     // report a lost quorum only after an election timeout, as a replica does.
@@ -780,7 +795,7 @@ inline Leadership Placement::reported_leadership(const ShardState& shard) const 
   // Only a voter that stays in the cluster reports a lost quorum. A leaving node can't tell,
   // because its peers disconnect from it.
   const bool is_remaining_voter =
-      !is_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
+      !is_node_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
   return {{},
           shard.term,
           is_remaining_voter && !voters.empty() && reached < raft::majority_of(voters.size())};
@@ -789,7 +804,7 @@ inline Leadership Placement::reported_leadership(const ShardState& shard) const 
 inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
   const Replica& replica = *replicas_.at(info.id);
   ClusterShard shard{info.slots,
-                     replica.last_leader(),
+                     replica.last_known_leader(),
                      leader(info.id) != NodeId{},
                      info.replicas,
                      info.id,
@@ -797,7 +812,7 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
                      info.replicas,
                      info.is_placed};
   if (info.is_placed) shard.replicas = replica.raft().configuration().voters;
-  if (has_replica(info.id)) return shard;
+  if (has_local_replica(info.id)) return shard;
   shard.leader = shard_state(info.id).last_leader;
   shard.replicas = shard_state(info.id).members.voters;
   if (!shard.replicas.empty()) return shard;
@@ -809,14 +824,14 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
 inline void Placement::add_shard_state_to(Topology& topology, bool has_gateway) const {
   const ShardMap map = shard_map_ ? *shard_map_ : desired_shard_map({});
   for (const GroupInfo& info : map.shards) {
-    if (!info.has_keys()) continue;
+    if (!info.owns_keys()) continue;
     topology.shards.push_back(describe_shard(info));
-    const Term term = has_replica(info.id) ? replicas_.at(info.id)->raft().current_term()
-                                           : shard_state(info.id).term;
+    const Term term = has_local_replica(info.id) ? replicas_.at(info.id)->raft().current_term()
+                                                 : shard_state(info.id).term;
     topology.epoch.value += term.value;
-    topology.ok = topology.ok || topology.shards.back().has_leader;
+    topology.has_any_leader = topology.has_any_leader || topology.shards.back().has_leader;
   }
-  topology.moves = move_status(map);
+  topology.moves = key_move_status(map);
   if (has_gateway)
     topology.gateway = describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, cluster_voters()});
 }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/preferred_leaders.hpp - spreads the leaders of many shards over the nodes.
 //
-//   replicas move ──> balance_leaders() ──> the shard map names each shard's preferred leader
-//   a non-preferred node leads ──> PreferredLeaders::tick() ──> it transfers leadership
+//   replicas move ──> balance_preferred_leaders() ──> the shard map names each shard's preferred leader
+//   a non-preferred node leads ──> PreferredLeaderEnforcer::tick() ──> it transfers leadership
 //
 // Balancing counts shards and ignores their load, because leaders that follow the load would move
 // back and forth. An operator can choose a preferred leader with `seshat transfer-leader ID
@@ -37,8 +37,8 @@ inline std::ptrdiff_t count_shards_preferring(const std::vector<GroupInfo>& shar
 }
 
 // Returns the node in `nodes` that is the preferred leader of the fewest shards.
-inline NodeId least_preferred_node(const std::vector<GroupInfo>& shards,
-                                   const std::vector<NodeId>& nodes) {
+inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shards,
+                                              const std::vector<NodeId>& nodes) {
   return std::ranges::min(nodes, {},
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
@@ -46,12 +46,12 @@ inline NodeId least_preferred_node(const std::vector<GroupInfo>& shards,
 // Shifts the preferred leadership of one shard from the node `path.back()` to a node that is
 // preferred for at most `max_count` shards. If the two nodes share no shard, it shifts one shard at
 // each hop of a chain of nodes (an augmenting path). Returns whether it succeeded.
-inline bool shift_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
-                                   std::ptrdiff_t max_count) {
+inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
+                                          std::ptrdiff_t max_count) {
   const NodeId from = path.back();
   for (GroupInfo& shard : shards) {
     if (shard.preferred_leader != from) continue;
-    const NodeId to = least_preferred_node(shards, shard.replicas);
+    const NodeId to = node_preferred_by_fewest_shards(shards, shard.replicas);
     if (count_shards_preferring(shards, to) > max_count) continue;
     shard.preferred_leader = to;
     return true;
@@ -60,7 +60,7 @@ inline bool shift_preferred_leader(std::vector<GroupInfo>& shards, std::vector<N
     for (const NodeId to : shard.replicas) {
       if (shard.preferred_leader != from || std::ranges::count(path, to) != 0) continue;
       path.push_back(to);  // never popped, so that each node is tried only once
-      if (!shift_preferred_leader(shards, path, max_count)) continue;
+      if (!try_reassign_preferred_leader(shards, path, max_count)) continue;
       shard.preferred_leader = to;
       return true;
     }
@@ -73,16 +73,17 @@ inline bool shift_preferred_leader(std::vector<GroupInfo>& shards, std::vector<N
 // Balances the preferred leaders over the nodes, with few changes. Afterwards each shard prefers
 // one of its replicas, and the numbers of shards per node differ by at most one, as far as the
 // placement allows. Each shard must have at least one replica.
-inline void balance_leaders(std::vector<GroupInfo>& shards) {
+inline void balance_preferred_leaders(std::vector<GroupInfo>& shards) {
   for (GroupInfo& shard : shards) {
     const bool has_replica = std::ranges::count(shard.replicas, shard.preferred_leader) != 0;
     if (!has_replica)
-      shard.preferred_leader = leaders_detail::least_preferred_node(shards, shard.replicas);
+      shard.preferred_leader =
+          leaders_detail::node_preferred_by_fewest_shards(shards, shard.replicas);
   }
   std::vector<NodeId> nodes(shards.size());
   const auto try_offload = [&](NodeId node) {
     std::vector<NodeId> path = {node};
-    return leaders_detail::shift_preferred_leader(
+    return leaders_detail::try_reassign_preferred_leader(
         shards, path, leaders_detail::count_shards_preferring(shards, node) - 2);
   };
   do {
@@ -100,21 +101,22 @@ class LeaderPriorities {
   void on_peer_status(NodeId node, const NodeStatus& status) {
     const bool can_lead =
         !status.is_stopping && !status.disk_low && !status.has_cut_link && !status.disk_has_stalled;
-    nodes_[node] = {status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority,
-                    can_lead};
-    has_unequal_priorities_ = std::ranges::any_of(
-        nodes_, [&](const auto& other) { return other.second.priority != priority_of(node); });
+    priorities_by_node_[node] = {
+        status.leader_priority != 0 ? status.leader_priority : kDefaultLeaderPriority, can_lead};
+    has_unequal_priorities_ = std::ranges::any_of(priorities_by_node_, [&](const auto& other) {
+      return other.second.priority != priority_of(node);
+    });
   }
   [[nodiscard]] bool has_unequal_priorities() const { return has_unequal_priorities_; }
   // Returns the leader priority of `node`, or the default if it has reported none.
   [[nodiscard]] std::uint32_t priority_of(NodeId node) const {
-    const auto found = nodes_.find(node);
-    return found == nodes_.end() ? kDefaultLeaderPriority : found->second.priority;
+    const auto found = priorities_by_node_.find(node);
+    return found == priorities_by_node_.end() ? kDefaultLeaderPriority : found->second.priority;
   }
   // Returns those of the `candidates` that can lead and have the highest priority.
   [[nodiscard]] std::vector<NodeId> highest_priority_nodes(std::vector<NodeId> candidates) const {
     std::erase_if(candidates, [this](NodeId node) {
-      return !nodes_.contains(node) || !nodes_.at(node).can_lead;
+      return !priorities_by_node_.contains(node) || !priorities_by_node_.at(node).can_lead;
     });
     std::uint32_t highest = 0;
     for (const NodeId node : candidates) highest = std::max(highest, priority_of(node));
@@ -128,25 +130,26 @@ class LeaderPriorities {
     bool can_lead = false;
   };
 
-  std::map<NodeId, NodePriority> nodes_;
+  std::map<NodeId, NodePriority> priorities_by_node_;
   bool has_unequal_priorities_ = false;
 };
 
 // Transfers the leadership of shards to their preferred leaders.
-class PreferredLeaders {
+class PreferredLeaderEnforcer {
  public:
   // How long a preferred node must be healthy before it gets the leadership back. A node that has
   // just returned may fail again, and its caches are empty.
-  static constexpr std::uint64_t kMinHealthyMs = 10'000;
+  static constexpr std::uint64_t kMinHealthyBeforeTransferMs = 10'000;
 
   // Returns the last status of a connected node, or nullopt if there is no recent one.
-  using StatusOf = std::function<std::optional<NodeStatus>(NodeId)>;
+  using NodeStatusLookup = std::function<std::optional<NodeStatus>(NodeId)>;
 
-  explicit PreferredLeaders(StatusOf status_of) : status_of_(std::move(status_of)) {}
+  explicit PreferredLeaderEnforcer(NodeStatusLookup status_of)
+      : lookup_node_status_(std::move(status_of)) {}
 
   // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each
   // shard. `is_unused` means that no client has written to the shard, so a transfer disturbs
-  // nobody. `preferred_in` is the shard map epoch in which an operator last chose the leader.
+  // nobody. `preference_epoch` is the shard map epoch in which an operator last chose the leader.
   // `is_urgent` skips the waiting period, as an operator's request does.
   void tick(Replica& replica, NodeId preferred_node, bool is_unused, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
@@ -160,30 +163,30 @@ class PreferredLeaders {
             .first->second;
     if (std::exchange(transfer.preferred_node, preferred_node) != preferred_node)
       transfer.has_preference_changed = true;
-    if (std::exchange(transfer.preferred_in, preferred_in) != preferred_in || is_urgent)
+    if (std::exchange(transfer.preference_epoch, preferred_in) != preferred_in || is_urgent)
       transfer.is_requested = true;
     if (preferred_node == raft.id()) transfer.is_requested = false;
-    if (preferred_node == raft.id() || raft.transferring() || now_ms < transfer.next_check_ms)
+    if (preferred_node == raft.id() || raft.transferring() || now_ms < transfer.next_check_at_ms)
       return;
-    transfer.next_check_ms = now_ms + kCheckIntervalMs;
+    transfer.next_check_at_ms = now_ms + kCheckIntervalMs;
     if (!is_preferred_node_ready(replica, transfer, now_ms)) {
       transfer.healthy_since_ms = now_ms;
       return;
     }
     const bool is_due = is_unused || transfer.is_requested || transfer.has_preference_changed ||
-                        now_ms - transfer.healthy_since_ms >= kMinHealthyMs;
+                        now_ms - transfer.healthy_since_ms >= kMinHealthyBeforeTransferMs;
     if (!is_due) return;
     replica.request_leadership_transfer(preferred_node);
     // Delay the next attempt, in case this transfer fails.
-    transfer = {preferred_node, preferred_in, now_ms, now_ms + kMinHealthyMs};
+    transfer = {preferred_node, preferred_in, now_ms, now_ms + kMinHealthyBeforeTransferMs};
   }
-  // Makes a newly preferred node wait kMinHealthyMs before it gets the leadership. Call it before
+  // Makes a newly preferred node wait kMinHealthyBeforeTransferMs before it gets the leadership. Call it before
   // tick() if `preferred_node` was chosen by its priority, because the node may have just
   // restarted.
-  void restart_stability_timer(GroupId group, NodeId preferred_node, std::uint64_t now_ms) {
+  void delay_transfer_to_new_target(GroupId group, NodeId preferred_node, std::uint64_t now_ms) {
     const auto found = transfers_.find(group);
     if (found != transfers_.end() && found->second.preferred_node != preferred_node)
-      found->second = {preferred_node, found->second.preferred_in, now_ms};
+      found->second = {preferred_node, found->second.preference_epoch, now_ms};
   }
 
  private:
@@ -195,16 +198,16 @@ class PreferredLeaders {
   struct TransferState {
     NodeId preferred_node;
     // The shard map epoch in which an operator last chose the leader.
-    std::uint64_t preferred_in = 0;
+    std::uint64_t preference_epoch = 0;
     std::uint64_t healthy_since_ms = 0;
-    std::uint64_t next_check_ms = 0;
+    std::uint64_t next_check_at_ms = 0;
     bool has_preference_changed = false;  // since the last transfer attempt
     bool is_requested = false;            // an operator has requested the transfer
     // The index that the preferred node must have applied to count as caught up. It is an earlier
     // commit index, and is replaced by `next_required_index` every kMaxLagMs.
     std::optional<Index> required_index = {};
     Index next_required_index = {};
-    std::uint64_t next_index_update_ms = 0;
+    std::uint64_t next_index_update_at_ms = 0;
   };
 
   // Returns whether the preferred node can take over as leader: it must be a healthy, reachable
@@ -212,16 +215,16 @@ class PreferredLeaders {
   [[nodiscard]] bool is_preferred_node_ready(const Replica& replica, TransferState& transfer,
                                              std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();
-    if (now_ms >= transfer.next_index_update_ms) {
+    if (now_ms >= transfer.next_index_update_at_ms) {
       transfer.required_index =
           transfer.required_index ? transfer.next_required_index : raft.commit_index();
       transfer.next_required_index = raft.commit_index();
-      transfer.next_index_update_ms = now_ms + kMaxLagMs;
+      transfer.next_index_update_at_ms = now_ms + kMaxLagMs;
     }
     const std::vector<raft::PeerStatus> peers = raft.peers();
     const auto peer = std::ranges::find(peers, transfer.preferred_node, &raft::PeerStatus::id);
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
-    const std::optional<NodeStatus> status = status_of_(transfer.preferred_node);
+    const std::optional<NodeStatus> status = lookup_node_status_(transfer.preferred_node);
     if (!status || status->is_stopping || status->disk_low || status->has_cut_link) return false;
     if (status->disk_has_stalled && !transfer.is_requested) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);
@@ -230,7 +233,7 @@ class PreferredLeaders {
            raft.configuration().is_voter(peer->id);
   }
 
-  const StatusOf status_of_;
+  const NodeStatusLookup lookup_node_status_;
   std::map<GroupId, TransferState> transfers_;
 };
 

@@ -2,9 +2,9 @@
 // seshat/cluster/pubsub_relay.hpp - carries published messages to the subscribers of other nodes.
 //
 //   node 1                              node 2
-//   publish() ────── Published ───────> receive(), deliver_received_messages() ─> LocalSubscribers
+//   publish_to_peers() ────── Published ───────> receive(), deliver_received_messages() ─> LocalSubscribers
 //
-//   query_peers() ── kCountRequest ───> LocalSubscribers::answer_count_query()
+//   query_peer_subscriber_counts() ── kCountRequest ───> LocalSubscribers::answer_subscriber_count_query()
 //   done(answers) <─ kCountReply ───────┘
 //
 //   stops sending <─ kPause ─────────── has no subscribers, but many messages arrive
@@ -48,8 +48,9 @@ class LocalSubscribers {
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
-  // Answers a peer's PubSubRelay::query_peers() with this node's subscriber counts.
-  [[nodiscard]] virtual std::string answer_count_query(std::string_view /*request*/) const {
+  // Answers a peer's PubSubRelay::query_peer_subscriber_counts() with this node's subscriber counts.
+  [[nodiscard]] virtual std::string answer_subscriber_count_query(
+      std::string_view /*request*/) const {
     return {};
   }
 
@@ -64,10 +65,10 @@ class PubSubRelay {
   // messages to this node.
   static constexpr std::uint64_t kResumeTimeoutMs = 1'000;
   // The interval at which a pause or resume request to a peer is repeated.
-  static constexpr std::uint64_t kResendIntervalMs = 250;
+  static constexpr std::uint64_t kPauseResumeRetryIntervalMs = 250;
   // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
-  static constexpr std::uint64_t kKeepReceivingMs = 10'000;
+  static constexpr std::uint64_t kLingerAfterLastSubscriberMs = 10'000;
   // The message rate above which a node without subscribers asks its peers to stop sending. Below
   // this rate, pausing is not worth its risk. Programs often send SUBSCRIBE to one node and at once
   // publish on another. If the publishing node were paused, the subscriber would miss that message.
@@ -83,7 +84,7 @@ class PubSubRelay {
   class Host {
    public:
     // Queues a message for node `to`. The message may be lost.
-    virtual void send_published(NodeId to, Published published) = 0;
+    virtual void send_pubsub_message(NodeId to, Published published) = 0;
     [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
     // Returns the other nodes and their addresses.
     [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
@@ -101,12 +102,12 @@ class PubSubRelay {
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
   // Delivers a Pub/Sub message, published by the log entry `entry`, to this node's subscribers.
   // `after` identifies a message that must be delivered first; see last_sent_message_id().
-  void publish_locally(GroupId group, Index entry, MessageId after, bool is_sharded,
-                       std::string_view channel, std::string_view text) {
-    const MessageId id{script_publisher_id(group), entry.value};
-    if (!has_subscribers()) return message_order_.mark_handled(id);
+  void deliver_message_from_log(GroupId group, Index entry, PubSubMessageId after, bool is_sharded,
+                                std::string_view channel, std::string_view text) {
+    const PubSubMessageId id{script_publisher_id(group), entry.value};
+    if (!has_subscribers()) return reorder_buffer_.mark_handled(id);
     if (after.source != self_id_ && !host_.is_connected(after.source)) after = {};
-    if (message_order_.admit_or_queue(id, after, is_sharded, channel, text)) {
+    if (reorder_buffer_.pass_through_or_queue(id, after, is_sharded, channel, text)) {
       subscribers_->deliver(is_sharded, channel, text);
     }
   }
@@ -115,55 +116,58 @@ class PubSubRelay {
   // Returns true if the caller must deliver it to the local subscribers now, or false if it is
   // queued for later delivery. The message is ordered after those that scripts have published in
   // `shard`. `shard` defaults to the shard in which a script published most recently.
-  bool publish(bool is_sharded, std::string_view channel, std::string_view text,
-               GroupId shard = {});
+  bool publish_to_peers(bool is_sharded, std::string_view channel, std::string_view text,
+                        GroupId shard = {});
 
   // Returns the id of the last Pub/Sub message that this node has published, or an empty id if
   // there is no recent one. The messages of a newly proposed script must be delivered after that
   // message.
-  [[nodiscard]] MessageId last_sent_message_id() const { return id_if_recent(last_sent_message_); }
+  [[nodiscard]] PubSubMessageId last_sent_message_id() const {
+    return message_id_if_recent(last_sent_message_);
+  }
   // Records that the script in log entry `entry` has published messages, which later messages must
   // not overtake. Call it when a client of this node gets the script's reply.
   void on_script_published(GroupId group, Index entry) {
     SentMessage& last = last_script_messages_[group];
     last = {{script_publisher_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
-    group_of_last_script_ = group;
+    last_script_message_group_ = group;
   }
 
   // Sends `request` to all connected nodes. Calls `done`, perhaps before returning, with the
   // answers that arrive within kQueryTimeoutMs.
-  void query_peers(const std::string& request, std::function<void(const Answers&)> done);
+  void query_peer_subscriber_counts(const std::string& request,
+                                    std::function<void(const Answers&)> done);
 
   // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
-  // Call it before a client subscribes. If it returns false, retry when poll_resume_completed() is
+  // Call it before a client subscribes. If it returns false, retry when poll_all_peers_resumed() is
   // true.
   [[nodiscard]] bool try_resume_all_peers();
   // Returns true if a failed call of try_resume_all_peers() would now succeed. Returns true only
   // once for each wait.
-  [[nodiscard]] bool poll_resume_completed() {
-    if (!is_awaiting_resume_) return false;
-    is_awaiting_resume_ = std::ranges::any_of(paused_peers_, [&](const auto& each) {
-      return is_resume_pending(each.first, each.second);
-    });
-    return !is_awaiting_resume_;
+  [[nodiscard]] bool poll_all_peers_resumed() {
+    if (!is_waiting_for_peers_to_resume_) return false;
+    is_waiting_for_peers_to_resume_ = std::ranges::any_of(
+        peers_asked_to_pause_,
+        [&](const auto& each) { return is_resume_pending(each.first, each.second); });
+    return !is_waiting_for_peers_to_resume_;
   }
 
   // Delivers the messages of other nodes to the subscribers. The caller must execute pending client
   // requests first. Otherwise a client that sends SUBSCRIBE here and then publishes on another node
   // could miss its own message.
   void deliver_received_messages() {
-    for (auto& [from, message] : std::exchange(received_messages_, {}))
+    for (auto& [from, message] : std::exchange(undelivered_messages_, {}))
       handle_message(from, message);
-    message_order_.deliver_ready_messages();
+    reorder_buffer_.deliver_ready_messages();
   }
   [[nodiscard]] bool has_undelivered_messages() const {
-    return !received_messages_.empty() || message_order_.may_have_ready_messages();
+    return !undelivered_messages_.empty() || reorder_buffer_.may_have_ready_messages();
   }
 
   // ---- events
   void receive(NodeId from, Published message) {
-    received_messages_.emplace_back(from, std::move(message));
-    if (received_messages_.size() > kMaxQueuedMessages) deliver_received_messages();
+    undelivered_messages_.emplace_back(from, std::move(message));
+    if (undelivered_messages_.size() > kMaxQueuedMessages) deliver_received_messages();
   }
   // Stops waiting for messages and answers of `peer`. Call it when a stream to or from it ends.
   void on_peer_down(NodeId peer);
@@ -173,14 +177,14 @@ class PubSubRelay {
  private:
   // A peer that was asked to stop sending messages, and has not yet confirmed that it has resumed.
   struct PausedPeer {
-    std::uint64_t last_request_ms = 0;         // when the last pause or resume request was sent
-    std::uint64_t number = 0;                  // identifies the resume request; 0: none was sent
+    std::uint64_t last_request_at_ms = 0;      // when the last pause or resume request was sent
+    std::uint64_t resume_request_number = 0;   // identifies the resume request; 0: none was sent
     std::uint64_t resume_requested_at_ms = 0;  // when the resume request was first sent
   };
 
   // The id of a Pub/Sub message, and when it was published.
   struct SentMessage {
-    MessageId id;
+    PubSubMessageId id;
     std::uint64_t at_ms = 0;
   };
 
@@ -197,42 +201,46 @@ class PubSubRelay {
   }
   // Returns the id of `sent` if it was sent recently, or else an empty id. An older message has
   // already arrived or is lost, and a node that has just started would wait for it in vain.
-  [[nodiscard]] MessageId id_if_recent(const SentMessage& sent) const {
-    return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id : MessageId{};
+  [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& sent) const {
+    return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
+                                                                           : PubSubMessageId{};
   }
   // Returns whether this node must still wait for `node` to resume sending Pub/Sub messages.
   [[nodiscard]] bool is_resume_pending(NodeId node, const PausedPeer& paused) const {
     if (!host_.is_connected(node)) return false;
-    return paused.number == 0 || clock_.now_ms() < paused.resume_requested_at_ms + kResumeTimeoutMs;
+    return paused.resume_request_number == 0 ||
+           clock_.now_ms() < paused.resume_requested_at_ms + kResumeTimeoutMs;
   }
   // Asks `node` to send its Pub/Sub messages to this node again.
   void send_resume_request(NodeId node, PausedPeer& paused) {
-    paused.last_request_ms = clock_.now_ms();
-    if (paused.number == 0) {
-      paused.number = ++last_request_number_;
-      paused.resume_requested_at_ms = paused.last_request_ms;
+    paused.last_request_at_ms = clock_.now_ms();
+    if (paused.resume_request_number == 0) {
+      paused.resume_request_number = ++last_request_number_;
+      paused.resume_requested_at_ms = paused.last_request_at_ms;
     }
-    host_.send_published(node, {PubSubMessageKind::kResume, paused.number});
+    host_.send_pubsub_message(node, {PubSubMessageKind::kResume, paused.resume_request_number});
   }
   // Asks `node` to stop sending Pub/Sub messages here, if too many have arrived without
   // subscribers.
   void request_pause_if_flooded(NodeId node) {
     const std::uint64_t now_ms = clock_.now_ms();
-    if (!count_unwanted_message(now_ms)) return;
-    const auto [position, is_new] = paused_peers_.try_emplace(node);
+    if (!count_message_and_detect_flood(now_ms)) return;
+    const auto [position, is_new] = peers_asked_to_pause_.try_emplace(node);
     // Do not repeat the pause request at once: messages in flight keep arriving for a moment.
-    if (!is_new && now_ms < position->second.last_request_ms + kResendIntervalMs) return;
+    if (!is_new && now_ms < position->second.last_request_at_ms + kPauseResumeRetryIntervalMs)
+      return;
     position->second = {now_ms};
-    host_.send_published(node, {PubSubMessageKind::kPause});
+    host_.send_pubsub_message(node, {PubSubMessageKind::kPause});
   }
   // Counts a message that arrived without subscribers. Returns whether its sender should pause.
-  [[nodiscard]] bool count_unwanted_message(std::uint64_t now_ms) {
+  [[nodiscard]] bool count_message_and_detect_flood(std::uint64_t now_ms) {
     if (now_ms >= rate_window_start_ms_ + 1'000) {
       rate_window_start_ms_ = now_ms;
       unwanted_message_count_ = 0;
     }
     return ++unwanted_message_count_ > kMaxUnwantedMessagesPerSec &&
-           (!had_subscribers_at_ms_ || now_ms >= *had_subscribers_at_ms_ + kKeepReceivingMs);
+           (!had_subscribers_at_ms_ ||
+            now_ms >= *had_subscribers_at_ms_ + kLingerAfterLastSubscriberMs);
   }
   // Handles a peer's Pub/Sub message, or a control message such as a pause or a subscriber count.
   void handle_message(NodeId from, Published& message);
@@ -240,11 +248,11 @@ class PubSubRelay {
     const auto request = pending_queries_.find(number);
     if (request == pending_queries_.end() || request->second.awaited_peers.erase(node) == 0) return;
     request->second.answers.push_back(std::move(answer));
-    complete_queries(number);
+    finish_answered_or_late_queries(number);
   }
   // Completes the queries that have all their answers or have timed out. Skips queries numbered
-  // below `number`. The `done` callbacks may call query_peers().
-  void complete_queries(std::uint64_t number = 0) {
+  // below `number`. The `done` callbacks may call query_peer_subscriber_counts().
+  void finish_answered_or_late_queries(std::uint64_t number = 0) {
     for (auto each = pending_queries_.lower_bound(number); each != pending_queries_.end();) {
       number = each->first;
       if (each->second.awaited_peers.empty() || clock_.now_ms() >= each->second.deadline_ms) {
@@ -260,23 +268,23 @@ class PubSubRelay {
   const Clock& clock_;
   Host& host_;
   LocalSubscribers* subscribers_ = nullptr;
-  MessageReorderBuffer message_order_{
+  MessageReorderBuffer reorder_buffer_{
       clock_, [this](const auto&... message) { subscribers_->deliver(message...); }};
   SentMessage last_sent_message_;
   // The last Pub/Sub message that a script has published in each shard.
   std::map<GroupId, SentMessage> last_script_messages_;
-  GroupId group_of_last_script_ = kFirstDataGroup;
-  std::vector<std::pair<NodeId, Published>> received_messages_;  // not yet delivered
-  std::set<NodeId> uninterested_peers_;  // peers that want no messages from this node
+  GroupId last_script_message_group_ = kFirstDataGroup;
+  std::vector<std::pair<NodeId, Published>> undelivered_messages_;  // not yet delivered
+  std::set<NodeId> peers_that_requested_pause_;  // peers that want no messages from this node
   // The peers that this node has asked to stop sending Pub/Sub messages.
-  std::map<NodeId, PausedPeer> paused_peers_;
+  std::map<NodeId, PausedPeer> peers_asked_to_pause_;
   std::map<std::uint64_t, PeerQuery> pending_queries_;
   std::uint64_t last_request_number_ = 0;
   // The number of messages that arrived without subscribers in the current one-second window.
   std::uint64_t unwanted_message_count_ = 0;
   std::uint64_t rate_window_start_ms_ = 0;
   std::optional<std::uint64_t> had_subscribers_at_ms_;  // when this node last had subscribers
-  bool is_awaiting_resume_ = false;  // a subscriber waits for paused peers to resume
+  bool is_waiting_for_peers_to_resume_ = false;  // a subscriber waits for paused peers to resume
 };
 
 // =================================================================================================
@@ -285,28 +293,30 @@ class PubSubRelay {
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-inline bool PubSubRelay::publish(bool is_sharded, std::string_view channel, std::string_view text,
-                                 GroupId shard) {
-  const MessageId id{self_id_, last_sent_message_.id.number + 1};
-  if (shard == GroupId{}) shard = group_of_last_script_;
-  const MessageId after = id_if_recent(last_script_messages_[shard]);
+inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view channel,
+                                          std::string_view text, GroupId shard) {
+  const PubSubMessageId id{self_id_, last_sent_message_.id.number + 1};
+  if (shard == GroupId{}) shard = last_script_message_group_;
+  const PubSubMessageId after = message_id_if_recent(last_script_messages_[shard]);
   last_sent_message_ = {id, clock_.now_ms()};
   for (const auto& [node, addr] : host_.other_nodes()) {
-    if (uninterested_peers_.contains(node)) continue;
+    if (peers_that_requested_pause_.contains(node)) continue;
     const PubSubMessageKind kind =
         is_sharded ? PubSubMessageKind::kShardMessage : PubSubMessageKind::kMessage;
-    host_.send_published(node, {kind, id.number, channel.size(), std::string(channel).append(text),
-                                Index{after.number}, shard});
+    host_.send_pubsub_message(node,
+                              {kind, id.number, channel.size(), std::string(channel).append(text),
+                               Index{after.number}, shard});
   }
-  if (has_subscribers()) return message_order_.admit_or_queue(id, after, is_sharded, channel, text);
-  message_order_.mark_handled(id);
+  if (has_subscribers())
+    return reorder_buffer_.pass_through_or_queue(id, after, is_sharded, channel, text);
+  reorder_buffer_.mark_handled(id);
   return true;
 }
 
 // ---- Queries ------------------------------------------------------------------------------------
 
-inline void PubSubRelay::query_peers(const std::string& request,
-                                     std::function<void(const Answers&)> done) {
+inline void PubSubRelay::query_peer_subscriber_counts(const std::string& request,
+                                                      std::function<void(const Answers&)> done) {
   const std::uint64_t number = ++last_request_number_;
   PeerQuery& pending = pending_queries_[number];
   pending.deadline_ms = clock_.now_ms() + kQueryTimeoutMs;
@@ -314,9 +324,9 @@ inline void PubSubRelay::query_peers(const std::string& request,
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (!host_.is_connected(node)) continue;
     pending.awaited_peers.insert(node);
-    host_.send_published(node, {PubSubMessageKind::kCountRequest, number, 0, request});
+    host_.send_pubsub_message(node, {PubSubMessageKind::kCountRequest, number, 0, request});
   }
-  complete_queries(number);
+  finish_answered_or_late_queries(number);
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------
@@ -324,21 +334,23 @@ inline void PubSubRelay::query_peers(const std::string& request,
 inline void PubSubRelay::handle_message(NodeId from, Published& message) {
   switch (message.kind) {
     case PubSubMessageKind::kPause:
-      uninterested_peers_.insert(from);
+      peers_that_requested_pause_.insert(from);
       return;
     case PubSubMessageKind::kResume:
-      uninterested_peers_.erase(from);
-      return host_.send_published(from, {PubSubMessageKind::kResumed, message.number});
+      peers_that_requested_pause_.erase(from);
+      return host_.send_pubsub_message(from, {PubSubMessageKind::kResumed, message.number});
     case PubSubMessageKind::kResumed: {
-      const auto paused = paused_peers_.find(from);
-      if (paused != paused_peers_.end() && paused->second.number == message.number)
-        paused_peers_.erase(paused);
+      const auto paused = peers_asked_to_pause_.find(from);
+      if (paused != peers_asked_to_pause_.end() &&
+          paused->second.resume_request_number == message.number)
+        peers_asked_to_pause_.erase(paused);
       return;
     }
     case PubSubMessageKind::kCountRequest:
-      return host_.send_published(
+      return host_.send_pubsub_message(
           from, {PubSubMessageKind::kCountReply, message.number, 0,
-                 subscribers_ != nullptr ? subscribers_->answer_count_query(message.body) : ""});
+                 subscribers_ != nullptr ? subscribers_->answer_subscriber_count_query(message.body)
+                                         : ""});
     case PubSubMessageKind::kCountReply:
       return handle_query_reply(from, message.number, std::move(message.body));
     case PubSubMessageKind::kMessage:
@@ -347,14 +359,15 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
   }
   if (message.channel_size_bytes > message.body.size()) return;
   if (!has_subscribers()) {
-    message_order_.mark_handled({from, message.number});
+    reorder_buffer_.mark_handled({from, message.number});
     return request_pause_if_flooded(from);
   }
   const bool is_sharded = message.kind == PubSubMessageKind::kShardMessage;
   const std::string_view channel(message.body.data(), message.channel_size_bytes);
   const std::string_view text = std::string_view(message.body).substr(channel.size());
-  const MessageId after{script_publisher_id(message.after_group), message.after_entry.value};
-  if (message_order_.admit_or_queue({from, message.number}, after, is_sharded, channel, text))
+  const PubSubMessageId after{script_publisher_id(message.after_group), message.after_entry.value};
+  if (reorder_buffer_.pass_through_or_queue({from, message.number}, after, is_sharded, channel,
+                                            text))
     subscribers_->deliver(is_sharded, channel, text);
 }
 
@@ -363,34 +376,35 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
 inline bool PubSubRelay::try_resume_all_peers() {
   had_subscribers_at_ms_ = clock_.now_ms();
   bool is_waiting = false;
-  for (auto& [node, paused] : paused_peers_) {
-    if (paused.number == 0) send_resume_request(node, paused);
+  for (auto& [node, paused] : peers_asked_to_pause_) {
+    if (paused.resume_request_number == 0) send_resume_request(node, paused);
     is_waiting = is_waiting || is_resume_pending(node, paused);
   }
-  is_awaiting_resume_ = is_awaiting_resume_ || is_waiting;
+  is_waiting_for_peers_to_resume_ = is_waiting_for_peers_to_resume_ || is_waiting;
   return !is_waiting;
 }
 
 // Handles timeouts, and repeats unanswered resume requests, because messages may be lost.
 inline void PubSubRelay::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  complete_queries();
-  message_order_.deliver_ready_messages();
+  finish_answered_or_late_queries();
+  reorder_buffer_.deliver_ready_messages();
   if (has_subscribers()) had_subscribers_at_ms_ = now_ms;
-  for (auto& [node, paused] : paused_peers_) {
-    const bool is_due = paused.number != 0 && now_ms >= paused.last_request_ms + kResendIntervalMs;
+  for (auto& [node, paused] : peers_asked_to_pause_) {
+    const bool is_due = paused.resume_request_number != 0 &&
+                        now_ms >= paused.last_request_at_ms + kPauseResumeRetryIntervalMs;
     if (is_due && host_.is_connected(node)) send_resume_request(node, paused);
   }
 }
 
-// Resets the state for a disconnected peer. The peer stays in `paused_peers_`, because it may not
+// Resets the state for a disconnected peer. The peer stays in `peers_asked_to_pause_`, because it may not
 // have noticed the disconnection and may still withhold its messages.
 inline void PubSubRelay::on_peer_down(NodeId peer) {
   deliver_received_messages();  // the peer's last messages still need its state
-  message_order_.flush_and_forget_node(peer);
-  uninterested_peers_.erase(peer);
+  reorder_buffer_.flush_and_forget_node(peer);
+  peers_that_requested_pause_.erase(peer);
   for (auto& [number, request] : pending_queries_) request.awaited_peers.erase(peer);
-  complete_queries();
+  finish_answered_or_late_queries();
 }
 
 }  // namespace seshat

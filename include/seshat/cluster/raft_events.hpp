@@ -47,8 +47,8 @@ struct RaftEvent {
 
 // Identifies the trace of a client request. Converts to false if the request is not traced.
 struct TraceHandle {
-  std::uint64_t id = 0;      // 0: this request is not traced
-  std::uint32_t min_us = 1;  // keep the trace only if the request takes at least this long
+  std::uint64_t id = 0;               // 0: this request is not traced
+  std::uint32_t min_duration_us = 1;  // keep the trace only if the request takes at least this long
   bool is_requested_by_client = false;
 
   explicit operator bool() const { return id != 0; }
@@ -71,30 +71,30 @@ struct RequestEvent {
     kAnswered,   // the leader has answered, perhaps with its own trace steps
   };
   Kind kind = Kind::kReply;
-  std::uint64_t request = 0;  // the request's TraceHandle::id; 0: the request is not traced
+  std::uint64_t trace_id = 0;  // the request's TraceHandle::id; 0: the request is not traced
   GroupId group = {};
   std::uint64_t round = 0;  // the heartbeat round, if `kind` is kConfirmed
-  // The trace steps in the leader's reply, or null. The pointer is valid only during on_request().
+  // The trace steps in the leader's reply, or null. The pointer is valid only during on_request_event().
   const std::vector<TraceStep>* steps = nullptr;
 };
 
 // An observer of the events, messages and requests in this node's Raft groups.
 class RaftListener {
  public:
-  // Whether the listener wants events. While it is false, only on_received() is called.
+  // Whether the listener wants events. While it is false, only on_message_received() is called.
   bool is_listening = false;
 
-  virtual void on_event(const RaftEvent& /*event*/) {}
-  virtual void on_request(const RequestEvent& /*event*/) {}
+  virtual void on_raft_event(const RaftEvent& /*event*/) {}
+  virtual void on_request_event(const RequestEvent& /*event*/) {}
   // Called when the Raft core has handled an input or produced output. The listener may keep the
   // reference `raft` for as long as it gets calls for `group`.
   virtual void on_step(GroupId /*group*/, const raft::Raft& /*raft*/) {}
   // Called when `message` has arrived, before Raft handles it.
-  virtual void on_received(GroupId group, const raft::Message& message) = 0;
+  virtual void on_message_received(GroupId group, const raft::Message& message) = 0;
   // Called before `message` is sent. The listener may add timing data (raft::FollowerTimes) to it.
-  virtual void on_sending(GroupId group, raft::Message& message) = 0;
+  virtual void before_message_sent(GroupId group, raft::Message& message) = 0;
   // Starts tracing a request that another node has forwarded to this leader. The sender wants the
-  // trace only if the request takes at least `min_us`. A call of end_forwarded_trace() must follow.
+  // trace only if the request takes at least `min_duration_us`. A call of end_forwarded_trace() must follow.
   [[nodiscard]] virtual TraceHandle begin_forwarded_trace(std::uint32_t /*min_us*/) { return {}; }
   // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
   [[nodiscard]] virtual std::vector<TraceStep> end_forwarded_trace(const TraceHandle& /*request*/,

@@ -2,7 +2,7 @@
 // seshat/cluster/replica.hpp - one Raft group on one node: the Raft core, and the client requests
 // that wait for it.
 //
-//   propose, read ──> Replica ──> Waiter::on_done / on_readable / on_failed
+//   propose, read ──> Replica ──> Waiter::on_done / on_read_allowed / on_failed
 //                        │
 //                   raft::Raft
 //                        │ process_ready()
@@ -15,7 +15,7 @@
 //
 // Guarantees: every Waiter is called exactly once. A Refusal that says "nothing was appended" is
 //             only used where that is true. A proposal that is in the log can only end with
-//             on_done(), kTimeout or kUnknown (docs/consistency.md, "Errors").
+//             on_done(), kTimeout or kOutcomeUnknown (docs/consistency.md, "Errors").
 // Threads:    none inside; one owner makes every call, including those that report finished I/O.
 // Needs:      raft.hpp, format/records.hpp (GroupId). The daemon (node.hpp) and the simulator both
 //             drive it.
@@ -53,11 +53,11 @@ class Replica {
     LogStore& log_store;
     Transport& transport;
     Applier& applier;
-    SnapshotSender& snapshots;
-    LeadershipObserver& observer;
+    SnapshotSender& snapshot_sender;
+    LeadershipObserver& leadership_observer;
     RaftListener* listener = nullptr;   // receives events for tracing; may be null
     GroupKind kind = GroupKind::kData;  // the group's kind in the shard map
-    bool is_placed = false;             // the group has replicas on selected nodes only
+    bool is_on_selected_nodes = false;  // the group has replicas on selected nodes only
   };
 
   Replica(GroupId group, raft::Config config, raft::Restored restored,
@@ -73,23 +73,24 @@ class Replica {
   [[nodiscard]] bool can_read_now(Index after) {
     if (has_disk_failed_) return false;
     const auto index = raft_.lease_read(dependencies_.clock.now_ms());
-    return index && raft_.last_applied() >= std::max(*index, clamp_to_log(after));
+    return index && raft_.last_applied() >= std::max(*index, clamp_to_last_log_index(after));
   }
-  // Calls waiter.on_readable() as soon as can_read_now(after) is true.
-  void read(Index after, Waiter& waiter);
-  // Calls waiter.on_readable() as soon as this replica has applied all entries up to `index`. A
+  // Calls waiter.on_read_allowed() as soon as can_read_now(after) is true.
+  void start_linearizable_read(Index after, Waiter& waiter);
+  // Calls waiter.on_read_allowed() as soon as this replica has applied all entries up to `index`. A
   // follower uses it to serve a read, with an index that it got from the leader.
-  void read_when_applied(Index index, Waiter& waiter);
+  void notify_reader_when_applied(Index index, Waiter& waiter);
 
   // ---- events
   void tick() {
     raft_.tick(dependencies_.clock.now_ms());
     report_raft_state();
-    expire_requests();
+    fail_timed_out_requests();
   }
   // Passes a peer's message to Raft.
   void receive(const raft::Message& message) {
-    if (dependencies_.listener != nullptr) dependencies_.listener->on_received(group_, message);
+    if (dependencies_.listener != nullptr)
+      dependencies_.listener->on_message_received(group_, message);
     raft_.step(dependencies_.clock.now_ms(), message);
     report_raft_state();
   }
@@ -98,46 +99,51 @@ class Replica {
     raft_.unreachable(dependencies_.clock.now_ms(), peer);
     report_raft_state();
   }
-  void transfer_leadership(NodeId to = {}) {
+  void transfer_leadership_now(NodeId to = {}) {
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to);
   }
   // Starts a leadership transfer to `to` in a way that clients should not notice. If a
-  // TransferPlanner is set, the planner handles the request.
+  // LeaderTransferHooks is set, the planner handles the request.
   void request_leadership_transfer(NodeId to) {
-    if (transfer_planner_.request) return transfer_planner_.request(to);
+    if (leader_transfer_hooks_.request) return leader_transfer_hooks_.request(to);
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to, true);
   }
   // Callbacks with which the Replica's owner prepares for a leadership transfer.
-  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership() when
+  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership_now() when
   // it is ready.
-  struct TransferPlanner {
+  struct LeaderTransferHooks {
     // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
     std::function<void(NodeId)> request;
     std::function<bool()> is_requested;
     std::function<bool(NodeId)> can_take_over;
   };
-  void set_transfer_planner(TransferPlanner planner) { transfer_planner_ = std::move(planner); }
-  // Returns whether this group's leadership transfers go through a TransferPlanner.
-  [[nodiscard]] bool has_transfer_planner() const { return transfer_planner_.request != nullptr; }
+  void set_leader_transfer_hooks(LeaderTransferHooks planner) {
+    leader_transfer_hooks_ = std::move(planner);
+  }
+  // Returns whether this group's leadership transfers go through a LeaderTransferHooks.
+  [[nodiscard]] bool has_leader_transfer_hooks() const {
+    return leader_transfer_hooks_.request != nullptr;
+  }
   // Returns whether `node` is ready to become the group's leader. Always true without a
-  // TransferPlanner.
+  // LeaderTransferHooks.
   [[nodiscard]] bool can_become_leader(NodeId node) const {
-    return !has_transfer_planner() || transfer_planner_.can_take_over(node);
+    return !has_leader_transfer_hooks() || leader_transfer_hooks_.can_take_over(node);
   }
   // Returns whether a leadership transfer is running or has been requested.
   [[nodiscard]] bool is_transferring_leadership() const {
-    return raft_.transferring() || (has_transfer_planner() && transfer_planner_.is_requested());
+    return raft_.transferring() ||
+           (has_leader_transfer_hooks() && leader_transfer_hooks_.is_requested());
   }
   // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
   // Tells Raft that another group is writing to the same disk, so that Raft does not mistake the
   // delay for a stalled disk.
-  void expect_busy_disk(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
+  void on_disk_write_by_other_group(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
   // Makes an idle leader write to its disk, so that it notices if the disk has stalled.
-  void probe_disk() { raft_.probe_disk(); }
-  void on_synced(std::uint64_t write_id) {
-    if (has_listener()) report_event(RaftEvent::Kind::kSynced, {}, {}, write_id);
+  void probe_disk_for_stall() { raft_.probe_disk(); }
+  void on_log_write_synced(std::uint64_t write_id) {
+    if (has_active_listener()) report_event(RaftEvent::Kind::kSynced, {}, {}, write_id);
     raft_.synced(dependencies_.clock.now_ms(), write_id);
     report_raft_state();
   }
@@ -160,28 +166,30 @@ class Replica {
   void bootstrap(std::vector<NodeId> voters) { raft_.bootstrap(std::move(voters)); }
   // Makes this node the only voter of a group that has lost its majority for good.
   void recover_as_sole_voter() { raft_.recover_alone(dependencies_.clock.now_ms()); }
-  [[nodiscard]] GroupKind kind() const { return dependencies_.kind; }
+  [[nodiscard]] GroupKind group_kind() const { return dependencies_.kind; }
   // Returns whether the group has replicas on selected nodes instead of on all nodes.
-  [[nodiscard]] bool is_placed() const { return dependencies_.is_placed; }
+  [[nodiscard]] bool is_on_selected_nodes() const { return dependencies_.is_on_selected_nodes; }
 
   // ---- compaction and snapshots; see raft::Raft
-  void on_compacted(Index first_index) { raft_.compacted(first_index); }
-  void on_sending_snapshot(NodeId peer, Index index) { raft_.sending_snapshot(peer, index); }
+  void on_log_compacted(Index first_index) { raft_.compacted(first_index); }
+  void on_snapshot_transfer_started(NodeId peer, Index index) {
+    raft_.sending_snapshot(peer, index);
+  }
   // Reports the end of a snapshot transfer to `peer`. `installed` is the snapshot's index, or 0 on
   // failure.
-  void on_snapshot_ended(NodeId peer, Index installed) {
+  void on_snapshot_transfer_ended(NodeId peer, Index installed) {
     raft_.snapshot_ended(dependencies_.clock.now_ms(), peer, installed);
     report_raft_state();
   }
   // Begins to install a snapshot. If it returns true, the owner must replace this group's log and
   // state with the snapshot and then call on_snapshot_installed().
-  [[nodiscard]] bool begin_snapshot_install(const raft::Snapshot& snapshot);
+  [[nodiscard]] bool try_begin_snapshot_install(const raft::Snapshot& snapshot);
   // Begins to delete this replica after its removal from the group; see raft::Raft::begin_drop.
   [[nodiscard]] std::optional<raft::Snapshot> begin_replica_deletion() {
     return has_disk_failed_ ? std::nullopt : raft_.begin_drop(dependencies_.clock.now_ms());
   }
   // Fails all waiting requests. Call it when this node is stopping or was removed from the group.
-  void refuse_waiting_requests() { fail_all_waiting(Refusal::kNotLeader); }
+  void refuse_waiting_requests() { fail_all_waiting_requests(Refusal::kNotLeader); }
   // Tells Raft that the snapshot has been installed.
   void on_snapshot_installed() {
     raft_.installed(dependencies_.clock.now_ms());
@@ -195,7 +203,7 @@ class Replica {
   // not be called afterwards.
   void on_disk_failed() {
     has_disk_failed_ = true;
-    fail_all_waiting();
+    fail_all_waiting_requests();
   }
 
   // ---- state
@@ -218,14 +226,14 @@ class Replica {
     return {raft_.leader(), raft_.current_term(), lacks_quorum()};
   }
   [[nodiscard]] std::size_t pending_request_count() const {
-    return proposals_.size() + reads_.size();
+    return pending_proposals_.size() + pending_reads_.size();
   }
-  [[nodiscard]] std::size_t pending_proposal_count() const { return proposals_.size(); }
+  [[nodiscard]] std::size_t pending_proposal_count() const { return pending_proposals_.size(); }
   // Returns how many proposals were refused or ended with an unknown outcome since the start.
   [[nodiscard]] std::uint64_t failed_proposal_count() const { return failed_proposal_count_; }
   // Returns the most recent known leader, even during an election, or 0 if there was none yet.
-  [[nodiscard]] NodeId last_leader() const { return last_leader_; }
-  // Returns how often last_leader() has changed.
+  [[nodiscard]] NodeId last_known_leader() const { return last_known_leader_; }
+  // Returns how often last_known_leader() has changed.
   [[nodiscard]] std::uint64_t leader_change_count() const { return leader_change_count_; }
 
  private:
@@ -247,21 +255,21 @@ class Replica {
     std::optional<Index> awaited_index = {};
   };
 
-  [[nodiscard]] bool has_listener() const {
+  [[nodiscard]] bool has_active_listener() const {
     return dependencies_.listener != nullptr && dependencies_.listener->is_listening;
   }
-  // Reports an event to the listener. Call it only if has_listener().
+  // Reports an event to the listener. Call it only if has_active_listener().
   void report_event(RaftEvent::Kind kind, Index first, Index last,
                     std::uint64_t write_id = 0) const {
-    dependencies_.listener->on_event({kind, group_, first, last, write_id});
+    dependencies_.listener->on_raft_event({kind, group_, first, last, write_id});
   }
   void report_event(RequestEvent::Kind kind, const Waiter& read, std::uint64_t round = 0) const {
-    dependencies_.listener->on_request({kind, read.trace_handle().id, group_, round});
+    dependencies_.listener->on_request_event({kind, read.trace_handle().id, group_, round});
   }
   // Tells the listener about the messages, the log write and the committed entries in `ready`.
-  void report_ready(raft::Ready& ready) const {
+  void report_raft_output(raft::Ready& ready) const {
     for (raft::Message& message : ready.messages)
-      dependencies_.listener->on_sending(group_, message);
+      dependencies_.listener->before_message_sent(group_, message);
     if (ready.write && !ready.write->entries.empty()) {
       report_event(RaftEvent::Kind::kWriting, ready.write->entries.front().index,
                    ready.write->entries.back().index, ready.write->id);
@@ -273,22 +281,22 @@ class Replica {
   }
   // Shows the current Raft state to the listener, if there is one.
   void report_raft_state() const {
-    if (has_listener()) dependencies_.listener->on_step(group_, raft_);
+    if (has_active_listener()) dependencies_.listener->on_step(group_, raft_);
   }
   // Returns the reason to give when this replica can't serve a request as the leader.
-  [[nodiscard]] Refusal refusal_reason() const {
-    if (has_disk_failed_) return Refusal::kStorage;
+  [[nodiscard]] Refusal current_refusal_reason() const {
+    if (has_disk_failed_) return Refusal::kDiskFailed;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
   // Limits `after`, the index that a read waits for, to the end of the log. Otherwise the read
   // could wait forever for a timed-out write that another leader has truncated.
-  [[nodiscard]] Index clamp_to_log(Index after) const {
+  [[nodiscard]] Index clamp_to_last_log_index(Index after) const {
     return std::min(after, raft_.log().last_index());
   }
   // Makes the read `read_id` wait until the log is applied up to `index`.
-  void await_applied(std::uint64_t read_id, Index index) {
-    reads_.at(read_id).awaited_index = index;
-    confirmed_reads_.emplace(index, read_id);
+  void defer_read_until_applied(std::uint64_t read_id, Index index) {
+    pending_reads_.at(read_id).awaited_index = index;
+    reads_awaiting_apply_.emplace(index, read_id);
   }
   // Applies committed entries: synchronously if that is quick, and otherwise in the background.
   void apply(std::vector<raft::Entry> entries) {
@@ -301,8 +309,9 @@ class Replica {
   // Returns which of `entries` have a proposer that waits for the reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
     AwaitedEntries awaited;
-    awaited.from = proposals_.empty() ? entries.back().index + 1 : proposals_.front().index;
-    for (const Proposal& proposal : proposals_) {
+    awaited.from =
+        pending_proposals_.empty() ? entries.back().index + 1 : pending_proposals_.front().index;
+    for (const Proposal& proposal : pending_proposals_) {
       if (proposal.index > entries.back().index) break;
       const bool is_awaited = proposal.waiter != nullptr && proposal.waiter->wants_reply();
       if (!is_awaited) awaited.except.push_back(proposal.index);
@@ -311,18 +320,19 @@ class Replica {
   }
   // Handles Raft's result for a linearizable read: lets the read wait until its index is applied,
   // or fails the read.
-  void confirm_read(const raft::ReadResult& result);
+  void on_read_index_result(const raft::ReadResult& result);
   // Lets each confirmed read proceed if the state machine has applied its read index.
-  void serve_applied_reads() {
-    while (!confirmed_reads_.empty() && confirmed_reads_.begin()->first <= raft_.last_applied()) {
-      const auto read = reads_.find(confirmed_reads_.begin()->second);
-      confirmed_reads_.erase(confirmed_reads_.begin());
+  void release_unblocked_reads() {
+    while (!reads_awaiting_apply_.empty() &&
+           reads_awaiting_apply_.begin()->first <= raft_.last_applied()) {
+      const auto read = pending_reads_.find(reads_awaiting_apply_.begin()->second);
+      reads_awaiting_apply_.erase(reads_awaiting_apply_.begin());
       Waiter* waiter = read->second.waiter;
-      reads_.erase(read);
-      waiter->on_readable();
+      pending_reads_.erase(read);
+      waiter->on_read_allowed();
     }
   }
-  void expire_requests();
+  void fail_timed_out_requests();
   // Fails a proposal. The failure is counted in the statistics, unless it is only a redirect to the
   // leader.
   void fail_proposal(Waiter& proposal, Refusal refusal) {
@@ -331,45 +341,47 @@ class Replica {
     proposal.on_failed(refusal);
   }
   // Fails all waiting requests at once, for example when leadership is lost.
-  void fail_all_waiting() { fail_all_waiting(refusal_reason()); }
-  void fail_all_waiting(Refusal read_refusal) {
-    for (const Proposal& proposal : std::exchange(proposals_, {})) {
-      if (proposal.waiter != nullptr) fail_proposal(*proposal.waiter, Refusal::kUnknown);
+  void fail_all_waiting_requests() { fail_all_waiting_requests(current_refusal_reason()); }
+  void fail_all_waiting_requests(Refusal read_refusal) {
+    for (const Proposal& proposal : std::exchange(pending_proposals_, {})) {
+      if (proposal.waiter != nullptr) fail_proposal(*proposal.waiter, Refusal::kOutcomeUnknown);
     }
-    confirmed_reads_.clear();
-    for (const auto& [id, read] : std::exchange(reads_, {})) read.waiter->on_failed(read_refusal);
+    reads_awaiting_apply_.clear();
+    for (const auto& [id, read] : std::exchange(pending_reads_, {}))
+      read.waiter->on_failed(read_refusal);
   }
-  void check_leadership_change();
+  void handle_any_leadership_change();
   // Returns whether this node has lost leadership since the last process_ready(). This includes a
   // node that was elected, accepted a proposal and was deposed between two calls: another leader's
   // entry may have replaced that proposal.
   [[nodiscard]] bool has_lost_leadership() const {
     const bool leading = raft_.is_leader();
-    if (was_leader_ && (!leading || raft_.current_term() != last_seen_term_)) return true;
-    if (proposals_.empty()) return false;
-    return !leading || proposals_.front().term != raft_.current_term();
+    if (was_leader_at_last_check_ && (!leading || raft_.current_term() != term_at_last_check_))
+      return true;
+    if (pending_proposals_.empty()) return false;
+    return !leading || pending_proposals_.front().term != raft_.current_term();
   }
 
   GroupId group_;
   std::uint64_t request_timeout_ms_;
   Dependencies dependencies_;
   raft::Raft raft_;
-  TransferPlanner transfer_planner_;
+  LeaderTransferHooks leader_transfer_hooks_;
 
-  std::deque<Proposal> proposals_;              // proposals not yet applied, in index order
-  std::map<std::uint64_t, PendingRead> reads_;  // waiting reads, by id
-  std::set<std::pair<Index, std::uint64_t>> confirmed_reads_;  // (awaited index, read id)
+  std::deque<Proposal> pending_proposals_;              // proposals not yet applied, in index order
+  std::map<std::uint64_t, PendingRead> pending_reads_;  // waiting reads, by id
+  std::set<std::pair<Index, std::uint64_t>> reads_awaiting_apply_;  // (awaited index, read id)
   std::uint64_t next_read_id_ = 1;
   bool has_disk_failed_ = false;
   std::uint64_t failed_proposal_count_ = 0;
   std::uint64_t leader_change_count_ = 0;
 
   // The leadership state at the end of the last process_ready()
-  Term last_seen_term_;
-  NodeId last_seen_leader_;
+  Term term_at_last_check_;
+  NodeId leader_at_last_check_;
   // The most recent known leader. It is kept while the group has no leader.
-  NodeId last_leader_;
-  bool was_leader_ = false;
+  NodeId last_known_leader_;
+  bool was_leader_at_last_check_ = false;
 };
 
 // =================================================================================================
@@ -382,11 +394,11 @@ inline Replica::Replica(GroupId group, raft::Config config, raft::Restored resto
       request_timeout_ms_(request_timeout_ms),
       dependencies_(environment),
       raft_(std::move(config), std::move(restored), dependencies_.clock.now_ms()),
-      last_seen_term_(raft_.current_term()) {}
+      term_at_last_check_(raft_.current_term()) {}
 
 inline Index Replica::propose(std::string data, Waiter& waiter) {
   if (has_disk_failed_) {
-    fail_proposal(waiter, Refusal::kStorage);
+    fail_proposal(waiter, Refusal::kDiskFailed);
     return {};
   }
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
@@ -395,40 +407,43 @@ inline Index Replica::propose(std::string data, Waiter& waiter) {
   const raft::Proposed proposed =
       raft_.propose(now_ms, std::make_shared<const std::string>(std::move(data)));
   if (proposed.status == raft::ProposeStatus::kAccepted) {
-    if (has_listener()) report_event(RaftEvent::Kind::kProposed, proposed.index, proposed.index);
+    if (has_active_listener())
+      report_event(RaftEvent::Kind::kProposed, proposed.index, proposed.index);
     report_raft_state();
-    proposals_.push_back({proposed.index, proposed.term, deadline_ms, &waiter});
+    pending_proposals_.push_back({proposed.index, proposed.term, deadline_ms, &waiter});
     return proposed.index;
   }
   const bool full = proposed.status == raft::ProposeStatus::kLogFull;
-  fail_proposal(waiter, full ? Refusal::kLogFull : refusal_reason());
+  fail_proposal(waiter, full ? Refusal::kLogFull : current_refusal_reason());
   return {};
 }
 
-inline void Replica::read(Index after, Waiter& waiter) {
+inline void Replica::start_linearizable_read(Index after, Waiter& waiter) {
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
   const std::uint64_t id = next_read_id_++;
-  if (has_disk_failed_ || !raft_.read(now_ms, id)) return waiter.on_failed(refusal_reason());
-  if (has_listener()) {
+  if (has_disk_failed_ || !raft_.read(now_ms, id))
+    return waiter.on_failed(current_refusal_reason());
+  if (has_active_listener()) {
     using Kind = RequestEvent::Kind;
     report_event(raft_.has_lease(now_ms) ? Kind::kCatchUp : Kind::kConfirmLeadership, waiter);
   }
-  reads_.emplace(id, PendingRead{now_ms + request_timeout_ms_, clamp_to_log(after), &waiter});
+  pending_reads_.emplace(
+      id, PendingRead{now_ms + request_timeout_ms_, clamp_to_last_log_index(after), &waiter});
 }
 
-inline void Replica::read_when_applied(Index index, Waiter& waiter) {
-  if (has_disk_failed_) return waiter.on_failed(refusal_reason());
-  if (raft_.last_applied() >= index) return waiter.on_readable();
-  if (has_listener()) report_event(RequestEvent::Kind::kCatchUp, waiter);
+inline void Replica::notify_reader_when_applied(Index index, Waiter& waiter) {
+  if (has_disk_failed_) return waiter.on_failed(current_refusal_reason());
+  if (raft_.last_applied() >= index) return waiter.on_read_allowed();
+  if (has_active_listener()) report_event(RequestEvent::Kind::kCatchUp, waiter);
   const std::uint64_t id = next_read_id_++;
   const std::uint64_t deadline_ms = dependencies_.clock.now_ms() + request_timeout_ms_;
-  reads_.emplace(id, PendingRead{deadline_ms, {}, &waiter});
-  await_applied(id, index);
+  pending_reads_.emplace(id, PendingRead{deadline_ms, {}, &waiter});
+  defer_read_until_applied(id, index);
 }
 
 // Begins to install `snapshot`. Calls process_ready() first, so that earlier writes reach the disk
 // before the snapshot replaces the log.
-inline bool Replica::begin_snapshot_install(const raft::Snapshot& snapshot) {
+inline bool Replica::try_begin_snapshot_install(const raft::Snapshot& snapshot) {
   if (has_disk_failed_) return false;
   process_ready();
   const bool begins = raft_.begin_install(dependencies_.clock.now_ms(), snapshot);
@@ -437,20 +452,20 @@ inline bool Replica::begin_snapshot_install(const raft::Snapshot& snapshot) {
 }
 
 inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes) {
-  if (has_listener()) report_event(RaftEvent::Kind::kApplied, {}, last);
+  if (has_active_listener()) report_event(RaftEvent::Kind::kApplied, {}, last);
   raft_.applied(dependencies_.clock.now_ms(), last);
   raft_.hand_out_again();  // the next Ready repeats the unapplied entries of the batch
   report_raft_state();
   const Index first = last + 1 - outcomes.size();
-  while (!proposals_.empty() && proposals_.front().index <= last) {
-    const Proposal proposal = proposals_.front();
-    proposals_.pop_front();
+  while (!pending_proposals_.empty() && pending_proposals_.front().index <= last) {
+    const Proposal proposal = pending_proposals_.front();
+    pending_proposals_.pop_front();
     // The proposal belongs to the current term, because older proposals were failed when this node
     // lost leadership.
     raft::require(proposal.index >= first, "an entry that somebody waits for was never applied");
     if (proposal.waiter != nullptr) proposal.waiter->on_done(outcomes[proposal.index - first]);
   }
-  serve_applied_reads();
+  release_unblocked_reads();
 }
 
 inline void Replica::process_ready(bool hold_proposals) {
@@ -458,72 +473,75 @@ inline void Replica::process_ready(bool hold_proposals) {
   while (raft_.has_ready()) {
     raft::Ready ready = raft_.take_ready(dependencies_.clock.now_ms());
     report_raft_state();
-    if (has_listener()) report_ready(ready);
+    if (has_active_listener()) report_raft_output(ready);
     for (raft::Message& message : ready.messages) {
       dependencies_.transport.send(group_, std::move(message));
     }
     if (ready.write) dependencies_.log_store.append(group_, std::move(*ready.write));
     if (!ready.committed.empty()) apply(std::move(ready.committed));
     for (const raft::Fetch& fetch : ready.fetches) dependencies_.log_store.fetch(group_, fetch);
-    for (const NodeId peer : ready.snapshots) dependencies_.snapshots.send_snapshot(group_, peer);
-    for (const raft::ReadResult& result : ready.reads) confirm_read(result);
+    for (const NodeId peer : ready.snapshots)
+      dependencies_.snapshot_sender.send_snapshot(group_, peer);
+    for (const raft::ReadResult& result : ready.reads) on_read_index_result(result);
   }
   // Delay new proposals until the next process_ready(), so that they form one batch. Otherwise Raft
   // would send a small batch whenever it responds to a peer.
   raft_.hold_proposals(true);
-  check_leadership_change();
-  serve_applied_reads();
+  handle_any_leadership_change();
+  release_unblocked_reads();
 }
 
-inline void Replica::confirm_read(const raft::ReadResult& result) {
-  const auto found = reads_.find(result.id);
-  if (found == reads_.end()) return;  // the read has timed out
+inline void Replica::on_read_index_result(const raft::ReadResult& result) {
+  const auto found = pending_reads_.find(result.id);
+  if (found == pending_reads_.end()) return;  // the read has timed out
   Waiter* waiter = found->second.waiter;
   if (result.ok) {
     const Index index = std::max(result.index, found->second.after);
-    if (has_listener()) {
+    if (has_active_listener()) {
       report_event(RequestEvent::Kind::kConfirmed, *waiter, result.round);
       if (raft_.last_applied() < index) report_event(RequestEvent::Kind::kCatchUp, *waiter);
     }
-    return await_applied(result.id, index);
+    return defer_read_until_applied(result.id, index);
   }
-  reads_.erase(found);
-  waiter->on_failed(refusal_reason());
+  pending_reads_.erase(found);
+  waiter->on_failed(current_refusal_reason());
 }
 
 // Fails the requests that have timed out, in order of arrival. A large proposal has a longer
 // timeout, and so also delays the timeouts of the proposals after it.
-inline void Replica::expire_requests() {
+inline void Replica::fail_timed_out_requests() {
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
   // Iterate by position, because a waiter may propose again, which invalidates iterators.
-  for (std::size_t i = 0; i < proposals_.size() && proposals_[i].deadline_ms <= now_ms; ++i) {
+  for (std::size_t i = 0;
+       i < pending_proposals_.size() && pending_proposals_[i].deadline_ms <= now_ms; ++i) {
     // The proposal stays in the queue, because it may still be applied.
-    Waiter* waiter = std::exchange(proposals_[i].waiter, nullptr);
+    Waiter* waiter = std::exchange(pending_proposals_[i].waiter, nullptr);
     if (waiter != nullptr) fail_proposal(*waiter, Refusal::kTimeout);
   }
-  while (!reads_.empty() && reads_.begin()->second.deadline_ms <= now_ms) {
-    const auto [id, read] = *reads_.begin();
-    reads_.erase(reads_.begin());
-    if (read.awaited_index) confirmed_reads_.erase({*read.awaited_index, id});
+  while (!pending_reads_.empty() && pending_reads_.begin()->second.deadline_ms <= now_ms) {
+    const auto [id, read] = *pending_reads_.begin();
+    pending_reads_.erase(pending_reads_.begin());
+    if (read.awaited_index) reads_awaiting_apply_.erase({*read.awaited_index, id});
     read.waiter->on_failed(Refusal::kTimeout);
   }
 }
 
-inline void Replica::check_leadership_change() {
+inline void Replica::handle_any_leadership_change() {
   const bool lost = has_lost_leadership();
   const bool leading = raft_.is_leader();
-  const bool changed = leading != was_leader_ || raft_.leader() != last_seen_leader_ ||
-                       raft_.current_term() != last_seen_term_;
-  was_leader_ = leading;
-  if (raft_.leader() != NodeId{} && raft_.leader() != last_leader_) {
-    last_leader_ = raft_.leader();
+  const bool changed = leading != was_leader_at_last_check_ ||
+                       raft_.leader() != leader_at_last_check_ ||
+                       raft_.current_term() != term_at_last_check_;
+  was_leader_at_last_check_ = leading;
+  if (raft_.leader() != NodeId{} && raft_.leader() != last_known_leader_) {
+    last_known_leader_ = raft_.leader();
     ++leader_change_count_;
   }
-  last_seen_leader_ = raft_.leader();
-  last_seen_term_ = raft_.current_term();
-  if (lost) fail_all_waiting();
-  if (changed && has_listener()) report_event(RaftEvent::Kind::kLeaderChanged, {}, {});
-  if (changed) dependencies_.observer.on_leadership_changed(group_);
+  leader_at_last_check_ = raft_.leader();
+  term_at_last_check_ = raft_.current_term();
+  if (lost) fail_all_waiting_requests();
+  if (changed && has_active_listener()) report_event(RaftEvent::Kind::kLeaderChanged, {}, {});
+  if (changed) dependencies_.leadership_observer.on_leadership_changed(group_);
 }
 
 }  // namespace seshat

@@ -44,8 +44,8 @@ inline std::ptrdiff_t replica_count_on(const ShardMap& map, NodeId node) {
 }
 
 // Counts the shard's replicas in the zone of `node`, ignoring the replica on `except`.
-inline std::ptrdiff_t replicas_in_zone_of(const GroupInfo& shard, NodeId node, NodeId except,
-                                          const ReplicaHosts& hosts) {
+inline std::ptrdiff_t count_replicas_in_same_zone(const GroupInfo& shard, NodeId node,
+                                                  NodeId except, const ReplicaHosts& hosts) {
   const std::string& zone = hosts.at(node).zone;
   return std::ranges::count_if(shard.replicas, [&](NodeId other) {
     return other != except && !zone.empty() && hosts.at(other).zone == zone;
@@ -69,7 +69,7 @@ inline void restore_replication_factor(ShardMap& map, const ReplicaHosts& hosts)
     const auto cost = [&](const auto& host) {
       return std::tuple(choice_detail::has_replica_on(shard, host.first), !host.second.is_reachable,
                         !host.second.has_disk_space,
-                        choice_detail::replicas_in_zone_of(shard, host.first, {}, hosts),
+                        choice_detail::count_replicas_in_same_zone(shard, host.first, {}, hosts),
                         choice_detail::replica_count_on(map, host.first));
     };
     while (shard.replicas.size() < wanted) {
@@ -90,9 +90,10 @@ inline bool rebalance_one_replica(ShardMap& map, const ReplicaHosts& hosts) {
     for (const NodeId from : shard.replicas) {
       for (const auto& [to, count] : counts) {
         if (choice_detail::has_replica_on(shard, to) || !hosts.at(to).has_disk_space) continue;
-        const std::tuple gain(choice_detail::replicas_in_zone_of(shard, from, from, hosts) -
-                                  choice_detail::replicas_in_zone_of(shard, to, from, hosts),
-                              counts[from] - count, from != shard.preferred_leader);
+        const std::tuple gain(
+            choice_detail::count_replicas_in_same_zone(shard, from, from, hosts) -
+                choice_detail::count_replicas_in_same_zone(shard, to, from, hosts),
+            counts[from] - count, from != shard.preferred_leader);
         if (gain <= best_gain) continue;
         best_gain = gain;
         best = {&shard, from, to};

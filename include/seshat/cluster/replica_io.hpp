@@ -45,7 +45,7 @@ class SnapshotSender {
  public:
   virtual ~SnapshotSender() = default;
   // Sends `peer` a snapshot of the group as soon as one is available. Reports the transfer's start
-  // to Replica::on_sending_snapshot() and its end to Replica::on_snapshot_ended().
+  // to Replica::on_snapshot_transfer_started() and its end to Replica::on_snapshot_transfer_ended().
   virtual void send_snapshot(GroupId group, NodeId peer) = 0;
 };
 
@@ -78,19 +78,19 @@ struct Outcome {
 
   // Indicates that a multi-shard transaction was refused because an import has made the database
   // read-only. The outcome's `kind` is kNone.
-  struct RefusedByImport {
-    friend bool operator==(RefusedByImport, RefusedByImport) = default;
+  struct ReadOnlyDuringImport {
+    friend bool operator==(ReadOnlyDuringImport, ReadOnlyDuringImport) = default;
   };
   // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
   // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
-  enum class AbortedUntilStamp : std::uint64_t {};
+  enum class AbortCutoffTimestamp : std::uint64_t {};
   // After a key move, a shard may still store rows for keys that it does not own. This says whether
   // those rows are deleted, being deleted, or kept. The outcome's `kind` is kReply.
   enum class UnownedRowsState : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
   // Extra information about an outcome. It holds the entry's own log index (Index) if the operation
   // must be retried, or if a script has published a Pub/Sub message.
-  using Detail = std::variant<std::monostate, Index, Limit, RefusedByImport, AbortedUntilStamp,
-                              UnownedRowsState>;
+  using Detail = std::variant<std::monostate, Index, Limit, ReadOnlyDuringImport,
+                              AbortCutoffTimestamp, UnownedRowsState>;
 
   Kind kind = Kind::kOk;
   std::int64_t integer = 0;  // the result if `kind` is kInteger
@@ -112,10 +112,10 @@ struct Outcome {
 // Encodes `outcome.integer` or `outcome.detail` as one number, because the two share a field in the
 // peer protocol.
 [[nodiscard]] inline std::int64_t encode_integer_or_detail(const Outcome& outcome) {
-  if (std::holds_alternative<Outcome::RefusedByImport>(outcome.detail)) return 1;
+  if (std::holds_alternative<Outcome::ReadOnlyDuringImport>(outcome.detail)) return 1;
   return outcome.integer + outcome.detail_as<Outcome::Limit>() +
          static_cast<std::int64_t>(outcome.detail_as<Index>().value) +
-         static_cast<std::int64_t>(outcome.detail_as<Outcome::AbortedUntilStamp>()) +
+         static_cast<std::int64_t>(outcome.detail_as<Outcome::AbortCutoffTimestamp>()) +
          static_cast<std::int64_t>(outcome.detail_as<Outcome::UnownedRowsState>());
 }
 
@@ -128,11 +128,11 @@ inline void decode_integer_or_detail(Outcome& outcome, std::int64_t number, Oper
   } else if (outcome.kind == Kind::kTooLarge) {
     outcome.detail = static_cast<Outcome::Limit>(number);
   } else if (outcome.kind == Kind::kNone) {
-    outcome.detail = Outcome::RefusedByImport{};
+    outcome.detail = Outcome::ReadOnlyDuringImport{};
   } else if (type == OperationType::kMoveStep) {
     outcome.detail = static_cast<Outcome::UnownedRowsState>(number);
   } else if (outcome.kind == Kind::kRetry && outcome.reply.empty()) {
-    outcome.detail = static_cast<Outcome::AbortedUntilStamp>(number);
+    outcome.detail = static_cast<Outcome::AbortCutoffTimestamp>(number);
   } else {
     outcome.detail = Index{static_cast<std::uint64_t>(number)};
   }
@@ -172,9 +172,9 @@ enum class Refusal : std::uint8_t {
   kNotLeader = 1,        // nothing was appended: another node leads, or an election is running
   kNoQuorum = 2,         // nothing was appended: a majority of the group is out of reach
   kLogFull = 3,          // nothing was appended: the log in memory is full
-  kStorage = 4,          // nothing was appended: the disk has failed, and this node is stopping
+  kDiskFailed = 4,       // nothing was appended: the disk has failed, and this node is stopping
   kTimeout = 5,          // not committed in time; the write may still take effect
-  kUnknown = 6,          // leadership, disk or connection was lost; the write may still take effect
+  kOutcomeUnknown = 6,   // leadership, disk or connection was lost; the write may still take effect
   kBusy = 7,             // nothing was appended: too many requests wait for the leader's answer
   kReplyTooLarge = 8,    // the request was executed, but its reply is too large to send
   kRequestTooLarge = 9,  // nothing was appended: the request is too large to forward
@@ -182,10 +182,10 @@ enum class Refusal : std::uint8_t {
 };
 
 [[nodiscard]] constexpr bool is_outcome_unknown(Refusal refusal) {
-  return refusal == Refusal::kUnknown || refusal == Refusal::kTimeout;
+  return refusal == Refusal::kOutcomeUnknown || refusal == Refusal::kTimeout;
 }
 
-// Receives the result of one request. Exactly one of on_done(), on_readable() and on_failed() is
+// Receives the result of one request. Exactly one of on_done(), on_read_allowed() and on_failed() is
 // called, once, perhaps before propose() or read() returns. The Waiter must live until that call.
 // The callback may start new proposals and reads.
 class Waiter {
@@ -193,14 +193,14 @@ class Waiter {
   // Called when the proposal has been committed and applied.
   virtual void on_done(const Outcome& outcome) = 0;
   // Called when the read may access the state machine.
-  virtual void on_readable() = 0;
+  virtual void on_read_allowed() = 0;
   // Called when the request was refused, or its outcome is unknown.
   virtual void on_failed(Refusal refusal) = 0;
   // Returns whether on_done() needs Outcome::reply. Returns false if the client has disconnected.
   [[nodiscard]] virtual bool wants_reply() const { return true; }
   // Returns whether the client is assumed to follow MOVED redirects, because it has queried the
   // cluster topology. The result matters only with client.on_follower = "auto".
-  [[nodiscard]] virtual bool follows_redirects() const { return false; }
+  [[nodiscard]] virtual bool client_follows_redirects() const { return false; }
   // Returns whether a follower must forward this request, whatever client.on_follower says.
   [[nodiscard]] virtual bool must_be_forwarded() const { return false; }
   // Returns the trace of the request. Called only while a RaftListener is listening.

@@ -66,11 +66,11 @@ class SnapshotExchange final : public SnapshotSender {
   // The services that SnapshotExchange depends on.
   struct Dependencies {
     SnapshotStore& store;
-    SnapshotTransport* peers;  // null: this node has no peers
+    SnapshotTransport* transport;  // null: this node has no peers
     const Membership& membership;
     const Clock& clock;
     // Runs a function on the event loop. Any thread may call it.
-    std::function<void(std::function<void()>)> post;
+    std::function<void(std::function<void()>)> post_to_loop;
     // Returns the address at which this node connects to a member.
     std::function<std::string(NodeId)> dial_addr;
   };
@@ -81,7 +81,7 @@ class SnapshotExchange final : public SnapshotSender {
         logger_(logger.for_component(LogComponent::kCluster)) {}
 
   // Sets the transport. Needed only if the node opens its peer port after creating this object.
-  void set_transport(SnapshotTransport& peers) { dependencies_.peers = &peers; }
+  void set_transport(SnapshotTransport& peers) { dependencies_.transport = &peers; }
   // Sets the replicas of this node. Call it before any other function.
   void set_replicas(std::map<GroupId, Replica*> replicas) { replicas_ = std::move(replicas); }
 
@@ -102,7 +102,7 @@ class SnapshotExchange final : public SnapshotSender {
   void send_snapshot(GroupId group, NodeId peer) override;
   void on_log_compacted(GroupId group, Index first_index) {
     Replica* replica = find_replica(group);
-    if (replica != nullptr) replica->on_compacted(first_index);
+    if (replica != nullptr) replica->on_log_compacted(first_index);
     logger_.debug("compacted the log", {{"group", group}, {"first_index", first_index}});
   }
 
@@ -120,28 +120,28 @@ class SnapshotExchange final : public SnapshotSender {
   void on_snapshot_installed(GroupId group);
   // Deletes the local keys and log of a shard from which this node was removed, by installing an
   // empty snapshot. Call it every tick, because the deletion may be delayed or fail.
-  void drop_replica(GroupId group);
+  void try_delete_local_replica(GroupId group);
   // Returns whether this node is receiving or installing a snapshot of the group.
-  [[nodiscard]] bool is_restoring(GroupId group) const {
+  [[nodiscard]] bool has_incoming_snapshot(GroupId group) const {
     return incoming_transfers_.contains(group);
   }
 
  private:
   // Applied changes must be flushed to disk before their log entries can be compacted. A flush is
-  // forced once more than kMaxUnflushedIntervals * snapshot_interval_entries entries wait for
+  // forced once more than kSnapshotIntervalsBeforeFlush * snapshot_interval_entries entries wait for
   // compaction. Flushing late is cheaper, because newer changes overwrite older ones in memory.
-  static constexpr std::uint64_t kMaxUnflushedIntervals = 8;
+  static constexpr std::uint64_t kSnapshotIntervalsBeforeFlush = 8;
   static constexpr std::uint64_t kRetryDelayMs = 1'000;
   static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
   // The minimum time between two deletions of local replicas.
-  static constexpr std::uint64_t kReplicaDropIntervalMs = 250;
+  static constexpr std::uint64_t kMinReplicaDeletionIntervalMs = 250;
   // How long an unused or partly received snapshot is kept.
   static constexpr std::uint64_t kIdleSnapshotTimeoutMs = 60'000;
 
   using GroupAndPeer = std::pair<GroupId, NodeId>;
   struct OutgoingTransfer {
-    std::uint64_t attempt = 0;  // id of this attempt; callbacks with another id are ignored
-    Index index;                // last log index that the snapshot includes
+    std::uint64_t attempt_id = 0;  // id of this attempt; callbacks with another id are ignored
+    Index index;                   // last log index that the snapshot includes
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // when to retry a failed transfer
   };
@@ -178,11 +178,12 @@ class SnapshotExchange final : public SnapshotSender {
     for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
       outgoing_transfers_.erase(route);
-      find_replica(route.first)->on_snapshot_ended(route.second, {});  // Raft may ask again
+      find_replica(route.first)
+          ->on_snapshot_transfer_ended(route.second, {});  // Raft may ask again
     }
   }
   // Discards idle incoming snapshots that are no longer needed or have timed out.
-  void drop_abandoned_snapshots() {
+  void drop_stale_incoming_snapshots() {
     const std::uint64_t now_ms = dependencies_.clock.now_ms();
     std::vector<GroupId> abandoned;
     for (const auto& [group, incoming] : incoming_transfers_) {
@@ -197,7 +198,7 @@ class SnapshotExchange final : public SnapshotSender {
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
   void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
   // Returns whether large entries fill the log quickly: within a second of the last compaction,
-  // more than early_compaction_bytes() can be removed again. Compacting such a log at once lets
+  // more than early_compaction_threshold_bytes() can be removed again. Compacting such a log at once lets
   // RocksDB drop the entries from memory instead of writing them to disk again.
   [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log,
                                             Index compactable) const {
@@ -205,10 +206,11 @@ class SnapshotExchange final : public SnapshotSender {
     return compacted_at != last_compaction_at_ms_.end() &&
            dependencies_.clock.now_ms() < compacted_at->second + 1000 &&
            log.last_index < log.first_index + options_.snapshot_interval_entries &&
-           dependencies_.store.log_size_until(group, compactable) > early_compaction_bytes();
+           dependencies_.store.log_size_until(group, compactable) >
+               early_compaction_threshold_bytes();
   }
   // Returns the size of removable entries above which a fast-growing log is compacted early.
-  [[nodiscard]] std::uint64_t early_compaction_bytes() const {
+  [[nodiscard]] std::uint64_t early_compaction_threshold_bytes() const {
     return options_.snapshot_interval_bytes / 20;
   }
   // Returns the size above which a group's log is compacted. While all logs together exceed the
@@ -223,7 +225,7 @@ class SnapshotExchange final : public SnapshotSender {
     for (const auto& [group, replica] : replicas_) total_bytes += store.log_stats(group).size_bytes;
     return total_bytes > limit_bytes ? limit_bytes / (replicas_.size() - 1) : limit_bytes;
   }
-  [[nodiscard]] std::uint64_t max_log_size_bytes(GroupId group) const {
+  [[nodiscard]] std::uint64_t effective_log_limit_bytes(GroupId group) const {
     std::uint64_t held_bytes = 0;
     for (const auto& [route, hold] : log_retentions_) {
       if (route.first == group) held_bytes = std::max(held_bytes, hold.size_bytes);
@@ -233,13 +235,14 @@ class SnapshotExchange final : public SnapshotSender {
   // Stops keeping extra log entries for the snapshot receivers that no longer need them.
   void expire_log_retentions() {
     for (auto at = log_retentions_.begin(); at != log_retentions_.end();) {
-      at = renew_log_retention(at->first, at->second) ? std::next(at) : log_retentions_.erase(at);
+      at = renew_log_retention_if_needed(at->first, at->second) ? std::next(at)
+                                                                : log_retentions_.erase(at);
     }
   }
   // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
   // sent a snapshot. AppendEntries needs the term of the peer's last entry. So the extra entries
   // are kept while compacting to max_log_size_bytes would delete that entry.
-  [[nodiscard]] bool renew_log_retention(GroupAndPeer route, LogRetention& hold) const {
+  [[nodiscard]] bool renew_log_retention_if_needed(GroupAndPeer route, LogRetention& hold) const {
     const raft::Raft& raft = find_replica(route.first)->raft();
     const auto peer = peer_status(route);
     if (!raft.is_leader() || !peer) return false;
@@ -272,7 +275,7 @@ class SnapshotExchange final : public SnapshotSender {
         dependencies_.membership.record().value_or(ClusterMembership{});
     dependencies_.store.build_snapshot(
         group, membership, [this, group, on_result](Result<SnapshotMetadata> snapshot) {
-          dependencies_.post([this, group, on_result, snapshot = std::move(snapshot)] {
+          dependencies_.post_to_loop([this, group, on_result, snapshot = std::move(snapshot)] {
             if (on_result) on_result(snapshot);
             on_snapshot_built(group, snapshot);
           });
@@ -284,16 +287,16 @@ class SnapshotExchange final : public SnapshotSender {
                           const SnapshotMetadata& snapshot,
                           Result<std::shared_ptr<SnapshotReader>> reader);
   void on_transfer_ended(GroupAndPeer route, std::uint64_t attempt, const Result<Index>& outcome);
-  void warn_and_retry_later(GroupAndPeer route, const std::string& why) {
+  void warn_and_retry_transfer_later(GroupAndPeer route, const std::string& why) {
     logger_.warn("could not send a snapshot, trying again",
                  {{"group", route.first}, {"peer", route.second}, {"reason", why}});
-    schedule_retry(route);
+    schedule_transfer_retry(route);
   }
   // Drops the current snapshot transfer to a peer, and schedules another after kRetryDelayMs.
-  void schedule_retry(GroupAndPeer route) {
+  void schedule_transfer_retry(GroupAndPeer route) {
     OutgoingTransfer& sending = outgoing_transfers_[route];
     sending.transfer = nullptr;
-    sending.attempt = next_attempt_id_++;
+    sending.attempt_id = next_transfer_attempt_id_++;
     sending.retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   }
   // Removes a snapshot that can't be read. A new one can be built from the database.
@@ -314,9 +317,9 @@ class SnapshotExchange final : public SnapshotSender {
     const bool used =
         std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
                     [&](const auto& sending) { return sending.first.first == group; });
-    if (!used && !groups_building_snapshot_.contains(group)) remove_newest_snapshot(group);
+    if (!used && !groups_building_snapshot_.contains(group)) remove_snapshot_unless_pinned(group);
   }
-  void remove_newest_snapshot(GroupId group) {
+  void remove_snapshot_unless_pinned(GroupId group) {
     const auto newest = dependencies_.store.newest_snapshot(group);
     if (!newest || is_snapshot_pinned(group, newest->snapshot.last_included_index)) return;
     dependencies_.store.remove_snapshot(group, newest->snapshot.last_included_index);
@@ -328,7 +331,7 @@ class SnapshotExchange final : public SnapshotSender {
   // replicas" in raft.hpp). Returns nullopt if the peer must wait until that change is applied.
   [[nodiscard]] std::optional<Index> min_snapshot_index_for(GroupAndPeer route) const {
     const raft::Raft& raft = find_replica(route.first)->raft();
-    if (!find_replica(route.first)->is_placed()) return Index{};
+    if (!find_replica(route.first)->is_on_selected_nodes()) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
     return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
   }
@@ -350,10 +353,10 @@ class SnapshotExchange final : public SnapshotSender {
     if (!writer) return;
     dependencies_.store.discard_snapshot(std::move(writer));
   }
-  [[nodiscard]] static SnapshotReply refusal_reply(std::string reason) {
+  [[nodiscard]] static SnapshotReply make_refusal_reply(std::string reason) {
     return {SnapshotReply::Status::kRefused, std::move(reason)};
   }
-  [[nodiscard]] static SnapshotReply installed_reply(const raft::Raft& raft) {
+  [[nodiscard]] static SnapshotReply make_snapshot_installed_reply(const raft::Raft& raft) {
     return {.status = SnapshotReply::Status::kInstalled, .index = raft.commit_index()};
   }
 
@@ -361,10 +364,10 @@ class SnapshotExchange final : public SnapshotSender {
   Dependencies dependencies_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  std::map<GroupId, Index> compaction_targets_;  // last index requested for compaction
+  std::map<GroupId, Index> requested_compaction_indexes_;  // last index requested for compaction
   std::map<GroupId, std::uint64_t> last_compaction_at_ms_;
 
-  std::uint64_t next_attempt_id_ = 1;
+  std::uint64_t next_transfer_attempt_id_ = 1;
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
   // The peers that were sent a snapshot, and for which the later log entries are kept.
   std::map<GroupAndPeer, LogRetention> log_retentions_;
@@ -376,13 +379,13 @@ class SnapshotExchange final : public SnapshotSender {
 
   std::map<GroupId, IncomingTransfer> incoming_transfers_;
   // A pending deletion of this node's replica of a group.
-  struct ReplicaDrop {
+  struct PendingReplicaDeletion {
     raft::Snapshot position;
     std::optional<std::uint64_t> retry_at_ms = {};  // when to retry a failed deletion
   };
-  std::map<GroupId, ReplicaDrop> replica_drops_;
+  std::map<GroupId, PendingReplicaDeletion> pending_replica_deletions_;
   // The earliest time at which this node may delete the data of another replica.
-  std::uint64_t next_drop_allowed_at_ms_ = 0;
+  std::uint64_t next_replica_deletion_at_ms_ = 0;
 };
 
 // =================================================================================================
@@ -395,13 +398,13 @@ inline void SnapshotExchange::tick() {
   for (const auto& [group, replica] : replicas_) compact_log_if_due(group, *replica, share_bytes);
   stop_unneeded_transfers();
   retry_due_transfers();
-  for (auto& [group, dropping] : replica_drops_) {
+  for (auto& [group, dropping] : pending_replica_deletions_) {
     if (!dropping.retry_at_ms || *dropping.retry_at_ms > dependencies_.clock.now_ms()) continue;
     dropping.retry_at_ms.reset();
     install_empty_snapshot(group, dropping.position);
   }
   remove_idle_snapshots();
-  drop_abandoned_snapshots();
+  drop_stale_incoming_snapshots();
 }
 
 inline bool SnapshotExchange::is_log_compaction_due() const {
@@ -418,15 +421,15 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
                                                  std::uint64_t share_bytes) {
   if (replica.raft().is_installing()) return;
   const LogStats log = dependencies_.store.log_stats(group);
-  const Index cut = std::max(compaction_targets_[group], log.first_index - 1);
+  const Index cut = std::max(requested_compaction_indexes_[group], log.first_index - 1);
   Index to = replica.raft().compactable_index();
   if (is_log_filling_quickly(group, log, to))
-    share_bytes = std::min(share_bytes, early_compaction_bytes());
-  const std::uint64_t max_bytes = max_log_size_bytes(group);
+    share_bytes = std::min(share_bytes, early_compaction_threshold_bytes());
+  const std::uint64_t max_bytes = effective_log_limit_bytes(group);
   const bool too_long = log.size_bytes > max_bytes;
   if (too_long) to = std::max(to, dependencies_.store.cut_point(group, max_bytes));
   const bool has_many_entries =
-      to > cut && to - cut > kMaxUnflushedIntervals * options_.snapshot_interval_entries;
+      to > cut && to - cut > kSnapshotIntervalsBeforeFlush * options_.snapshot_interval_entries;
   if (to > log.durable_applied_index && (has_many_entries || log.size_bytes > share_bytes)) {
     dependencies_.store.write_soon(group);
   }
@@ -440,7 +443,7 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
     if (store.log_size_until(group, to) - store.log_size_until(group, cut) < share_bytes / 10)
       return;
   }
-  compaction_targets_[group] = to;
+  requested_compaction_indexes_[group] = to;
   last_compaction_at_ms_[group] = dependencies_.clock.now_ms();
   dependencies_.store.cut_log(group, to);
 }
@@ -451,21 +454,21 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 // new snapshot is built first if the log no longer has that entry. No snapshot is built for an
 // unreachable member, because it would take disk space until the member returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
-  if (dependencies_.peers == nullptr) return;
+  if (dependencies_.transport == nullptr) return;
   const GroupAndPeer route{group, peer};
   if (const auto sending = outgoing_transfers_.find(route); sending != outgoing_transfers_.end()) {
     if (!sending->second.retry_at_ms) {
       // Remind Raft of the running transfer, which Raft may have forgotten.
-      find_replica(group)->on_sending_snapshot(peer, sending->second.index);
+      find_replica(group)->on_snapshot_transfer_started(peer, sending->second.index);
     }
     return;
   }
   const auto status = peer_status(route);
-  if (!status || !status->reachable) return schedule_retry(route);
+  if (!status || !status->reachable) return schedule_transfer_retry(route);
   const auto newest = dependencies_.store.newest_snapshot(group);
   const Index first = dependencies_.store.log_stats(group).first_index;
-  const Index min_index =
-      std::max({first, compaction_targets_[group], min_snapshot_index_for(route).value_or(first)});
+  const Index min_index = std::max(
+      {first, requested_compaction_indexes_[group], min_snapshot_index_for(route).value_or(first)});
   if (newest && newest->snapshot.last_included_index >= min_index) {
     return begin_transfer(group, peer, *newest);
   }
@@ -488,7 +491,7 @@ inline void SnapshotExchange::on_snapshot_built(GroupId group,
     if (snapshot) {
       begin_transfer(group, peer, *snapshot);
     } else {
-      warn_and_retry_later({group, peer}, snapshot.error().text);
+      warn_and_retry_transfer_later({group, peer}, snapshot.error().text);
     }
   }
 }
@@ -498,18 +501,18 @@ inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
   const GroupAndPeer route{group, peer};
   const std::optional<Index> min_index = min_snapshot_index_for(route);
   if (!min_index || snapshot.snapshot.last_included_index < *min_index)
-    return schedule_retry(route);
+    return schedule_transfer_retry(route);
   OutgoingTransfer& sending = outgoing_transfers_[route];
   sending = {};
-  sending.attempt = next_attempt_id_++;
+  sending.attempt_id = next_transfer_attempt_id_++;
   sending.index = snapshot.snapshot.last_included_index;
   log_retentions_[route] = {snapshot.size_bytes, dependencies_.clock.now_ms()};
-  find_replica(group)->on_sending_snapshot(peer, sending.index);
+  find_replica(group)->on_snapshot_transfer_started(peer, sending.index);
   dependencies_.store.open_snapshot(
       group, sending.index,
-      [this, route, attempt = sending.attempt,
+      [this, route, attempt = sending.attempt_id,
        snapshot](Result<std::shared_ptr<SnapshotReader>> reader) {
-        dependencies_.post([this, route, attempt, snapshot, reader = std::move(reader)] {
+        dependencies_.post_to_loop([this, route, attempt, snapshot, reader = std::move(reader)] {
           on_snapshot_opened(route, attempt, snapshot, reader);
         });
       });
@@ -519,7 +522,7 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
                                                  const SnapshotMetadata& snapshot,
                                                  Result<std::shared_ptr<SnapshotReader>> reader) {
   const auto found = outgoing_transfers_.find(route);
-  if (found == outgoing_transfers_.end() || found->second.attempt != attempt) return;
+  if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
   const auto [group, peer] = route;
   // Give up if this node has lost leadership, because the offer would carry another leader's term.
   // Forget the transfer now, so that a new one can start if this node leads again before the next
@@ -527,10 +530,10 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
   if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
     remove_damaged_snapshot(group, found->second.index);
-    return warn_and_retry_later(route, reader.error().text);
+    return warn_and_retry_transfer_later(route, reader.error().text);
   }
   const std::string addr = dependencies_.dial_addr(peer);
-  if (addr.empty()) return warn_and_retry_later(route, "it has no address");
+  if (addr.empty()) return warn_and_retry_transfer_later(route, "it has no address");
   const raft::Raft& raft = find_replica(group)->raft();
   SnapshotOffer offer;
   offer.message = {group, raft::Message{raft.id(), peer, raft.current_term(),
@@ -541,37 +544,36 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
   options.max_bytes_per_second = options_.max_bytes_per_second;
   logger_.info("sending a snapshot",
                {{"group", group}, {"peer", peer}, {"index", found->second.index}});
-  found->second.transfer =
-      dependencies_.peers->send_snapshot(addr, offer, std::move(*reader), options,
-                                         [this, route, attempt](const Result<Index>& outcome) {
-                                           dependencies_.post([this, route, attempt, outcome] {
-                                             on_transfer_ended(route, attempt, outcome);
-                                           });
-                                         });
+  found->second.transfer = dependencies_.transport->send_snapshot(
+      addr, offer, std::move(*reader), options,
+      [this, route, attempt](const Result<Index>& outcome) {
+        dependencies_.post_to_loop(
+            [this, route, attempt, outcome] { on_transfer_ended(route, attempt, outcome); });
+      });
 }
 
 inline void SnapshotExchange::on_transfer_ended(GroupAndPeer route, std::uint64_t attempt,
                                                 const Result<Index>& outcome) {
   const auto found = outgoing_transfers_.find(route);
-  if (found == outgoing_transfers_.end() || found->second.attempt != attempt) return;
+  if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
   const auto [group, peer] = route;
   const SnapshotProgress progress =
       found->second.transfer ? found->second.transfer->progress() : SnapshotProgress{};
   if (!outcome) {
-    if (progress.unreadable) remove_damaged_snapshot(group, found->second.index);
-    warn_and_retry_later(route, outcome.error().text);
+    if (progress.is_snapshot_unreadable) remove_damaged_snapshot(group, found->second.index);
+    warn_and_retry_transfer_later(route, outcome.error().text);
     // Repeated failures suggest a lasting cause, such as a full disk. So wait longer before the
     // next attempt, and remove the snapshot to free its disk space.
     if (++transfer_failure_counts_[route] % kRetriesBeforeBackoff != 0) return;
     found->second.retry_at_ms = dependencies_.clock.now_ms() + kIdleSnapshotTimeoutMs;
-    return remove_newest_snapshot(group);
+    return remove_snapshot_unless_pinned(group);
   }
   transfer_failure_counts_.erase(route);
   logger_.info(
       "a peer has installed a snapshot",
       {{"group", group}, {"peer", peer}, {"index", *outcome}, {"sent_bytes", progress.sent_bytes}});
   outgoing_transfers_.erase(found);
-  find_replica(group)->on_snapshot_ended(peer, *outcome);
+  find_replica(group)->on_snapshot_transfer_ended(peer, *outcome);
   remove_snapshot_if_unused(group);
 }
 
@@ -590,12 +592,12 @@ inline void SnapshotExchange::remove_idle_snapshots() {
     if (used) snapshot_used_at_ms_[group] = now_ms;
     if (used || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
     snapshot_used_at_ms_[group] = now_ms;
-    remove_newest_snapshot(group);
+    remove_snapshot_unless_pinned(group);
   }
 }
 
 inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallReply)>& done) {
-  struct Totals {
+  struct SnapshotBuildTotals {
     std::size_t groups_left;
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
@@ -608,7 +610,8 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
   });
   if (nonempty_replicas.empty())
     return done({CallStatus::kRefused, "this node has not applied any entry yet"});
-  const auto totals = std::make_shared<Totals>(Totals{nonempty_replicas.size()});
+  const auto totals =
+      std::make_shared<SnapshotBuildTotals>(SnapshotBuildTotals{nonempty_replicas.size()});
   for (const auto& [group, replica] : nonempty_replicas) {
     start_snapshot_build(group, [this, totals, done,
                                  group = group](const Result<SnapshotMetadata>& snapshot) {
@@ -654,18 +657,20 @@ inline std::optional<std::string> SnapshotExchange::why_offer_is_refused(
 
 inline void SnapshotExchange::on_snapshot_offered(
     const SnapshotOffer& offer, std::function<void(SnapshotOfferDecision)> answer) {
-  if (const auto why = why_offer_is_refused(offer)) return answer({refusal_reply(*why), {}});
+  if (const auto why = why_offer_is_refused(offer)) return answer({make_refusal_reply(*why), {}});
   const GroupId group = offer.message.group;
   Replica& replica = *find_replica(group);
   replica.receive(offer.message.message);
-  if (replica.raft().is_leader()) return answer({refusal_reply("this node is the leader"), {}});
+  if (replica.raft().is_leader())
+    return answer({make_refusal_reply("this node is the leader"), {}});
   if (!replica.raft().needs(offer.metadata.snapshot))
-    return answer({installed_reply(replica.raft()), {}});
+    return answer({make_snapshot_installed_reply(replica.raft()), {}});
   const auto known = incoming_transfers_.find(group);
   if (known == incoming_transfers_.end() || known->second.metadata != offer.metadata) {
     return start_receiving_snapshot(offer, std::move(answer));
   }
-  if (!known->second.writer) return answer({refusal_reply("the transfer has already begun"), {}});
+  if (!known->second.writer)
+    return answer({make_refusal_reply("the transfer has already begun"), {}});
   known->second.idle_since_ms = 0;
   answer({{SnapshotReply::Status::kContinue}, known->second.writer});
 }
@@ -684,17 +689,17 @@ inline void SnapshotExchange::start_receiving_snapshot(
     const auto incoming = incoming_transfers_.find(group);
     const bool wanted =
         incoming != incoming_transfers_.end() && incoming->second.metadata == metadata;
-    if (!wanted) return answer({refusal_reply("it was replaced by another snapshot"), {}});
+    if (!wanted) return answer({make_refusal_reply("it was replaced by another snapshot"), {}});
     if (!writer) {
       incoming_transfers_.erase(incoming);
-      return answer({refusal_reply(writer.error().text), {}});
+      return answer({make_refusal_reply(writer.error().text), {}});
     }
     incoming->second.writer = *writer;
     answer({{SnapshotReply::Status::kContinue}, *writer});
   };
   dependencies_.store.receive_snapshot(
       offer.metadata, [this, ready](Result<std::shared_ptr<SnapshotWriter>> writer) {
-        dependencies_.post([ready, writer = std::move(writer)] { ready(writer); });
+        dependencies_.post_to_loop([ready, writer = std::move(writer)] { ready(writer); });
       });
 }
 
@@ -703,11 +708,11 @@ inline void SnapshotExchange::on_snapshot_received(GroupId group,
                                                    std::function<void(SnapshotReply)> done) {
   const auto incoming = incoming_transfers_.find(group);
   if (incoming == incoming_transfers_.end() || incoming->second.writer != writer) {
-    return done(refusal_reply("it was replaced by another snapshot"));
+    return done(make_refusal_reply("it was replaced by another snapshot"));
   }
   Replica& replica = *find_replica(group);
-  if (!replica.begin_snapshot_install(incoming->second.metadata.snapshot)) {
-    done(installed_reply(replica.raft()));
+  if (!replica.try_begin_snapshot_install(incoming->second.metadata.snapshot)) {
+    done(make_snapshot_installed_reply(replica.raft()));
     return drop_incoming_snapshot(group);
   }
   incoming->second.done = std::move(done);
@@ -717,8 +722,8 @@ inline void SnapshotExchange::on_snapshot_received(GroupId group,
 inline void SnapshotExchange::on_snapshot_installed(GroupId group) {
   Replica& replica = *find_replica(group);
   replica.on_snapshot_installed();
-  compaction_targets_.erase(group);
-  if (replica_drops_.erase(group) != 0) {
+  requested_compaction_indexes_.erase(group);
+  if (pending_replica_deletions_.erase(group) != 0) {
     logger_.info("deleted its replica, which other nodes have now", {{"group", group}});
   }
   const auto incoming = incoming_transfers_.find(group);
@@ -726,7 +731,7 @@ inline void SnapshotExchange::on_snapshot_installed(GroupId group) {
   logger_.info(
       "installed a snapshot",
       {{"group", group}, {"index", incoming->second.metadata.snapshot.last_included_index}});
-  if (incoming->second.done) incoming->second.done(installed_reply(replica.raft()));
+  if (incoming->second.done) incoming->second.done(make_snapshot_installed_reply(replica.raft()));
   drop_incoming_snapshot(group);
 }
 
@@ -750,7 +755,7 @@ inline void SnapshotExchange::on_receive_failed(GroupId group,
 
 // ---- Dropping a replica -------------------------------------------------------------------------
 
-inline void SnapshotExchange::drop_replica(GroupId group) {
+inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
   // Discard an interrupted snapshot transfer, because no leader resumes it for a removed node. Keep
   // the transfer if the replica is already empty, because this node may then be rejoining the
   // shard.
@@ -762,14 +767,14 @@ inline void SnapshotExchange::drop_replica(GroupId group) {
   if (incoming_transfers_.contains(group) || groups_building_snapshot_.contains(group)) return;
   // Pause between deletions of replicas. Each deletion briefly stops the writes of all groups, so
   // many in a row would look like a stalled disk.
-  if (!replica_drops_.empty())
-    next_drop_allowed_at_ms_ = dependencies_.clock.now_ms() + kReplicaDropIntervalMs;
-  if (dependencies_.clock.now_ms() < next_drop_allowed_at_ms_) return;
+  if (!pending_replica_deletions_.empty())
+    next_replica_deletion_at_ms_ = dependencies_.clock.now_ms() + kMinReplicaDeletionIntervalMs;
+  if (dependencies_.clock.now_ms() < next_replica_deletion_at_ms_) return;
   const std::optional<raft::Snapshot> position = find_replica(group)->begin_replica_deletion();
   if (!position) return;
   pinned_snapshots_.erase(group);
-  remove_newest_snapshot(group);
-  replica_drops_[group] = {*position};
+  remove_snapshot_unless_pinned(group);
+  pending_replica_deletions_[group] = {*position};
   install_empty_snapshot(group, *position);
 }
 
@@ -781,12 +786,12 @@ inline void SnapshotExchange::install_empty_snapshot(GroupId group,
                            .configuration = position.configuration,
                            .is_dropped = true};
   std::string row;
-  append_row(kMachineStateRowKey, codec::encode(state), row);
+  append_snapshot_row(kMachineStateRowKey, codec::encode(state), row);
   const auto install = [this, group](const Result<std::shared_ptr<SnapshotWriter>>& writer) {
     if (writer) return dependencies_.store.install_snapshot(group, *writer);
     logger_.warn("could not delete a replica, trying again",
                  {{"group", group}, {"reason", writer.error().text}});
-    replica_drops_.at(group).retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
+    pending_replica_deletions_.at(group).retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   };
   dependencies_.store.receive_snapshot(
       {group, position, {}, 0, row.size(), 1, fnv1a(row, kFnv1aOffsetBasis)},
@@ -794,7 +799,7 @@ inline void SnapshotExchange::install_empty_snapshot(GroupId group,
         Result<void> written = writer ? (*writer)->write(row) : writer.error();
         if (written) written = (*writer)->finish();
         if (!written) writer = written.error();
-        dependencies_.post([install, writer = std::move(writer)] { install(writer); });
+        dependencies_.post_to_loop([install, writer = std::move(writer)] { install(writer); });
       });
 }
 

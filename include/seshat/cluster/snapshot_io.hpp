@@ -67,8 +67,8 @@ class SnapshotStore {
   // Prepares to store an incoming snapshot. `done` gets the writer for its rows, or an error.
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
   // Replaces the group's state and log with the snapshot, after all earlier appends and applies,
-  // and then calls on_installed(). The writer must come from receive_snapshot(), and its finish()
-  // must have succeeded. Until on_installed(), the caller may append only hard state to the group,
+  // and then calls on_snapshot_installed(). The writer must come from receive_snapshot(), and its finish()
+  // must have succeeded. Until on_snapshot_installed(), the caller may append only hard state to the group,
   // and must not apply entries or install another snapshot.
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) = 0;
   // Destroys a snapshot writer and deletes the rows it has received, on a thread that may block.
@@ -91,9 +91,10 @@ struct SnapshotTransferOptions {
 };
 
 struct SnapshotProgress {
-  std::uint64_t sent_bytes = 0;   // bytes sent over all connections of this transfer
-  std::uint64_t connections = 0;  // number of connection attempts
-  bool unreadable = false;        // whether reading the snapshot failed, so a retry is useless
+  std::uint64_t sent_bytes = 0;           // bytes sent over all connections of this transfer
+  std::uint64_t connection_attempts = 0;  // number of connection attempts
+  bool is_snapshot_unreadable =
+      false;  // whether reading the snapshot failed, so a retry is useless
 };
 
 // The transfer of one snapshot to one node. Any thread may use it.

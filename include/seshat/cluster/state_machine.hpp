@@ -61,7 +61,7 @@ class StateMachine {
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-inline constexpr std::string_view kSystemStateKey = "applied";
+inline constexpr std::string_view kSystemAppliedStateKey = "applied";
 inline constexpr std::string_view kMembershipKey = "membership";
 inline constexpr std::string_view kShardMapKey = "shardmap";
 

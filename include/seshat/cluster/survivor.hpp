@@ -47,13 +47,13 @@ struct SurvivingNode {
 // recent writes of each group.
 struct RecoveryLosses {
   // How much of the SQL database is lost.
-  enum class SqlLoss : std::uint8_t {
+  enum class SqlLossExtent : std::uint8_t {
     kNothing,
     kLaterCommits,  // the node's SQL database can't replay its log, so later commits are lost
     kAll,           // the node has no copy of the SQL database
   };
   // A multi-shard command whose changes survived in only some of its shards.
-  struct TornCommand {
+  struct PartlyLostCommand {
     std::vector<std::string> keys;     // some of the keys that the command changed
     std::vector<GroupId> lost_shards;  // shards that have lost the command's changes
   };
@@ -64,12 +64,12 @@ struct RecoveryLosses {
   // Keys that have moved to another shard. This node has only their values from before the move.
   KeySet outdated_keys;
   // The multi-shard commands that survived only in part.
-  std::vector<TornCommand> torn_commands;
-  SqlLoss sql = SqlLoss::kNothing;
+  std::vector<PartlyLostCommand> partly_lost_commands;
+  SqlLossExtent sql = SqlLossExtent::kNothing;
 
   // Returns whether the loss may include old data, in addition to the most recent writes.
-  [[nodiscard]] bool includes_old_data() const {
-    return !keys.empty() || !outdated_keys.empty() || sql != SqlLoss::kNothing;
+  [[nodiscard]] bool loses_more_than_recent_writes() const {
+    return !keys.empty() || !outdated_keys.empty() || sql != SqlLossExtent::kNothing;
   }
 };
 

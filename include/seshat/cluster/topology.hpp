@@ -50,12 +50,12 @@ struct ClusterShard {
   NodeId preferred_leader = {};  // 0: no node is preferred
   // The nodes that should have a replica. They differ from `replicas` while a replica is moved.
   std::vector<NodeId> wanted_replicas = {};
-  bool is_placed = false;  // whether only chosen members have a replica, instead of all
+  bool is_on_selected_nodes = false;  // whether only chosen members have a replica, instead of all
 };
 
 // The progress of an operator's last request to move slots or databases between shards.
 struct MoveStatus {
-  std::uint64_t plan = 0;  // id of the requested plan of moves; 0: nothing was requested
+  std::uint64_t plan_number = 0;  // id of the requested plan of moves; 0: nothing was requested
   // A description of the request for users, such as "reshard to 12 shards".
   std::string goal;
   bool is_active = false;
@@ -70,8 +70,8 @@ struct MoveStatus {
 // The cluster's nodes and shards, as this node sees them.
 struct Topology {
   NodeId self;
-  Term epoch;       // Redis' config epoch: the sum of the Raft terms of all shards
-  bool ok = false;  // whether at least one shard has a leader
+  Term epoch;                   // Redis' config epoch: the sum of the Raft terms of all shards
+  bool has_any_leader = false;  // whether at least one shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
   // The first data group, listed as if it owned all slots. If nodes forward requests to the right
@@ -106,15 +106,15 @@ struct Topology {
   if (topology.gateway) topology.shards = {*topology.gateway};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
   for (ClusterShard& shard : topology.shards)
-    shard.is_placed = shard.is_placed || topology.shards.size() > 1;
+    shard.is_on_selected_nodes = shard.is_on_selected_nodes || topology.shards.size() > 1;
   const auto led = std::ranges::find_if(topology.shards, &ClusterShard::has_leader);
   const NodeId stand_in = led != topology.shards.end() ? led->leader : topology.self;
   for (ClusterShard& shard : std::exchange(topology.shards, {})) {
     const ClusterNode* leader = topology.find_node(shard.leader);
     const bool is_up = leader != nullptr && !leader->host.empty() &&
                        (shard.has_leader || leader->connected || leader->id == topology.self);
-    if (shard.is_placed && !is_up) shard.leader = stand_in;
-    if (shard.is_placed) shard.replicas = {shard.leader};
+    if (shard.is_on_selected_nodes && !is_up) shard.leader = stand_in;
+    if (shard.is_on_selected_nodes) shard.replicas = {shard.leader};
     const auto same_leader =
         std::ranges::find(topology.shards, shard.leader, &ClusterShard::leader);
     if (same_leader == topology.shards.end()) {
@@ -128,7 +128,7 @@ struct Topology {
 
 // Returns a node's name in the format of Redis Cluster, 40 hex digits: "seshat-node-" in hex,
 // followed by the id.
-[[nodiscard]] inline std::string cluster_node_name(NodeId id) {
+[[nodiscard]] inline std::string redis_cluster_node_name(NodeId id) {
   return "7365736861742d6e6f64652d" + to_padded_hex(id.value);
 }
 
@@ -172,16 +172,16 @@ class PeerStatuses {
 
   // Sets the peers to dial and their addresses, and keeps what is known about peers that remain.
   // Returns whether anything changed.
-  bool set_dialed_addrs(std::map<NodeId, std::string> dialed) {
-    if (dialed == dialed_addrs_) return false;
-    dialed_addrs_ = std::move(dialed);
+  bool set_peer_addrs(std::map<NodeId, std::string> dialed) {
+    if (dialed == peer_addrs_) return false;
+    peer_addrs_ = std::move(dialed);
     std::erase_if(peer_states_,
-                  [&](const auto& state) { return !dialed_addrs_.contains(state.first); });
-    for (const auto& [node, addr] : dialed_addrs_) peer_states_.try_emplace(node);
+                  [&](const auto& state) { return !peer_addrs_.contains(state.first); });
+    for (const auto& [node, addr] : peer_addrs_) peer_states_.try_emplace(node);
     return true;
   }
   // Returns the addresses of the peers that this node connects to.
-  [[nodiscard]] const std::map<NodeId, std::string>& dialed_addrs() const { return dialed_addrs_; }
+  [[nodiscard]] const std::map<NodeId, std::string>& peer_addrs() const { return peer_addrs_; }
 
   // Stores a status report from `node`. Ignores the report unless `node` is one of the peers that
   // this node connects to.
@@ -192,14 +192,15 @@ class PeerStatuses {
   // Records that a connection between this node and `node` was refused. Returns true if the reason
   // is new and should be logged. A refused node retries every second, so logging every refusal
   // would flood the log.
-  bool record_refusal(NodeId node, const std::string& reason) {
+  bool record_refusal_reason_if_new(NodeId node, const std::string& reason) {
     const auto found = peer_states_.find(node);
-    constexpr std::size_t kMaxNonMemberRefusals = 16;
-    if (found == peer_states_.end() && non_member_refusals_.size() >= kMaxNonMemberRefusals) {
-      non_member_refusals_.clear();
+    constexpr std::size_t kMaxRememberedNonMembers = 16;
+    if (found == peer_states_.end() &&
+        non_member_refusal_reasons_.size() >= kMaxRememberedNonMembers) {
+      non_member_refusal_reasons_.clear();
     }
-    std::string& logged_reason =
-        found == peer_states_.end() ? non_member_refusals_[node] : found->second.logged_refusal;
+    std::string& logged_reason = found == peer_states_.end() ? non_member_refusal_reasons_[node]
+                                                             : found->second.logged_refusal;
     return std::exchange(logged_reason, reason) != reason;
   }
   // Records a successful handshake with `node`, so that the next refused connection is logged
@@ -216,7 +217,8 @@ class PeerStatuses {
   }
   // Returns the last status of `node`, or nullopt if there is none or it is older than
   // kMaxStatusAgeMs.
-  [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node, std::uint64_t now_ms) const {
+  [[nodiscard]] std::optional<NodeStatus> recent_status_of(NodeId node,
+                                                           std::uint64_t now_ms) const {
     const PeerState* state = find(node);
     if (state == nullptr || !state->report) return std::nullopt;
     if (now_ms - state->report->at_ms > kMaxStatusAgeMs) return std::nullopt;
@@ -237,10 +239,10 @@ class PeerStatuses {
     return found == peer_states_.end() ? nullptr : &found->second;
   }
 
-  std::map<NodeId, std::string> dialed_addrs_;
+  std::map<NodeId, std::string> peer_addrs_;
   std::map<NodeId, PeerState> peer_states_;  // has an entry for each dialed peer
   // For each node that is not a member, the last logged reason why its connection was refused.
-  std::map<NodeId, std::string> non_member_refusals_;
+  std::map<NodeId, std::string> non_member_refusal_reasons_;
 };
 
 }  // namespace seshat

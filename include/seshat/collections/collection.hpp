@@ -69,11 +69,11 @@ struct TreeHeader {
 inline constexpr char kPackedTag = '\x00';
 inline constexpr char kTreeTag = '\x01';
 inline constexpr char kMetadataTag = '\x02';
-inline constexpr std::size_t kScoreBytes = 8;
-inline constexpr std::size_t kHashBytes = 6;
+inline constexpr std::size_t kEncodedScoreBytes = 8;
+inline constexpr std::size_t kHashPrefixBytes = 6;
 // The work that is charged to a request's budget for one search in a packed (single-row)
 // collection. A linear search is also charged for each element that it compares.
-inline constexpr std::uint64_t kSearchCostBytes = 64;
+inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
 
 // Decodes the header of a collection. Returns nullopt if `data` is damaged, or if the collection is
 // packed into one row and so has no header.
@@ -83,22 +83,23 @@ inline constexpr std::uint64_t kSearchCostBytes = 64;
 // Returns the stored collection `data` with the database number in its header replaced by `number`.
 // A packed collection has no header and is returned unchanged. `data` must not begin with metadata
 // (Collection::metadata()).
-[[nodiscard]] inline std::string with_database_number(std::string_view data, std::uint32_t number) {
+[[nodiscard]] inline std::string replace_header_database_number(std::string_view data,
+                                                                std::uint32_t number) {
   const std::optional<TreeHeader> header = decode_tree_header(data);
   if (!header) return std::string(data);
-  std::string moved(data.substr(0, 1 + varint_bytes(header->id.slot)));
-  data.remove_prefix(moved.size() + varint_bytes(header->id.database));
+  std::string moved(data.substr(0, 1 + varint_size_bytes(header->id.slot)));
+  data.remove_prefix(moved.size() + varint_size_bytes(header->id.database));
   append_varint(moved, number);
   return moved.append(data);
 }
 // Returns the number of elements of a collection, given the data stored with its key.
-[[nodiscard]] std::uint64_t element_count_in(std::string_view data);
+[[nodiscard]] std::uint64_t decode_element_count(std::string_view data);
 // Returns the hash that orders fields and members, and serves as a scan cursor. The algorithm must
 // never change.
 [[nodiscard]] inline std::uint64_t element_hash(std::string_view field) {
   constexpr std::uint64_t kMultiplier = 0x9e3779b97f4a7c15;  // from the golden ratio
   const std::uint64_t hash = fnv1a(field);
-  return ((hash ^ hash >> 32) * kMultiplier) >> (64 - 8 * kHashBytes);
+  return ((hash ^ hash >> 32) * kMultiplier) >> (64 - 8 * kHashPrefixBytes);
 }
 
 // The elements of a hash, list, set, sorted set or stream, stored in one row or as a B+ tree.
@@ -120,18 +121,22 @@ class Collection {
   [[nodiscard]] bool failed() const { return read_status() != Lookup::kFound; }
   // Returns why an access to the collection has failed, or kFound if none has.
   [[nodiscard]] Lookup read_status() const {
-    if (is_over_budget_) return Lookup::kNotInMemory;
-    return is_damaged_ ? Lookup::kFailed : rows_ ? rows_->read_status() : Lookup::kFound;
+    if (is_over_work_budget_) return Lookup::kNotInMemory;
+    return is_damaged_ ? Lookup::kFailed : page_rows_ ? page_rows_->read_status() : Lookup::kFound;
   }
 
   // Charges `bytes` of work to the request's budget. If the budget is exceeded, marks the
   // collection as failed and returns false.
-  bool count_work(std::uint64_t bytes) {
-    is_over_budget_ = is_over_budget_ || !map_.count_work(bytes);
-    return !is_over_budget_;
+  bool try_charge_work(std::uint64_t bytes) {
+    is_over_work_budget_ = is_over_work_budget_ || !map_.try_charge_work(bytes);
+    return !is_over_work_budget_;
   }
-  [[nodiscard]] std::uint64_t bytes_read() const { return rows_ ? rows_->bytes_read() : 0; }
-  [[nodiscard]] std::uint64_t bytes_written() const { return rows_ ? rows_->bytes_written() : 0; }
+  [[nodiscard]] std::uint64_t bytes_read() const {
+    return page_rows_ ? page_rows_->bytes_read() : 0;
+  }
+  [[nodiscard]] std::uint64_t bytes_written() const {
+    return page_rows_ ? page_rows_->bytes_written() : 0;
+  }
 
   // Returns whether the collection is stored in a single row, instead of as a tree of pages.
   [[nodiscard]] bool is_packed() const { return !tree_; }
@@ -152,7 +157,9 @@ class Collection {
   [[nodiscard]] Tree::SearchResult find(std::string_view key);
   // Returns the value of the element that find() has found. The next operation on this collection
   // invalidates the returned view.
-  [[nodiscard]] std::string_view value() { return tree_ ? tree_->value() : found_value_; }
+  [[nodiscard]] std::string_view last_found_value() {
+    return tree_ ? tree_->last_found_value() : last_found_value_;
+  }
   // Calls visit(element) for `count` elements from rank `first` on, until it returns false. An
   // element is valid only during its callback. Returns false if a row can't be read.
   template <class Visit>
@@ -178,12 +185,14 @@ class Collection {
   void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // lists only
 
   // Returns a sorted set's tree from members to scores, or null if the set is packed into one row.
-  [[nodiscard]] Tree* member_tree() { return member_tree_ ? &*member_tree_ : nullptr; }
+  [[nodiscard]] Tree* member_to_score_tree() {
+    return member_to_score_tree_ ? &*member_to_score_tree_ : nullptr;
+  }
   // Returns the tree key of `field`: the field's hash, followed by the field itself.
   [[nodiscard]] static std::string hash_prefixed_key(std::string_view field) {
     std::string key;
-    key.reserve(kHashBytes + field.size());
-    append_big_endian(key, element_hash(field), kHashBytes);
+    key.reserve(kHashPrefixBytes + field.size());
+    append_big_endian(key, element_hash(field), kHashPrefixBytes);
     key += field;
     return key;
   }
@@ -191,22 +200,22 @@ class Collection {
  private:
   Collection(const OrderedMap& map, Batch* batch, std::string_view data, ElementOrder order,
              IdAllocator new_id);
-  // Creates tree_ from header_, and also member_tree_ for a sorted set.
+  // Creates tree_ from header_, and also member_to_score_tree_ for a sorted set.
   void open_trees();
-  // Converts the collection from a single row to a tree of pages, if it exceeds kMaxPackedBytes.
-  void unpack_if_large();
+  // Converts the collection from a single row to a tree of pages, if it exceeds kMaxPackedCollectionBytes.
+  void convert_to_tree_if_large();
   // Converts the collection from a tree back to a single row, if it is small enough.
   void pack_if_small();
   // Returns `key` as the tree stores it: prefixed with its hash if the collection is ordered by
   // hash.
-  [[nodiscard]] std::string_view tree_key(std::string_view key) {
+  [[nodiscard]] std::string_view to_tree_key(std::string_view key) {
     if (order_ != ElementOrder::kHash) return key;
     key_buffer_ = hash_prefixed_key(key);
     return key_buffer_;
   }
   // Copies `bytes` into memory that this collection owns, and returns a view of the copy.
   [[nodiscard]] std::string_view make_owned_copy(std::string_view bytes) {
-    return owned_bytes_.emplace_front(bytes);
+    return owned_strings_.emplace_front(bytes);
   }
 
   const OrderedMap& map_;
@@ -216,23 +225,23 @@ class Collection {
   // A copy of the stored value: either the packed elements or the header of a tree.
   std::string stored_value_;
   bool is_damaged_ = false;
-  bool is_over_budget_ = false;  // whether the request has exceeded its work budget
+  bool is_over_work_budget_ = false;  // whether the request has exceeded its work budget
   // Whether a change may have made the tree small enough to be packed into one row.
   bool may_have_shrunk_ = false;
   // Whether this object created the tree, so that no stored value refers to the tree's pages yet.
   bool is_tree_new_ = false;
   // The next four fields are used while the collection is packed into one row.
   Page packed_page_;
-  std::size_t packed_bytes_ = 0;
-  std::forward_list<std::string> owned_bytes_;  // keys and values added to `packed_page_`
-  std::string_view found_value_;
+  std::size_t packed_size_bytes_ = 0;
+  std::forward_list<std::string> owned_strings_;  // keys and values added to `packed_page_`
+  std::string_view last_found_value_;
   // The remaining fields are used while the collection is a tree of pages. header_.metadata is also
   // used while the collection is packed.
   TreeHeader header_;
-  std::optional<PageRows> rows_;
+  std::optional<PageRows> page_rows_;
   std::optional<Tree> tree_;
   // Maps members to scores. Only a sorted set that is not packed into one row has this tree.
-  std::optional<Tree> member_tree_;
+  std::optional<Tree> member_to_score_tree_;
   std::string key_buffer_;
 };
 
@@ -244,12 +253,12 @@ namespace collection_detail {
 
 // Removes the metadata (Collection::metadata()) from the front of a stored collection, `data`, and
 // returns the metadata. If the metadata is damaged, `data` becomes empty.
-inline std::string_view take_metadata(std::string_view& data) {
+inline std::string_view consume_metadata_prefix(std::string_view& data) {
   if (data.empty() || data.front() != kMetadataTag) return {};
   ByteReader in(data.substr(1));
   const std::string_view head = in.read_bytes(in.read_varint());
-  data =
-      in.failed() ? std::string_view() : data.substr(1 + varint_bytes(head.size()) + head.size());
+  data = in.failed() ? std::string_view()
+                     : data.substr(1 + varint_size_bytes(head.size()) + head.size());
   return head;
 }
 
@@ -264,7 +273,7 @@ inline void append_metadata(std::string& out, std::string_view head) {
 }  // namespace collection_detail
 
 inline std::optional<TreeHeader> decode_tree_header(std::string_view data) {
-  const std::string_view head = collection_detail::take_metadata(data);
+  const std::string_view head = collection_detail::consume_metadata_prefix(data);
   if (data.empty() || data.front() != kTreeTag) return std::nullopt;
   ByteReader in(data.substr(1));
   TreeHeader header;
@@ -302,9 +311,9 @@ inline std::string encode_tree_header(const TreeHeader& header, ElementOrder ord
   return data;
 }
 
-inline std::uint64_t element_count_in(std::string_view data) {
+inline std::uint64_t decode_element_count(std::string_view data) {
   if (const auto header = decode_tree_header(data)) return header->root.count;
-  (void)collection_detail::take_metadata(data);
+  (void)collection_detail::consume_metadata_prefix(data);
   Page page;
   return decode(data, page) ? page.entries.size() : 0;
 }
@@ -322,29 +331,30 @@ inline Collection::Collection(const OrderedMap& map, Batch* batch, std::string_v
     open_trees();
   } else {
     std::string_view elements = stored_value_;
-    header_.metadata = collection_detail::take_metadata(elements);
+    header_.metadata = collection_detail::consume_metadata_prefix(elements);
     is_damaged_ = !decode(elements, packed_page_) || !packed_page_.is_leaf();
     if (is_damaged_) packed_page_ = {};
-    packed_bytes_ = elements.size();
-    count_work(packed_page_.entries.size() * kDecodeCostBytes);
+    packed_size_bytes_ = elements.size();
+    try_charge_work(packed_page_.entries.size() * kWorkPerElementDecode);
   }
 }
 
 inline void Collection::open_trees() {
   if (batch_ != nullptr) {
-    rows_.emplace(*batch_, header_.id, header_.page_allocator);
+    page_rows_.emplace(*batch_, header_.id, header_.page_allocator);
   } else {
-    rows_.emplace(map_, header_.id);
+    page_rows_.emplace(map_, header_.id);
   }
-  tree_.emplace(*rows_, header_.root);
-  if (order_ == ElementOrder::kScore) member_tree_.emplace(*rows_, header_.member_root);
+  tree_.emplace(*page_rows_, header_.root);
+  if (order_ == ElementOrder::kScore)
+    member_to_score_tree_.emplace(*page_rows_, header_.member_root);
 }
 
 inline std::string Collection::encoded() {
   if (tree_ && may_have_shrunk_) pack_if_small();
   if (tree_) return encode_tree_header(header_, order_);
   std::string elements;
-  count_work(packed_page_.entries.size() * kDecodeCostBytes);
+  try_charge_work(packed_page_.entries.size() * kWorkPerElementDecode);
   encode(packed_page_, elements);
   if (header_.metadata.empty()) return elements;
   std::string data;
@@ -354,8 +364,8 @@ inline std::string Collection::encoded() {
 
 // ---- Packing and unpacking
 
-inline void Collection::unpack_if_large() {
-  if (packed_bytes_ <= kMaxPackedBytes || is_damaged_) return;
+inline void Collection::convert_to_tree_if_large() {
+  if (packed_size_bytes_ <= kMaxPackedCollectionBytes || is_damaged_) return;
   header_.id = allocate_id_();
   is_tree_new_ = true;
   header_.page_allocator = {};
@@ -363,48 +373,48 @@ inline void Collection::unpack_if_large() {
   open_trees();
   for (const Entry& entry : packed_page_.entries) {
     if (order_ == ElementOrder::kHash) {
-      tree_->put(tree_key(entry.key), entry.value);
+      tree_->put(to_tree_key(entry.key), entry.value);
     } else {
       tree_->insert_at(tree_->size(), entry.key, entry.value);
     }
     if (order_ != ElementOrder::kScore) continue;
-    member_tree_->put(hash_prefixed_key(entry.key.substr(kScoreBytes)),
-                      entry.key.substr(0, kScoreBytes));
+    member_to_score_tree_->put(hash_prefixed_key(entry.key.substr(kEncodedScoreBytes)),
+                               entry.key.substr(0, kEncodedScoreBytes));
   }
   packed_page_ = {};
-  owned_bytes_.clear();
+  owned_strings_.clear();
 }
 
 // Packs a tree back into one row if it is small enough. The tree's pages become garbage. If the
 // stored value refers to the pages, the caller drops them when it replaces that value. Otherwise
 // this function drops them.
 inline void Collection::pack_if_small() {
-  if (size() > kMinTreeBytes / 2 || failed()) return;
+  if (size() > kMinTreeCollectionBytes / 2 || failed()) return;
   Page page;
   std::forward_list<std::string> kept;
   std::size_t bytes = 1;
   tree_->visit(0, size(), Direction::kForward, [&](const Element& element) {
     const std::string_view key =
-        order_ == ElementOrder::kHash ? element.key.substr(kHashBytes) : element.key;
+        order_ == ElementOrder::kHash ? element.key.substr(kHashPrefixBytes) : element.key;
     page.entries.push_back(
         make_inline_entry(kept.emplace_front(key), kept.emplace_front(element.value)));
     bytes += size_bytes(page.entries.back(), true);
-    return bytes < kMinTreeBytes;
+    return bytes < kMinTreeCollectionBytes;
   });
-  if (failed() || bytes >= kMinTreeBytes) return;
-  if (is_tree_new_) rows_->mark_all_as_garbage();
+  if (failed() || bytes >= kMinTreeCollectionBytes) return;
+  if (is_tree_new_) page_rows_->mark_all_as_garbage();
   packed_page_ = std::move(page);
-  owned_bytes_ = std::move(kept);
-  packed_bytes_ = bytes;
-  member_tree_.reset();
+  owned_strings_ = std::move(kept);
+  packed_size_bytes_ = bytes;
+  member_to_score_tree_.reset();
   tree_.reset();
-  rows_.reset();
+  page_rows_.reset();
 }
 
 // ---- Reading
 
 inline Tree::SearchResult Collection::find(std::string_view key) {
-  if (tree_) return tree_->find(tree_key(key));
+  if (tree_) return tree_->find(to_tree_key(key));
   const auto begin = packed_page_.entries.begin();
   const auto end = packed_page_.entries.end();
   auto at = end;
@@ -414,16 +424,16 @@ inline Tree::SearchResult Collection::find(std::string_view key) {
     at = std::partition_point(begin, end, [&](const Entry& entry) { return entry.key < key; });
   }
   const bool found = at != end && at->key == key;
-  found_value_ = found ? at->value : std::string_view();
+  last_found_value_ = found ? at->value : std::string_view();
   const auto rank = static_cast<std::uint64_t>(at - begin);
-  count_work(kSearchCostBytes + (order_ == ElementOrder::kHash ? 4 * rank : 0));
+  try_charge_work(kWorkPerPackedSearch + (order_ == ElementOrder::kHash ? 4 * rank : 0));
   return {rank, found};
 }
 
 template <class Visit>
 bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
   if (tree_) {
-    const std::size_t hash_bytes = order_ == ElementOrder::kHash ? kHashBytes : 0;
+    const std::size_t hash_bytes = order_ == ElementOrder::kHash ? kHashPrefixBytes : 0;
     return tree_->visit(first, count, direction, [&](const Element& element) {
       return visit(
           Element{element.key.substr(std::min(hash_bytes, element.key.size())), element.value});
@@ -431,7 +441,7 @@ bool Collection::visit(std::uint64_t first, std::uint64_t count, Direction direc
   }
   if (first >= size()) return !failed();
   count = std::min(count, size() - first);
-  if (!count_work(count * kVisitCostBytes)) return false;
+  if (!try_charge_work(count * kWorkPerElementVisit)) return false;
   for (std::uint64_t i = 0; i < count; ++i) {
     const std::uint64_t at = direction == Direction::kForward ? first + i : first + count - 1 - i;
     const Entry& entry = packed_page_.entries[static_cast<std::size_t>(at)];
@@ -451,18 +461,18 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
     });
     return 0;
   }
-  Tree& tree = member_tree_ ? *member_tree_ : *tree_;
-  if (cursor >> (8 * kHashBytes) != 0) return 0;
+  Tree& tree = member_to_score_tree_ ? *member_to_score_tree_ : *tree_;
+  if (cursor >> (8 * kHashPrefixBytes) != 0) return 0;
   constexpr std::uint64_t kMaxScanBytes = 1 << 20;
   std::uint64_t seen_bytes = 0;
   std::string from;
-  append_big_endian(from, cursor, kHashBytes);
+  append_big_endian(from, cursor, kHashPrefixBytes);
   const std::uint64_t first = tree.find(from).rank;
   std::uint64_t seen = 0;
   std::uint64_t next = 0;
   std::string last;
   (void)tree.visit(first, tree.size() - first, Direction::kForward, [&](const Element& element) {
-    const std::string_view hash = element.key.substr(0, kHashBytes);
+    const std::string_view hash = element.key.substr(0, kHashPrefixBytes);
     if ((seen >= count || seen_bytes >= kMaxScanBytes) && hash != last) {
       next = read_big_endian(hash);
       return false;
@@ -479,7 +489,7 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
 // ---- Changing
 
 inline bool Collection::put(std::string_view key, std::string_view value) {
-  if (tree_) return tree_->put(tree_key(key), value);
+  if (tree_) return tree_->put(to_tree_key(key), value);
   const Tree::SearchResult place = find(key);
   if (place.found) {
     replace_at(place.rank, value);
@@ -491,7 +501,7 @@ inline bool Collection::put(std::string_view key, std::string_view value) {
 
 inline bool Collection::erase(std::string_view key) {
   may_have_shrunk_ = true;
-  if (tree_) return tree_->erase(tree_key(key));
+  if (tree_) return tree_->erase(to_tree_key(key));
   const Tree::SearchResult place = find(key);
   if (place.found) erase_range(place.rank, 1);
   return place.found;
@@ -503,18 +513,18 @@ inline void Collection::insert_at(std::uint64_t rank, std::string_view key,
   const Entry entry = make_inline_entry(make_owned_copy(key), make_owned_copy(value));
   packed_page_.entries.insert(packed_page_.entries.begin() + static_cast<std::ptrdiff_t>(rank),
                               entry);
-  packed_bytes_ += size_bytes(entry, true);
-  unpack_if_large();
+  packed_size_bytes_ += size_bytes(entry, true);
+  convert_to_tree_if_large();
 }
 
 inline void Collection::replace_at(std::uint64_t rank, std::string_view value) {
   may_have_shrunk_ = true;
   if (tree_) return tree_->replace_at(rank, value);
   Entry& entry = packed_page_.entries.at(static_cast<std::size_t>(rank));
-  packed_bytes_ -= size_bytes(entry, true);
+  packed_size_bytes_ -= size_bytes(entry, true);
   entry = make_inline_entry(entry.key, make_owned_copy(value));
-  packed_bytes_ += size_bytes(entry, true);
-  unpack_if_large();
+  packed_size_bytes_ += size_bytes(entry, true);
+  convert_to_tree_if_large();
 }
 
 inline void Collection::erase_range(std::uint64_t first, std::uint64_t count) {
@@ -523,7 +533,7 @@ inline void Collection::erase_range(std::uint64_t first, std::uint64_t count) {
   if (first >= size()) return;
   const auto from = packed_page_.entries.begin() + static_cast<std::ptrdiff_t>(first);
   const auto to = from + static_cast<std::ptrdiff_t>(std::min(count, size() - first));
-  for (auto entry = from; entry != to; ++entry) packed_bytes_ -= size_bytes(*entry, true);
+  for (auto entry = from; entry != to; ++entry) packed_size_bytes_ -= size_bytes(*entry, true);
   packed_page_.entries.erase(from, to);
 }
 
@@ -534,7 +544,7 @@ inline std::uint64_t Collection::put_all(std::span<const Element> elements) {
   }
   if (elements.empty()) return added;
   if (order_ != ElementOrder::kHash) return added + tree_->put_all(elements);
-  if (!count_work(elements.size() * kSortCostBytes)) return added;
+  if (!try_charge_work(elements.size() * kWorkPerElementSort)) return added;
   std::vector<std::string> keys;
   keys.reserve(elements.size());  // keeps the views in `sorted` valid
   std::vector<Element> sorted;
@@ -559,7 +569,7 @@ inline std::uint64_t Collection::erase_all(std::span<const std::string_view> key
     return erased;
   }
   if (order_ != ElementOrder::kHash) return tree_->erase_all(keys);
-  if (!count_work(keys.size() * kSortCostBytes)) return erased;
+  if (!try_charge_work(keys.size() * kWorkPerElementSort)) return erased;
   std::vector<std::string> sorted;
   sorted.reserve(keys.size());
   for (const std::string_view key : keys) sorted.push_back(hash_prefixed_key(key));

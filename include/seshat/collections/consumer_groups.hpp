@@ -41,9 +41,9 @@
 namespace seshat::collections {
 
 struct Consumer {
-  std::uint32_t number = 0;     // id of the consumer, unique within its stream
-  std::uint64_t seen_ms = 0;    // when the consumer was last seen, as in XINFO CONSUMERS
-  std::uint64_t active_ms = 0;  // when the consumer last received an entry; 0: never
+  std::uint32_t number = 0;        // id of the consumer, unique within its stream
+  std::uint64_t seen_at_ms = 0;    // when the consumer was last seen, as in XINFO CONSUMERS
+  std::uint64_t active_at_ms = 0;  // when the consumer last received an entry; 0: never
 
   // Decodes a consumer from its stored value.
   [[nodiscard]] static Consumer decode(std::string_view value) {
@@ -56,7 +56,7 @@ struct Consumer {
 struct PendingEntry {
   // The id (Consumer::number) of the consumer that owns the entry.
   std::uint32_t consumer = 0;
-  std::uint64_t delivered_ms = 0;
+  std::uint64_t delivered_at_ms = 0;
   std::uint64_t delivery_count = 0;
 
   [[nodiscard]] static PendingEntry decode(std::string_view value) {
@@ -67,7 +67,7 @@ struct PendingEntry {
   [[nodiscard]] std::string encoded() const {
     std::string value;
     append_varint(value, consumer);
-    append_varint(value, delivered_ms);
+    append_varint(value, delivered_at_ms);
     append_varint(value, delivery_count);
     return value;
   }
@@ -85,7 +85,7 @@ class ConsumerGroup {
   [[nodiscard]] bool exists() const { return group_number_ != 0; }
   [[nodiscard]] const std::string& name() const { return name_; }
   // Returns the group's number, which is part of the keys of its consumers and pending entries.
-  [[nodiscard]] std::uint32_t number() const { return group_number_; }
+  [[nodiscard]] std::uint32_t group_number() const { return group_number_; }
   // Extracts the consumer group's number from the key of a consumer or a pending entry.
   [[nodiscard]] static std::uint32_t group_number_from_key(std::string_view key) {
     const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
@@ -101,11 +101,11 @@ class ConsumerGroup {
 
   // ---- Consumers, sorted by name
   [[nodiscard]] std::optional<Consumer> find_consumer(std::string_view name) {
-    if (!elements_.find(record_key(kConsumer, name)).found) return std::nullopt;
-    return Consumer::decode(elements_.value());
+    if (!stream_collection_.find(record_key(kConsumer, name)).found) return std::nullopt;
+    return Consumer::decode(stream_collection_.last_found_value());
   }
   // Creates the consumer if needed, records that it was seen at `now_ms`, and returns its number.
-  // `active_ms` is when the consumer last received an entry; 0 keeps the stored time.
+  // `active_at_ms` is when the consumer last received an entry; 0 keeps the stored time.
   std::uint32_t add_or_touch_consumer(std::string_view name, std::uint64_t now_ms,
                                       std::uint64_t active_ms = 0);
   // Erases a consumer and its pending entries. Returns the number of these entries.
@@ -114,8 +114,8 @@ class ConsumerGroup {
     return stream_.range_with_prefix(record_key(kConsumer)).count;
   }
   [[nodiscard]] std::string consumer_name(std::uint32_t consumer) {
-    if (!elements_.find(key_prefix(kConsumerName, consumer)).found) return {};
-    return std::string(elements_.value());
+    if (!stream_collection_.find(key_prefix(kConsumerName, consumer)).found) return {};
+    return std::string(stream_collection_.last_found_value());
   }
   // Calls visit(name, consumer) for each consumer, until it returns false.
   template <class Visit>
@@ -124,41 +124,42 @@ class ConsumerGroup {
   // ---- Pending entries, of the group or of one consumer
   using ConsumerFilter = std::optional<std::uint32_t>;
   // Returns the pending (delivered but unacknowledged) entry `id`, or nullopt if there is none.
-  [[nodiscard]] std::optional<PendingEntry> find_pending(const StreamId& id) {
-    if (!elements_.find(record_key(id)).found) return std::nullopt;
-    return PendingEntry::decode(elements_.value());
+  [[nodiscard]] std::optional<PendingEntry> find_pending_entry(const StreamId& id) {
+    if (!stream_collection_.find(record_key(id)).found) return std::nullopt;
+    return PendingEntry::decode(stream_collection_.last_found_value());
   }
   [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer = {});
   // Calls visit(id, entry) for the pending entries with ids from `first` to `last`, until it
   // returns false. visit() may read the stream, but must not change it.
   template <class Visit>
-  void visit_pending(const StreamId& first, const StreamId& last, ConsumerFilter consumer,
-                     Visit visit, Direction direction = Direction::kForward);
+  void visit_pending_entries(const StreamId& first, const StreamId& last, ConsumerFilter consumer,
+                             Visit visit, Direction direction = Direction::kForward);
 
   // Records the entries `ids` as pending for `consumer`, and removes them from any other consumer.
   // The ids must ascend.
   void record_delivery(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
-  // Adds or changes one pending entry. `before` must be the current result of find_pending(id).
-  void put_pending(const StreamId& id, const PendingEntry& entry,
-                   const std::optional<PendingEntry>& before) {
-    elements_.put(record_key(id), entry.encoded());
+  // Adds or changes one pending entry. `before` must be the current result of find_pending_entry(id).
+  void put_pending_entry(const StreamId& id, const PendingEntry& entry,
+                         const std::optional<PendingEntry>& before) {
+    stream_collection_.put(record_key(id), entry.encoded());
     if (before && before->consumer == entry.consumer) return;
-    if (before) elements_.erase(record_key(id, before->consumer));
-    elements_.put(record_key(id, entry.consumer), {});
+    if (before) stream_collection_.erase(record_key(id, before->consumer));
+    stream_collection_.put(record_key(id, entry.consumer), {});
   }
   // Removes an entry from the pending entries. Returns whether it was pending.
   bool acknowledge(const StreamId& id) {
-    const std::optional<PendingEntry> entry = find_pending(id);
+    const std::optional<PendingEntry> entry = find_pending_entry(id);
     if (!entry) return false;
-    elements_.erase(record_key(id));
-    elements_.erase(record_key(id, entry->consumer));
+    stream_collection_.erase(record_key(id));
+    stream_collection_.erase(record_key(id, entry->consumer));
     return true;
   }
 
   // Decodes one stored record of a consumer group, and calls on_consumer(name, consumer) or
   // on_pending(id, entry). Skips the records of secondary indexes.
   template <class OnConsumer, class OnPending>
-  static void decode_element(const Element& element, OnConsumer on_consumer, OnPending on_pending);
+  static void decode_consumer_or_pending(const Element& element, OnConsumer on_consumer,
+                                         OnPending on_pending);
 
  private:
   enum RecordKind : char {
@@ -175,22 +176,22 @@ class ConsumerGroup {
   }
   [[nodiscard]] std::string record_key(const StreamId& id, ConsumerFilter consumer = {}) const {
     std::string key = key_prefix(consumer ? kPendingByConsumer : kPending, consumer);
-    Stream::append_id(key, id);
+    Stream::append_id_to_key(key, id);
     return key;
   }
   // Returns the key prefix of this group's records of `kind`, optionally for only one consumer.
   [[nodiscard]] std::string key_prefix(RecordKind kind, ConsumerFilter consumer) const {
-    std::string key(1, Stream::kGroupElementKeyPrefix);
+    std::string key(1, Stream::kConsumerStateKeyPrefix);
     append_big_endian(key, group_number_, 4);
     key += static_cast<char>(kind);
     if (consumer) append_big_endian(key, *consumer, 4);
     return key;
   }
   // Removes the entries `ids` from the pending lists of their current consumers.
-  void remove_from_consumers(std::span<const StreamId> ids);
+  void unassign_pending_entries(std::span<const StreamId> ids);
 
   Stream& stream_;
-  Collection& elements_;
+  Collection& stream_collection_;
   std::string name_;
   std::uint32_t group_number_ = 0;
   StreamId last_delivered_id_;
@@ -199,13 +200,13 @@ class ConsumerGroup {
 
 // Calls visit(name) for each consumer group of a stream, sorted by name, until it returns false.
 template <class Visit>
-void visit_groups(Stream& stream, Visit visit) {
-  const Stream::Range groups = stream.range_with_prefix({Stream::kGroupKeyPrefix});
+void visit_consumer_group_names(Stream& stream, Visit visit) {
+  const Stream::Range groups = stream.range_with_prefix({Stream::kConsumerGroupKeyPrefix});
   stream.collection().visit(groups.first, groups.count, Direction::kForward,
                             [&](const Element& element) { return visit(element.key.substr(1)); });
 }
-[[nodiscard]] inline std::uint64_t group_count(Stream& stream) {
-  return stream.range_with_prefix({Stream::kGroupKeyPrefix}).count;
+[[nodiscard]] inline std::uint64_t consumer_group_count(Stream& stream) {
+  return stream.range_with_prefix({Stream::kConsumerGroupKeyPrefix}).count;
 }
 
 // =================================================================================================
@@ -213,9 +214,9 @@ void visit_groups(Stream& stream, Visit visit) {
 // =================================================================================================
 
 inline ConsumerGroup::ConsumerGroup(Stream& stream, std::string_view name)
-    : stream_(stream), elements_(stream.collection()), name_(name) {
-  if (!elements_.find(Stream::kGroupKeyPrefix + name_).found) return;
-  ByteReader in(elements_.value());
+    : stream_(stream), stream_collection_(stream.collection()), name_(name) {
+  if (!stream_collection_.find(Stream::kConsumerGroupKeyPrefix + name_).found) return;
+  ByteReader in(stream_collection_.last_found_value());
   group_number_ = in.read_varint32();
   last_delivered_id_ = {in.read_varint(), in.read_varint()};
   const std::uint64_t entries_read = in.read_varint();
@@ -226,21 +227,21 @@ inline void ConsumerGroup::create_or_update(const StreamId& last_id,
                                             const EntriesRead& entries_read) {
   last_delivered_id_ = last_id;
   entries_read_ = entries_read;
-  if (!exists()) group_number_ = stream_.metadata().next_number++;
+  if (!exists()) group_number_ = stream_.metadata().next_group_or_consumer_number++;
   std::string value;
   append_varint(value, group_number_);
   append_varint(value, last_delivered_id_.time_ms);
   append_varint(value, last_delivered_id_.sequence);
   append_varint(value, entries_read_ ? *entries_read_ + 1 : 0);
-  elements_.put(Stream::kGroupKeyPrefix + name_, value);
+  stream_collection_.put(Stream::kConsumerGroupKeyPrefix + name_, value);
 }
 
 inline void ConsumerGroup::erase() {
   std::string group_prefix = record_key(kConsumer);
   group_prefix.pop_back();
   const Stream::Range range = stream_.range_with_prefix(std::move(group_prefix));
-  elements_.erase_range(range.first, range.count);
-  elements_.erase(Stream::kGroupKeyPrefix + name_);
+  stream_collection_.erase_range(range.first, range.count);
+  stream_collection_.erase(Stream::kConsumerGroupKeyPrefix + name_);
   stream_.request_reader_wakeup();  // wakes clients that are blocked in XREADGROUP on this group
   group_number_ = 0;
 }
@@ -251,15 +252,17 @@ inline std::uint32_t ConsumerGroup::add_or_touch_consumer(std::string_view name,
                                                           std::uint64_t now_ms,
                                                           std::uint64_t active_ms) {
   const std::optional<Consumer> known = find_consumer(name);
-  if (known && active_ms == 0) active_ms = known->active_ms;
-  if (known && known->seen_ms == now_ms && known->active_ms == active_ms) return known->number;
-  const std::uint32_t number = known ? known->number : stream_.metadata().next_number++;
+  if (known && active_ms == 0) active_ms = known->active_at_ms;
+  if (known && known->seen_at_ms == now_ms && known->active_at_ms == active_ms)
+    return known->number;
+  const std::uint32_t number =
+      known ? known->number : stream_.metadata().next_group_or_consumer_number++;
   std::string value;
   append_varint(value, number);
   append_varint(value, now_ms);
   append_varint(value, active_ms);
-  elements_.put(record_key(kConsumer, name), value);
-  if (!known) elements_.put(key_prefix(kConsumerName, number), name);
+  stream_collection_.put(record_key(kConsumer, name), value);
+  if (!known) stream_collection_.put(key_prefix(kConsumerName, number), name);
   return number;
 }
 
@@ -269,17 +272,17 @@ inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
   const Stream::Range consumer_range =
       stream_.range_with_prefix(key_prefix(kPendingByConsumer, known->number));
   std::vector<std::string> pending;
-  elements_.visit(consumer_range.first, consumer_range.count, Direction::kForward,
-                  [&](const Element& element) {
-                    const std::size_t id_at =
-                        element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-                    pending.push_back(record_key(kPending, element.key.substr(id_at)));
-                    return true;
-                  });
-  elements_.erase_range(consumer_range.first, consumer_range.count);
-  elements_.erase_all(std::vector<std::string_view>(pending.begin(), pending.end()));
-  elements_.erase(key_prefix(kConsumerName, known->number));
-  elements_.erase(record_key(kConsumer, name));
+  stream_collection_.visit(
+      consumer_range.first, consumer_range.count, Direction::kForward, [&](const Element& element) {
+        const std::size_t id_at =
+            element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
+        pending.push_back(record_key(kPending, element.key.substr(id_at)));
+        return true;
+      });
+  stream_collection_.erase_range(consumer_range.first, consumer_range.count);
+  stream_collection_.erase_all(std::vector<std::string_view>(pending.begin(), pending.end()));
+  stream_collection_.erase(key_prefix(kConsumerName, known->number));
+  stream_collection_.erase(record_key(kConsumer, name));
   return consumer_range.count;
 }
 
@@ -287,21 +290,23 @@ template <class Visit>
 void ConsumerGroup::visit_consumers(Visit visit) {
   const std::string prefix = record_key(kConsumer);
   const Stream::Range range = stream_.range_with_prefix(prefix);
-  elements_.visit(range.first, range.count, Direction::kForward, [&](const Element& element) {
-    return visit(element.key.substr(prefix.size()), Consumer::decode(element.value));
-  });
+  stream_collection_.visit(
+      range.first, range.count, Direction::kForward, [&](const Element& element) {
+        return visit(element.key.substr(prefix.size()), Consumer::decode(element.value));
+      });
 }
 
 // ---- Elements -----------------------------------------------------------------------------------
 
 template <class OnConsumer, class OnPending>
-void ConsumerGroup::decode_element(const Element& element, OnConsumer on_consumer,
-                                   OnPending on_pending) {
-  constexpr std::size_t kKindOffset = 5;
-  if (element.key.size() <= kKindOffset) return;
-  const std::string_view rest = element.key.substr(kKindOffset + 1);
-  if (element.key[kKindOffset] == kConsumer) on_consumer(rest, Consumer::decode(element.value));
-  if (element.key[kKindOffset] != kPending) return;
+void ConsumerGroup::decode_consumer_or_pending(const Element& element, OnConsumer on_consumer,
+                                               OnPending on_pending) {
+  constexpr std::size_t kRecordKindOffset = 5;
+  if (element.key.size() <= kRecordKindOffset) return;
+  const std::string_view rest = element.key.substr(kRecordKindOffset + 1);
+  if (element.key[kRecordKindOffset] == kConsumer)
+    on_consumer(rest, Consumer::decode(element.value));
+  if (element.key[kRecordKindOffset] != kPending) return;
   on_pending(Stream::decode_id(rest), PendingEntry::decode(element.value));
 }
 
@@ -313,17 +318,18 @@ inline std::uint64_t ConsumerGroup::pending_count(ConsumerFilter consumer) {
 }
 
 template <class Visit>
-void ConsumerGroup::visit_pending(const StreamId& first, const StreamId& last,
-                                  ConsumerFilter consumer, Visit visit, Direction direction) {
+void ConsumerGroup::visit_pending_entries(const StreamId& first, const StreamId& last,
+                                          ConsumerFilter consumer, Visit visit,
+                                          Direction direction) {
   if (first > last) return;
-  const std::uint64_t from = elements_.find(record_key(first, consumer)).rank;
-  const Tree::SearchResult end = elements_.find(record_key(last, consumer));
+  const std::uint64_t from = stream_collection_.find(record_key(first, consumer)).rank;
+  const Tree::SearchResult end = stream_collection_.find(record_key(last, consumer));
   const std::uint64_t to = end.rank + (end.found ? 1 : 0);
-  elements_.visit(from, to - std::min(from, to), direction, [&](const Element& element) {
+  stream_collection_.visit(from, to - std::min(from, to), direction, [&](const Element& element) {
     const std::size_t id_at = element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
     const StreamId id = Stream::decode_id(element.key.substr(id_at));
     if (!consumer) return visit(id, PendingEntry::decode(element.value));
-    const std::optional<PendingEntry> entry = find_pending(id);
+    const std::optional<PendingEntry> entry = find_pending_entry(id);
     return entry && visit(id, *entry);
   });
 }
@@ -332,32 +338,32 @@ inline void ConsumerGroup::record_delivery(std::span<const StreamId> ids, std::u
                                            std::uint64_t now_ms) {
   if (ids.empty()) return;
   // Some ids may already be pending if XGROUP SETID has moved the group backwards.
-  remove_from_consumers(ids);
+  unassign_pending_entries(ids);
   const std::string value = PendingEntry{consumer, now_ms, 1}.encoded();
   std::vector<std::string> keys;
   keys.reserve(2 * ids.size());
   std::vector<Element> elements;
   elements.reserve(ids.size());
   for (const StreamId& id : ids) elements.push_back({keys.emplace_back(record_key(id)), value});
-  elements_.put_all(elements);
+  stream_collection_.put_all(elements);
   elements.clear();
   for (const StreamId& id : ids)
     elements.push_back({keys.emplace_back(record_key(id, consumer)), {}});
-  elements_.put_all(elements);
+  stream_collection_.put_all(elements);
 }
 
-inline void ConsumerGroup::remove_from_consumers(std::span<const StreamId> ids) {
+inline void ConsumerGroup::unassign_pending_entries(std::span<const StreamId> ids) {
   std::vector<std::string> keys;
   const auto collect_key = [&](const StreamId& id, const PendingEntry& entry) {
     if (std::ranges::binary_search(ids, id)) keys.push_back(record_key(id, entry.consumer));
     return true;
   };
   if (ids.size() > 1) {
-    visit_pending(ids.front(), ids.back(), {}, collect_key);
-  } else if (const auto entry = find_pending(ids.front())) {
+    visit_pending_entries(ids.front(), ids.back(), {}, collect_key);
+  } else if (const auto entry = find_pending_entry(ids.front())) {
     collect_key(ids.front(), *entry);
   }
-  for (const std::string& key : keys) elements_.erase(key);
+  for (const std::string& key : keys) stream_collection_.erase(key);
 }
 
 }  // namespace seshat::collections

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/collections/hash.hpp - Hash: fields with values, some of which may expire.
 //
-//   hash.put("a", "1")   hash.set_field_expiry("a", 1700000000000)   hash.field_expiry_ms("a")
+//   hash.put("a", "1")   hash.set_field_expiry("a", 1700000000000)   hash.field_expires_at_ms("a")
 //
 // The expiry times are kept in a sorted set of fields, scored by time. That set is stored in the
 // hash's metadata (Collection::metadata()). A hash in which no field expires has no metadata.
 //
 //   metadata:  first-ms  last-ms  the sorted set      the times are varints; see FieldExpiryTimes
 //
-// An expired field is treated as absent, but stays stored until remove_expired() removes it.
+// An expired field is treated as absent, but stays stored until remove_some_expired_fields() removes it.
 //
 // Errors:  after the last call, check failed(); see collections/page_rows.hpp.
 // Threads: as PageRows.
@@ -31,7 +31,7 @@
 namespace seshat::collections {
 
 // The latest expiry time that a field can have, as in Redis. A double represents it exactly.
-inline constexpr std::uint64_t kMaxFieldExpiryMs = (1ULL << 46) - 1;
+inline constexpr std::uint64_t kLatestFieldExpiryTimeMs = (1ULL << 46) - 1;
 
 struct FieldExpiryTimes {
   std::uint64_t first_expiry_ms = 0;  // when the first field expires
@@ -40,13 +40,13 @@ struct FieldExpiryTimes {
 
   // Decodes the expiry times of fields from a stored hash. Returns nullopt if no field expires.
   [[nodiscard]] static std::optional<FieldExpiryTimes> from_stored_hash(std::string_view data) {
-    const std::string_view head = collection_detail::take_metadata(data);
+    const std::string_view head = collection_detail::consume_metadata_prefix(data);
     if (head.empty()) return std::nullopt;
     ByteReader in(head);
     FieldExpiryTimes times{in.read_varint(), in.read_varint()};
     if (!in.failed())
-      times.sorted_set =
-          head.substr(varint_bytes(times.first_expiry_ms) + varint_bytes(times.last_expiry_ms));
+      times.sorted_set = head.substr(varint_size_bytes(times.first_expiry_ms) +
+                                     varint_size_bytes(times.last_expiry_ms));
     return times;
   }
   // Encodes the earliest and latest expiry time and `sorted_set`, as the hash's metadata.
@@ -68,7 +68,7 @@ class Hash {
     const auto stored = FieldExpiryTimes::from_stored_hash(data);
     if (!stored) return;
     expiry_times_ = std::make_unique<SortedSet>(map, stored->sorted_set);
-    if (stored->first_expiry_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
+    if (stored->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
   }
   Hash(Batch& batch, std::string_view data, std::uint64_t now_ms, Collection::IdAllocator new_id)
       : fields_(batch, data, ElementOrder::kHash, new_id),
@@ -78,12 +78,12 @@ class Hash {
     const auto stored = FieldExpiryTimes::from_stored_hash(data);
     if (!stored) return;
     expiry_times_ = std::make_unique<SortedSet>(batch, stored->sorted_set, allocate_id_);
-    if (stored->first_expiry_ms <= now_ms) expired_count_ = count_expired_by(now_ms);
+    if (stored->first_expiry_ms <= now_ms) expired_field_count_ = count_expired_by(now_ms);
   }
 
   // Enables an optimization: if nearly all fields have expired, visit() searches for the unexpired
   // ones instead of scanning all fields. The hash must not change after this call.
-  void allow_live_field_search() { may_search_live_fields_ = true; }
+  void allow_jumping_to_live_fields() { may_jump_to_live_fields_ = true; }
 
   // Returns the stored fields, including expired ones.
   [[nodiscard]] Collection& collection() { return fields_; }
@@ -95,7 +95,7 @@ class Hash {
     return fields_.failed() || (expiry_times_ && expiry_times_->failed());
   }
   [[nodiscard]] std::uint64_t size() const {
-    return fields_.size() - std::min(expired_count_, fields_.size());
+    return fields_.size() - std::min(expired_field_count_, fields_.size());
   }
   [[nodiscard]] bool empty() const { return size() == 0; }
   // Returns the bytes to store as the key's value, including the expiry times of the fields.
@@ -114,20 +114,21 @@ class Hash {
   // ---- Fields
 
   [[nodiscard]] Tree::SearchResult find(std::string_view field) {
-    return is_expired(field) ? Tree::SearchResult{} : fields_.find(field);
+    return is_field_expired(field) ? Tree::SearchResult{} : fields_.find(field);
   }
   // Returns the value of the field that find() has just found.
-  [[nodiscard]] std::string_view value() { return fields_.value(); }
+  [[nodiscard]] std::string_view last_found_value() { return fields_.last_found_value(); }
   // Calls visit(field) for `count` unexpired fields, whose ranks begin at `first`.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     if (count == 0) return !failed();
-    if (!live_ranks_.empty() || try_collect_live_ranks()) {
+    if (!live_field_ranks_.empty() || try_collect_live_field_ranks()) {
       bool wants_more = true;
       const auto visit_one = [&](const Element& field) { return wants_more = visit(field); };
       for (std::uint64_t i = 0; i < count && wants_more && !failed(); ++i) {
         const std::uint64_t rank = first + (direction == Direction::kForward ? i : count - 1 - i);
-        if (rank < live_ranks_.size()) fields_.visit(live_ranks_[rank], 1, direction, visit_one);
+        if (rank < live_field_ranks_.size())
+          fields_.visit(live_field_ranks_[rank], 1, direction, visit_one);
       }
       return wants_more && !failed();
     }
@@ -135,18 +136,18 @@ class Hash {
     const std::uint64_t end =
         first + count >= size() ? fields_.size() : live_to_stored_rank(first + count - 1) + 1;
     return fields_.visit(from, end - from, direction, [&](const Element& field) {
-      return is_expired(field.key) || visit(field);
+      return is_field_expired(field.key) || visit(field);
     });
   }
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit) {
     return fields_.scan(cursor, count, [&](const Element& field) {
-      if (!is_expired(field.key)) visit(field);
+      if (!is_field_expired(field.key)) visit(field);
     });
   }
   // Sets the value of a field. A field that has not expired keeps its expiry time.
   void put(std::string_view field, std::string_view value) {
-    if (is_expired(field)) set_field_expiry(field, std::nullopt);
+    if (is_field_expired(field)) set_field_expiry(field, std::nullopt);
     fields_.put(field, value);
   }
   // Sets many fields and clears their expiry times. Returns how many fields are new.
@@ -162,27 +163,27 @@ class Hash {
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
-    std::erase_if(live_fields, [this](std::string_view field) { return is_expired(field); });
+    std::erase_if(live_fields, [this](std::string_view field) { return is_field_expired(field); });
     for (const std::string_view field : live_fields) expiry_times_->erase(field);
     return fields_.erase_all(live_fields);
   }
 
   // ---- Expiry times, in milliseconds since 1970; nullopt: never
 
-  [[nodiscard]] std::optional<std::uint64_t> field_expiry_ms(std::string_view field) {
+  [[nodiscard]] std::optional<std::uint64_t> field_expires_at_ms(std::string_view field) {
     const std::optional<double> score = expiry_times_ ? expiry_times_->score(field) : std::nullopt;
     return score ? std::optional(static_cast<std::uint64_t>(*score)) : std::nullopt;
   }
   // Sets or clears a field's expiry time. To set a time, the field must exist and the time must be
   // in the future.
   void set_field_expiry(std::string_view field, std::optional<std::uint64_t> at_ms) {
-    if (is_expired(field)) --expired_count_;
+    if (is_field_expired(field)) --expired_field_count_;
     if (!at_ms) {
       if (expiry_times_) expiry_times_->erase(field);
       return;
     }
     if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
-    expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kMaxFieldExpiryMs)),
+    expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kLatestFieldExpiryTimeMs)),
                        expiry_times_->score(field));
   }
   // Sets the expiry times of distinct fields that have none yet, much faster than
@@ -193,32 +194,32 @@ class Hash {
   }
   // Returns whether a field that has not expired yet will have expired by the time `ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t ms) {
-    return expiry_times_ && count_expired_by(ms) > expired_count_;
+    return expiry_times_ && count_expired_by(ms) > expired_field_count_;
   }
   // Removes some of the expired fields, the oldest first.
-  void remove_expired() {
+  void remove_some_expired_fields() {
     constexpr std::uint64_t kMaxFieldsPerCall = 256;
     constexpr std::size_t kMaxBytesPerCall = 64 << 10;
-    if (expired_count_ == 0) return;
+    if (expired_field_count_ == 0) return;
     std::vector<std::string> names;
     std::size_t size_bytes = 0;
-    expiry_times_->visit(0, std::min(expired_count_, kMaxFieldsPerCall), Direction::kForward,
+    expiry_times_->visit(0, std::min(expired_field_count_, kMaxFieldsPerCall), Direction::kForward,
                          [&](std::string_view field, double) {
                            return (size_bytes += names.emplace_back(field).size()) <
                                   kMaxBytesPerCall;
                          });
     expiry_times_->erase_range(0, names.size());
     fields_.erase_all(std::vector<std::string_view>(names.begin(), names.end()));
-    expired_count_ -= names.size();
+    expired_field_count_ -= names.size();
   }
 
  private:
   // Returns how many fields expire at or before the time `ms`.
   [[nodiscard]] std::uint64_t count_expired_by(std::uint64_t ms) {
-    return expiry_times_->count_up_to(static_cast<double>(ms));
+    return expiry_times_->count_scores_at_most(static_cast<double>(ms));
   }
-  [[nodiscard]] bool is_expired(std::string_view field) {
-    return expired_count_ != 0 && field_expiry_ms(field).value_or(now_ms_ + 1) <= now_ms_;
+  [[nodiscard]] bool is_field_expired(std::string_view field) {
+    return expired_field_count_ != 0 && field_expires_at_ms(field).value_or(now_ms_ + 1) <= now_ms_;
   }
   [[nodiscard]] std::uint64_t expiry_at_rank(std::uint64_t rank) {
     double found = 0;
@@ -231,54 +232,56 @@ class Hash {
   // Converts a rank among the unexpired fields to a rank among all stored fields. The hash must not
   // change between calls, because the ranks of the expired fields are cached.
   [[nodiscard]] std::uint64_t live_to_stored_rank(std::uint64_t rank) {
-    if (expired_count_ != 0 && live_counts_before_expired_.empty()) {
-      expiry_times_->visit(0, expired_count_, Direction::kForward,
+    if (expired_field_count_ != 0 && live_count_before_each_expired_.empty()) {
+      expiry_times_->visit(0, expired_field_count_, Direction::kForward,
                            [&](std::string_view field, double) {
-                             live_counts_before_expired_.push_back(fields_.find(field).rank);
+                             live_count_before_each_expired_.push_back(fields_.find(field).rank);
                              return !failed();
                            });
-      std::ranges::sort(live_counts_before_expired_);
-      for (std::size_t i = 0; i < live_counts_before_expired_.size(); ++i)
-        live_counts_before_expired_[i] -= i;
+      std::ranges::sort(live_count_before_each_expired_);
+      for (std::size_t i = 0; i < live_count_before_each_expired_.size(); ++i)
+        live_count_before_each_expired_[i] -= i;
     }
-    return rank +
-           static_cast<std::uint64_t>(std::ranges::upper_bound(live_counts_before_expired_, rank) -
-                                      live_counts_before_expired_.begin());
+    return rank + static_cast<std::uint64_t>(
+                      std::ranges::upper_bound(live_count_before_each_expired_, rank) -
+                      live_count_before_each_expired_.begin());
   }
 
-  // Collects the ranks of all unexpired fields in live_ranks_, and returns true. Returns false
+  // Collects the ranks of all unexpired fields in live_field_ranks_, and returns true. Returns false
   // instead if the search is not allowed, or if skipping the expired fields is cheaper.
-  bool try_collect_live_ranks() {
+  bool try_collect_live_field_ranks() {
     constexpr std::uint64_t kMinExpiredToLiveRatio = 32;
-    if (!may_search_live_fields_ || expired_count_ <= kMinExpiredToLiveRatio * size() ||
+    if (!may_jump_to_live_fields_ || expired_field_count_ <= kMinExpiredToLiveRatio * size() ||
         fields_.is_packed() || expiry_collection()->is_packed())
       return false;
-    expiry_times_->visit(expired_count_, expiry_times_->size() - expired_count_,
+    expiry_times_->visit(expired_field_count_, expiry_times_->size() - expired_field_count_,
                          Direction::kForward, [&](std::string_view field, double) {
-                           live_ranks_.push_back(fields_.find(field).rank);
+                           live_field_ranks_.push_back(fields_.find(field).rank);
                            return !failed();
                          });
-    collect_persistent_ranks(0, fields_.size(), 0, expiry_times_->size());
-    std::ranges::sort(live_ranks_);
+    collect_ranks_without_expiry(0, fields_.size(), 0, expiry_times_->size());
+    std::ranges::sort(live_field_ranks_);
     return true;
   }
-  // Uses bisection to find the fields that never expire, and adds their ranks to live_ranks_.
+  // Uses bisection to find the fields that never expire, and adds their ranks to live_field_ranks_.
   // fields_ and the member tree of expiry_times_ have the same order. [from, to) is a range of
   // fields_, and [members_from, members_to) is the matching range of the member tree. If the first
   // range is longer, one of its fields has no expiry time.
-  void collect_persistent_ranks(std::uint64_t from, std::uint64_t to, std::uint64_t members_from,
-                                std::uint64_t members_to) {
+  void collect_ranks_without_expiry(std::uint64_t from, std::uint64_t to,
+                                    std::uint64_t members_from, std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;
-    if (to - from == 1) return live_ranks_.push_back(from);
+    if (to - from == 1) return live_field_ranks_.push_back(from);
     const std::uint64_t middle = from + (to - from) / 2;
     std::uint64_t members_middle = 0;
     fields_.visit(middle, 1, Direction::kForward, [&](const Element& field) {
-      members_middle =
-          expiry_collection()->member_tree()->find(Collection::hash_prefixed_key(field.key)).rank;
+      members_middle = expiry_collection()
+                           ->member_to_score_tree()
+                           ->find(Collection::hash_prefixed_key(field.key))
+                           .rank;
       return false;
     });
-    collect_persistent_ranks(from, middle, members_from, members_middle);
-    collect_persistent_ranks(middle, to, members_middle, members_to);
+    collect_ranks_without_expiry(from, middle, members_from, members_middle);
+    collect_ranks_without_expiry(middle, to, members_middle, members_to);
   }
 
   Collection fields_;
@@ -286,19 +289,20 @@ class Hash {
   Batch* const batch_ = nullptr;
   const Collection::IdAllocator allocate_id_;
   std::unique_ptr<SortedSet> expiry_times_;
-  std::uint64_t expired_count_ = 0;  // number of fields that have expired but are still stored
+  std::uint64_t expired_field_count_ =
+      0;  // number of fields that have expired but are still stored
   // For each expired field, the number of unexpired fields before it in fields_.
-  std::vector<std::uint64_t> live_counts_before_expired_;
+  std::vector<std::uint64_t> live_count_before_each_expired_;
   // Whether visit() may search for the unexpired fields instead of skipping each expired one.
-  bool may_search_live_fields_ = false;
-  // The ranks in fields_ of the unexpired fields; empty until try_collect_live_ranks() fills it.
-  std::vector<std::uint64_t> live_ranks_;
+  bool may_jump_to_live_fields_ = false;
+  // The ranks in fields_ of the unexpired fields; empty until try_collect_live_field_ranks() fills it.
+  std::vector<std::uint64_t> live_field_ranks_;
 };
 
 // Copies the pages that hold the expiry times of a hash's fields, and makes the stored hash,
 // `data`, refer to the new pages. Returns kFound, or why a page could not be read.
-[[nodiscard]] inline Lookup copy_expiry_pages(Batch& batch, std::string& data,
-                                              const Collection::IdAllocator& new_id) {
+[[nodiscard]] inline Lookup copy_field_expiry_pages(Batch& batch, std::string& data,
+                                                    const Collection::IdAllocator& new_id) {
   const auto times = FieldExpiryTimes::from_stored_hash(data);
   auto header = times ? decode_tree_header(times->sorted_set) : std::nullopt;
   if (!header) return Lookup::kFound;

@@ -31,13 +31,17 @@ namespace seshat::collections {
 
 // Size thresholds of the page layout. They decide which rows are written, so they must be the same
 // on all replicas. Changing one requires a new version of the record format.
-inline constexpr std::size_t kSplitAboveBytes = 2048;  // a larger page is split in two
-inline constexpr std::size_t kMergeBelowBytes = 512;  // a smaller page may be merged with a sibling
-inline constexpr std::size_t kMaxMergedBytes = 1536;  // the largest page that a merge may produce
-inline constexpr std::size_t kMaxInlineBytes = 512;   // a larger element has a row of its own
-inline constexpr std::size_t kInlineKeyPrefixBytes = 128;  // for the key of a large element
-inline constexpr std::size_t kMaxPackedBytes = 4096;       // a larger collection becomes a tree
-inline constexpr std::size_t kMinTreeBytes = 1024;         // a smaller tree is packed into one row
+inline constexpr std::size_t kPageSplitThresholdBytes = 2048;  // a larger page is split in two
+inline constexpr std::size_t kPageMergeThresholdBytes =
+    512;  // a smaller page may be merged with a sibling
+inline constexpr std::size_t kMaxMergedPageBytes =
+    1536;  // the largest page that a merge may produce
+inline constexpr std::size_t kMaxInlineElementBytes = 512;  // a larger element has a row of its own
+inline constexpr std::size_t kInlineKeyPrefixBytes = 128;   // for the key of a large element
+inline constexpr std::size_t kMaxPackedCollectionBytes =
+    4096;  // a larger collection becomes a tree
+inline constexpr std::size_t kMinTreeCollectionBytes =
+    1024;  // a smaller tree is packed into one row
 
 // An entry of a B+ tree page: an element in a leaf, or a child pointer in an inner page. The string
 // views point into the page's bytes or, for new and changed entries, into buffers of the caller.
@@ -75,12 +79,13 @@ void encode(const Page& page, std::string& out);
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
 // Overwrites the element count of `child` in `bytes`, the encoded page from which `child` was
 // decoded. Returns false and changes nothing if the new count needs a varint of a different length.
-[[nodiscard]] bool patch_child_count(const Entry& child, std::uint64_t count, std::string& bytes);
+[[nodiscard]] bool try_patch_subtree_element_count(const Entry& child, std::uint64_t count,
+                                                   std::string& bytes);
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
 // Returns the size of `number` as a varint. It equals (bits + 6) / 7, without the slow division.
-[[nodiscard]] constexpr std::size_t varint_bytes(std::uint64_t number) {
+[[nodiscard]] constexpr std::size_t varint_size_bytes(std::uint64_t number) {
   return (static_cast<std::size_t>(std::bit_width(number | 1)) * 9 + 64) / 64;
 }
 
@@ -159,11 +164,12 @@ inline std::uint64_t Page::element_count() const {
 
 inline std::size_t size_bytes(const Entry& entry, bool is_leaf) {
   if (!is_leaf) {
-    return varint_bytes(entry.row) + varint_bytes(entry.count) + varint_bytes(entry.key.size()) +
-           entry.key.size();
+    return varint_size_bytes(entry.row) + varint_size_bytes(entry.count) +
+           varint_size_bytes(entry.key.size()) + entry.key.size();
   }
-  return varint_bytes(entry.key_bytes * 2) + varint_bytes(entry.value_bytes) +
-         (entry.row != 0 ? varint_bytes(entry.row) : 0) + entry.key.size() + entry.value.size();
+  return varint_size_bytes(entry.key_bytes * 2) + varint_size_bytes(entry.value_bytes) +
+         (entry.row != 0 ? varint_size_bytes(entry.row) : 0) + entry.key.size() +
+         entry.value.size();
 }
 
 inline std::size_t Page::size_bytes() const {
@@ -190,7 +196,7 @@ inline char* write_entry(char* at, const Entry& entry, bool is_leaf) {
   return std::copy(entry.value.begin(), entry.value.end(), at);
 }
 
-inline void read_element(ByteReader& in, Entry& entry) {
+inline void read_leaf_element(ByteReader& in, Entry& entry) {
   const char* const begin = in.position();
   const std::uint64_t key = in.read_varint();
   const bool is_large = key % 2 != 0;
@@ -207,7 +213,7 @@ inline void read_element(ByteReader& in, Entry& entry) {
 }
 
 // Decodes one child pointer of an inner page into `entry`.
-inline void read_child(ByteReader& in, Entry& entry) {
+inline void read_child_pointer(ByteReader& in, Entry& entry) {
   entry.row = in.read_varint();
   entry.count = in.read_varint();
   entry.key = in.read_bytes(in.read_varint());
@@ -220,9 +226,9 @@ inline void read_child(ByteReader& in, Entry& entry) {
 inline std::size_t read_entries(ByteReader& in, bool is_leaf, std::span<Entry> entries) {
   std::size_t count = 0;
   if (is_leaf) {
-    while (count < entries.size() && !in.at_end()) read_element(in, entries[count++]);
+    while (count < entries.size() && !in.at_end()) read_leaf_element(in, entries[count++]);
   } else {
-    while (count < entries.size() && !in.at_end()) read_child(in, entries[count++]);
+    while (count < entries.size() && !in.at_end()) read_child_pointer(in, entries[count++]);
   }
   return count;
 }
@@ -249,7 +255,7 @@ inline void encode(const Page& page, std::string& out) {
 
 // Decodes `bytes` into `page`. gnu::flatten keeps the ByteReader in registers, even with -O1.
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
-  constexpr std::size_t kInitialEntries = 12;  // minimum size of `entries`; small is cheaper
+  constexpr std::size_t kInitialEntryCapacity = 12;  // minimum size of `entries`; small is cheaper
   ByteReader in(bytes);
   const std::string_view level = in.read_bytes(1);
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());
@@ -257,17 +263,19 @@ inline void encode(const Page& page, std::string& out) {
   while (!in.at_end()) {
     const auto read_bytes = static_cast<std::size_t>(in.position() - bytes.data());
     if (count == page.entries.size())
-      page.entries.resize(kInitialEntries + count * bytes.size() / read_bytes);
+      page.entries.resize(kInitialEntryCapacity + count * bytes.size() / read_bytes);
     count += page_detail::read_entries(in, page.is_leaf(), std::span(page.entries).subspan(count));
   }
   page.entries.resize(count);
   return !in.failed();
 }
 
-inline bool patch_child_count(const Entry& child, std::uint64_t count, std::string& bytes) {
-  if (varint_bytes(child.count) != varint_bytes(count)) return false;
+inline bool try_patch_subtree_element_count(const Entry& child, std::uint64_t count,
+                                            std::string& bytes) {
+  if (varint_size_bytes(child.count) != varint_size_bytes(count)) return false;
   char* const separator = bytes.data() + (child.key.data() - bytes.data());
-  (void)write_varint(separator - varint_bytes(child.key.size()) - varint_bytes(count), count);
+  (void)write_varint(separator - varint_size_bytes(child.key.size()) - varint_size_bytes(count),
+                     count);
   return true;
 }
 

@@ -26,9 +26,9 @@
 
 namespace seshat::collections {
 
-inline constexpr char kPagePrefix = '\x40';
+inline constexpr char kPageRowPrefix = '\x40';
 // The prefix of the rows that mark pages or whole collections for later deletion.
-inline constexpr char kGarbagePrefix = '\x50';
+inline constexpr char kGarbageMarkerPrefix = '\x50';
 
 // Identifies a large collection. The id is part of the row keys of the collection's pages.
 struct CollectionId {
@@ -43,10 +43,10 @@ struct CollectionId {
 inline constexpr std::size_t kRowKeyPrefixBytes = 15;
 
 // Returns the key prefix that all rows of a collection share. `prefix` selects the rows: pages
-// (kPagePrefix) or garbage markers (kGarbagePrefix).
+// (kPageRowPrefix) or garbage markers (kGarbageMarkerPrefix).
 [[nodiscard]] std::string row_key_prefix(char prefix, const CollectionId& id);
 void append_page_number(std::string& key, std::uint64_t page);
-// Returns the row key of a page (with kPagePrefix) or of its garbage marker (with kGarbagePrefix).
+// Returns the row key of a page (with kPageRowPrefix) or of its garbage marker (with kGarbageMarkerPrefix).
 [[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id, std::uint64_t page) {
   std::string key = row_key_prefix(prefix, id);
   append_page_number(key, page);
@@ -55,7 +55,7 @@ void append_page_number(std::string& key, std::uint64_t page);
 // Marks all pages of a collection for later deletion; see find_garbage_rows().
 inline void mark_pages_as_garbage(Batch& batch, const CollectionId& id) {
   // The value "1" has no meaning. An empty value would make the store read the row twice.
-  batch.put(row_key_prefix(kGarbagePrefix, id), "1");
+  batch.put(row_key_prefix(kGarbageMarkerPrefix, id), "1");
 }
 
 // The state of a collection's page number allocator, stored in the collection's header. Page
@@ -75,15 +75,16 @@ struct PageAllocator {
 
 // The costs of processing one element. They count against a request's work budget, in addition to
 // the bytes read. A cost of 1 is the time to read one byte (base/budget.hpp).
-inline constexpr std::uint64_t kDecodeCostBytes = 10;  // cost of decoding or encoding an element
-inline constexpr std::uint64_t kVisitCostBytes = 50;   // cost of visiting an element
-inline constexpr std::uint64_t kSortCostBytes = 600;   // cost of hashing and sorting an element
+inline constexpr std::uint64_t kWorkPerElementDecode =
+    10;  // cost of decoding or encoding an element
+inline constexpr std::uint64_t kWorkPerElementVisit = 50;  // cost of visiting an element
+inline constexpr std::uint64_t kWorkPerElementSort = 600;  // cost of hashing and sorting an element
 
 // Reads and writes the rows that store the pages of one large collection.
 class PageRows {
  public:
   PageRows(const OrderedMap& map, const CollectionId& id)
-      : map_(map), key_buffer_(row_key_prefix(kPagePrefix, id)), id_(id) {}
+      : map_(map), key_buffer_(row_key_prefix(kPageRowPrefix, id)), collection_id_(id) {}
   PageRows(Batch& batch, const CollectionId& id, PageAllocator& numbers) : PageRows(batch, id) {
     batch_ = &batch;
     page_allocator_ = &numbers;
@@ -105,13 +106,13 @@ class PageRows {
   // Reads a page into `bytes`. Returns false if its row can't be read.
   [[nodiscard]] bool read(std::uint64_t page, std::string& bytes);
   // Charges the request's budget for searches in pages that were already read.
-  bool charge_for_searches(std::uint64_t elements = 1) {
-    return count_work(elements * kWorkPerLookup);
+  bool try_charge_search_work(std::uint64_t elements = 1) {
+    return try_charge_work(elements * kWorkPerLookup);
   }
   // Charges `bytes` to the request's work budget. Records a failure and returns false if the budget
   // is exceeded.
-  bool count_work(std::uint64_t bytes) {
-    return map_.count_work(bytes) || fail(Lookup::kNotInMemory);
+  bool try_charge_work(std::uint64_t bytes) {
+    return map_.try_charge_work(bytes) || fail(Lookup::kNotInMemory);
   }
   void write(std::uint64_t page, std::string_view bytes) {
     bytes_written_ += bytes.size();
@@ -128,9 +129,9 @@ class PageRows {
   // Marks a page and its subtree for later deletion; see find_garbage_rows().
   void mark_subtree_as_garbage(std::uint64_t page) {
     // The value "1" has no meaning. An empty value would make the store read the row twice.
-    batch_->put(page_key(kGarbagePrefix, id_, page), "1");
+    batch_->put(page_key(kGarbageMarkerPrefix, collection_id_, page), "1");
   }
-  void mark_all_as_garbage() { mark_pages_as_garbage(*batch_, id_); }
+  void mark_all_as_garbage() { mark_pages_as_garbage(*batch_, collection_id_); }
 
  private:
   [[nodiscard]] const std::string& row_key(std::uint64_t page) {
@@ -143,7 +144,7 @@ class PageRows {
   Batch* batch_ = nullptr;  // null if the collection is open only for reading
   PageAllocator* page_allocator_ = nullptr;
   std::string key_buffer_;  // buffer for row_key()
-  CollectionId id_;
+  CollectionId collection_id_;
   Lookup read_status_ = Lookup::kFound;
   std::uint64_t bytes_read_ = 0;
   std::uint64_t bytes_written_ = 0;
@@ -251,7 +252,7 @@ inline Lookup find_garbage_rows(const OrderedMap& map, std::string_view garbage_
   found = {};
   std::string collection(garbage_row.substr(0, kRowKeyPrefixBytes));
   if (collection.size() < kRowKeyPrefixBytes) return Lookup::kFailed;
-  collection.front() = kPagePrefix;
+  collection.front() = kPageRowPrefix;
   const std::string_view page = garbage_row.substr(kRowKeyPrefixBytes);
   Lookup lookup = Lookup::kFound;
   if (page.empty()) {

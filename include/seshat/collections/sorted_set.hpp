@@ -30,19 +30,19 @@
 namespace seshat::collections {
 
 // Returns an element's key: the score as 8 bytes that sort in numeric order, then the member.
-[[nodiscard]] inline std::string score_member_key(double score, std::string_view member) {
+[[nodiscard]] inline std::string encode_score_and_member(double score, std::string_view member) {
   constexpr std::uint64_t kSignBit = 1ULL << 63;
   const std::uint64_t bits = std::bit_cast<std::uint64_t>(score == 0 ? 0.0 : score);
   std::string key;
-  key.reserve(kScoreBytes + member.size());
-  append_big_endian(key, (bits & kSignBit) != 0 ? ~bits : bits | kSignBit, kScoreBytes);
+  key.reserve(kEncodedScoreBytes + member.size());
+  append_big_endian(key, (bits & kSignBit) != 0 ? ~bits : bits | kSignBit, kEncodedScoreBytes);
   key += member;
   return key;
 }
 // Decodes the score at the start of `bytes` from its order-preserving encoding.
-[[nodiscard]] inline double score_of(std::string_view bytes) {
+[[nodiscard]] inline double decode_sortable_score(std::string_view bytes) {
   constexpr std::uint64_t kSignBit = 1ULL << 63;
-  const std::uint64_t bits = read_big_endian(bytes.substr(0, kScoreBytes));
+  const std::uint64_t bits = read_big_endian(bytes.substr(0, kEncodedScoreBytes));
   return std::bit_cast<double>((bits & kSignBit) != 0 ? bits ^ kSignBit : ~bits);
 }
 
@@ -56,10 +56,10 @@ class SortedSet {
   // Returns the underlying collection. member_of() and score_of() decode its elements.
   [[nodiscard]] Collection& collection() { return elements_; }
   [[nodiscard]] static std::string_view member_of(const Element& element) {
-    return element.key.substr(std::min(kScoreBytes, element.key.size()));
+    return element.key.substr(std::min(kEncodedScoreBytes, element.key.size()));
   }
   [[nodiscard]] static double score_of(const Element& element) {
-    return collections::score_of(element.key);
+    return collections::decode_sortable_score(element.key);
   }
   [[nodiscard]] bool failed() const { return elements_.failed(); }
   [[nodiscard]] std::uint64_t size() const { return elements_.size(); }
@@ -73,19 +73,19 @@ class SortedSet {
   // Returns a member's rank and score. In a large set, it costs one more search than score().
   [[nodiscard]] std::optional<RankAndScore> rank_and_score(std::string_view member);
   // Returns how many members come before this score, or before this score and member.
-  [[nodiscard]] std::uint64_t count_below(double score, std::string_view member = {}) {
-    return elements_.find(score_member_key(score, member)).rank;
+  [[nodiscard]] std::uint64_t count_scores_below(double score, std::string_view member = {}) {
+    return elements_.find(encode_score_and_member(score, member)).rank;
   }
   // Returns how many members have this score or a lower one.
-  [[nodiscard]] std::uint64_t count_up_to(double score) {
+  [[nodiscard]] std::uint64_t count_scores_at_most(double score) {
     if (score == std::numeric_limits<double>::infinity()) return size();
-    return count_below(std::nextafter(score, std::numeric_limits<double>::infinity()));
+    return count_scores_below(std::nextafter(score, std::numeric_limits<double>::infinity()));
   }
   // Calls visit(member, score) for `count` members from rank `first` on, until it returns false.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     return elements_.visit(first, count, direction, [&](const Element& element) {
-      if (element.key.size() < kScoreBytes) return false;
+      if (element.key.size() < kEncodedScoreBytes) return false;
       return visit(member_of(element), score_of(element));
     });
   }
@@ -109,8 +109,8 @@ class SortedSet {
   bool erase(std::string_view member) {
     const auto before = score(member);
     if (!before) return false;
-    elements_.erase(score_member_key(*before, member));
-    if (Tree* members = elements_.member_tree())
+    elements_.erase(encode_score_and_member(*before, member));
+    if (Tree* members = elements_.member_to_score_tree())
       members->erase(Collection::hash_prefixed_key(member));
     return true;
   }
@@ -119,27 +119,27 @@ class SortedSet {
   void erase_range(std::uint64_t first, std::uint64_t count);
   // Limits erase_range() to about 16 MB of members in memory at a time. The limit affects which
   // pages are written, so either all replicas must call this function, or none.
-  void limit_erase_memory() { max_batch_bytes_ = 16 << 20; }
+  void enable_erase_memory_limit() { max_bytes_per_erase_step_ = 16 << 20; }
 
  private:
   // How many members erase_range() reads into memory at a time.
-  static constexpr std::uint64_t kMaxMembersPerBatch = 65'536;
-  // unindex_members() removes a range of members from the member-to-score tree, and index_members()
+  static constexpr std::uint64_t kMaxMembersPerEraseStep = 65'536;
+  // remove_range_from_member_tree() removes a range of members from the member-to-score tree, and add_range_to_member_tree()
   // adds a range. Both return how many members they processed, which may be fewer than `count`.
-  std::uint64_t unindex_members(std::uint64_t first, std::uint64_t count);
-  std::uint64_t index_members(std::uint64_t first, std::uint64_t count);
+  std::uint64_t remove_range_from_member_tree(std::uint64_t first, std::uint64_t count);
+  std::uint64_t add_range_to_member_tree(std::uint64_t first, std::uint64_t count);
   // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).
   void put_in_member_tree(std::vector<std::pair<std::string, std::string>> by_name) {
     std::ranges::sort(by_name);
     std::vector<Element> elements;
     elements.reserve(by_name.size());
     for (const auto& [name, score] : by_name) elements.push_back({name, score});
-    elements_.member_tree()->put_all(elements);
+    elements_.member_to_score_tree()->put_all(elements);
   }
 
   Collection elements_;
   // The limit on the total size of the members that are read into memory at a time.
-  std::uint64_t max_batch_bytes_ = Budget::kUnlimited;
+  std::uint64_t max_bytes_per_erase_step_ = Budget::kUnlimited;
 };
 
 // =================================================================================================
@@ -147,21 +147,21 @@ class SortedSet {
 // =================================================================================================
 
 inline std::optional<double> SortedSet::score(std::string_view member) {
-  if (Tree* members = elements_.member_tree()) {
+  if (Tree* members = elements_.member_to_score_tree()) {
     if (!members->find(Collection::hash_prefixed_key(member)).found) return std::nullopt;
-    const std::string_view value = members->value();
-    if (value.size() < kScoreBytes) return std::nullopt;  // a row could not be read
-    return collections::score_of(value);
+    const std::string_view value = members->last_found_value();
+    if (value.size() < kEncodedScoreBytes) return std::nullopt;  // a row could not be read
+    return collections::decode_sortable_score(value);
   }
   const auto ranked = rank_and_score(member);
   return ranked ? std::optional(ranked->score) : std::nullopt;
 }
 
 inline std::optional<SortedSet::RankAndScore> SortedSet::rank_and_score(std::string_view member) {
-  if (elements_.member_tree() != nullptr) {
+  if (elements_.member_to_score_tree() != nullptr) {
     const auto score = this->score(member);
     if (!score) return std::nullopt;
-    return RankAndScore{count_below(*score, member), *score};
+    return RankAndScore{count_scores_below(*score, member), *score};
   }
   std::optional<RankAndScore> found;
   std::uint64_t rank = 0;
@@ -175,11 +175,13 @@ inline std::optional<SortedSet::RankAndScore> SortedSet::rank_and_score(std::str
 
 template <class Visit>
 bool SortedSet::visit_unordered(Visit visit) {
-  Tree* members = elements_.member_tree();
+  Tree* members = elements_.member_to_score_tree();
   if (members == nullptr) return this->visit(0, size(), Direction::kForward, visit);
   return members->visit(0, members->size(), Direction::kForward, [&](const Element& element) {
-    if (element.key.size() < kHashBytes || element.value.size() < kScoreBytes) return false;
-    return visit(element.key.substr(kHashBytes), collections::score_of(element.value));
+    if (element.key.size() < kHashPrefixBytes || element.value.size() < kEncodedScoreBytes)
+      return false;
+    return visit(element.key.substr(kHashPrefixBytes),
+                 collections::decode_sortable_score(element.value));
   });
 }
 
@@ -188,34 +190,35 @@ std::uint64_t SortedSet::scan(std::uint64_t cursor, std::uint64_t count, Visit v
   const bool is_packed = elements_.is_packed();
   return elements_.scan(cursor, count, [&](const Element& element) {
     const std::string_view scored = is_packed ? element.key : element.value;
-    if (scored.size() < kScoreBytes) return;
-    visit(is_packed ? member_of(element) : element.key, collections::score_of(scored));
+    if (scored.size() < kEncodedScoreBytes) return;
+    visit(is_packed ? member_of(element) : element.key, collections::decode_sortable_score(scored));
   });
 }
 
 inline void SortedSet::put(std::string_view member, double score,
                            const std::optional<double>& before) {
-  if (before) elements_.erase(score_member_key(*before, member));
-  const bool has_member_tree = elements_.member_tree() != nullptr;
-  elements_.put(score_member_key(score, member), {});
+  if (before) elements_.erase(encode_score_and_member(*before, member));
+  const bool has_member_tree = elements_.member_to_score_tree() != nullptr;
+  elements_.put(encode_score_and_member(score, member), {});
   // A packed set has no member tree. If put() has just converted the set to trees, the new member
   // tree already contains the member.
   if (!has_member_tree) return;
-  elements_.member_tree()->put(Collection::hash_prefixed_key(member), score_member_key(score, {}));
+  elements_.member_to_score_tree()->put(Collection::hash_prefixed_key(member),
+                                        encode_score_and_member(score, {}));
 }
 
 inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   for (; elements_.is_packed() && !members.empty(); members = members.subspan(1)) {
     put(members.front().member, members.front().score, std::nullopt);
   }
-  if (members.empty() || !elements_.count_work(members.size() * kSortCostBytes)) return;
+  if (members.empty() || !elements_.try_charge_work(members.size() * kWorkPerElementSort)) return;
   std::vector<std::string> keys;
   std::vector<std::pair<std::string, std::string>> by_name;
   keys.reserve(members.size());
   by_name.reserve(members.size());
   for (const auto& [member, score] : members) {
-    keys.push_back(score_member_key(score, member));
-    by_name.emplace_back(Collection::hash_prefixed_key(member), score_member_key(score, {}));
+    keys.push_back(encode_score_and_member(score, member));
+    by_name.emplace_back(Collection::hash_prefixed_key(member), encode_score_and_member(score, {}));
   }
   std::ranges::sort(keys);
   std::vector<Element> elements;
@@ -225,29 +228,30 @@ inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   put_in_member_tree(std::move(by_name));
 }
 
-inline std::uint64_t SortedSet::unindex_members(std::uint64_t first, std::uint64_t count) {
-  if (!elements_.count_work(count * kSortCostBytes)) return count;
+inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t first,
+                                                              std::uint64_t count) {
+  if (!elements_.try_charge_work(count * kWorkPerElementSort)) return count;
   std::uint64_t size_bytes = 0;
   std::vector<std::string> erased_keys;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double) {
     erased_keys.push_back(Collection::hash_prefixed_key(member));
-    return (size_bytes += member.size()) < max_batch_bytes_;
+    return (size_bytes += member.size()) < max_bytes_per_erase_step_;
   });
   std::ranges::sort(erased_keys);
-  elements_.member_tree()->erase_all(
+  elements_.member_to_score_tree()->erase_all(
       std::vector<std::string_view>(erased_keys.begin(), erased_keys.end()));
-  return size_bytes < max_batch_bytes_ ? count : erased_keys.size();
+  return size_bytes < max_bytes_per_erase_step_ ? count : erased_keys.size();
 }
 
-inline std::uint64_t SortedSet::index_members(std::uint64_t first, std::uint64_t count) {
-  if (!elements_.count_work(count * kSortCostBytes)) return count;
+inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first, std::uint64_t count) {
+  if (!elements_.try_charge_work(count * kWorkPerElementSort)) return count;
   std::uint64_t size_bytes = 0;
   std::vector<std::pair<std::string, std::string>> by_name;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
-    by_name.emplace_back(Collection::hash_prefixed_key(member), score_member_key(score, {}));
-    return (size_bytes += member.size()) < max_batch_bytes_;
+    by_name.emplace_back(Collection::hash_prefixed_key(member), encode_score_and_member(score, {}));
+    return (size_bytes += member.size()) < max_bytes_per_erase_step_;
   });
-  if (size_bytes >= max_batch_bytes_) count = by_name.size();
+  if (size_bytes >= max_bytes_per_erase_step_) count = by_name.size();
   put_in_member_tree(std::move(by_name));
   return count;
 }
@@ -255,16 +259,17 @@ inline std::uint64_t SortedSet::index_members(std::uint64_t first, std::uint64_t
 inline void SortedSet::erase_range(std::uint64_t first, std::uint64_t count) {
   first = std::min(first, size());
   count = std::min(count, size() - first);
-  const bool has_member_tree = elements_.member_tree() != nullptr && count > 0;
+  const bool has_member_tree = elements_.member_to_score_tree() != nullptr && count > 0;
   const bool erases_majority = count > size() - count;
   for (std::uint64_t done = 0; has_member_tree && !erases_majority && done < count;) {
-    done += unindex_members(first + done, std::min(kMaxMembersPerBatch, count - done));
+    done += remove_range_from_member_tree(first + done,
+                                          std::min(kMaxMembersPerEraseStep, count - done));
   }
   elements_.erase_range(first, count);
   if (!has_member_tree || !erases_majority) return;
-  elements_.member_tree()->erase_range(0, elements_.member_tree()->size());
+  elements_.member_to_score_tree()->erase_range(0, elements_.member_to_score_tree()->size());
   for (std::uint64_t done = 0; done < size();) {
-    done += index_members(done, std::min(kMaxMembersPerBatch, size() - done));
+    done += add_range_to_member_tree(done, std::min(kMaxMembersPerEraseStep, size() - done));
   }
 }
 

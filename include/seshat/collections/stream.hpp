@@ -59,7 +59,7 @@ inline constexpr StreamId kMaxStreamId{std::numeric_limits<std::uint64_t>::max()
   if (id.sequence == 0) return StreamId{id.time_ms - 1, kMaxStreamId.sequence};
   return StreamId{id.time_ms, id.sequence - 1};
 }
-[[nodiscard]] inline std::string text_of(const StreamId& id) {
+[[nodiscard]] inline std::string format_stream_id(const StreamId& id) {
   return std::to_string(id.time_ms) + "-" + std::to_string(id.sequence);
 }
 
@@ -67,8 +67,11 @@ inline constexpr StreamId kMaxStreamId{std::numeric_limits<std::uint64_t>::max()
 class StreamEntryFields {
  public:
   explicit StreamEntryFields(std::string_view value)
-      : reader_(value), count_(std::min<std::uint64_t>(reader_.read_varint(), value.size())) {}
-  [[nodiscard]] std::size_t count() const { return static_cast<std::size_t>(count_); }
+      : reader_(value),
+        field_and_value_count_(std::min<std::uint64_t>(reader_.read_varint(), value.size())) {}
+  [[nodiscard]] std::size_t field_and_value_count() const {
+    return static_cast<std::size_t>(field_and_value_count_);
+  }
   // Returns the next field or value as a view into the encoded entry, or an empty view at the end.
   [[nodiscard]] std::string_view next() { return reader_.read_bytes(reader_.read_varint()); }
   // Encodes the fields and values of a stream entry: their count, then each with its length.
@@ -76,14 +79,14 @@ class StreamEntryFields {
 
  private:
   ByteReader reader_;
-  std::uint64_t count_;
+  std::uint64_t field_and_value_count_;
 };
 
 class Stream {
  public:
   // Approximate trimming (~) removes entries in blocks of this size. Redis removes whole nodes of
   // its tree, which have 100 entries by default.
-  static constexpr std::uint64_t kTrimBlockEntries = 100;
+  static constexpr std::uint64_t kEntriesPerTrimBlock = 100;
 
   // The metadata of a stream, which is stored in the row of its Redis key.
   struct Metadata {
@@ -91,7 +94,8 @@ class Stream {
     StreamId max_deleted_id = {};     // the highest id that XDEL has removed
     std::uint64_t entries_added = 0;  // number of entries ever added
     std::uint64_t length = 0;
-    std::uint32_t next_number = 1;  // id for the next consumer group or consumer that is created
+    std::uint32_t next_group_or_consumer_number =
+        1;  // id for the next consumer group or consumer that is created
 
     friend bool operator==(const Metadata&, const Metadata&) = default;
   };
@@ -121,18 +125,18 @@ class Stream {
   [[nodiscard]] StreamId last_entry_id() { return id_at(metadata_.length - 1); }
   // Returns the position of the first entry with this id or a higher one. The common cases, reading
   // from the beginning and reading only new entries, need no search.
-  [[nodiscard]] std::uint64_t position_of(const StreamId& id) {
+  [[nodiscard]] std::uint64_t lower_bound_position(const StreamId& id) {
     if (id == StreamId{} || metadata_.length == 0) return 0;
     if (id > metadata_.last_id) return metadata_.length;
     const std::uint64_t rank = elements_.find(entry_key(id)).rank;
-    return rank - std::min(rank, group_element_count());
+    return rank - std::min(rank, consumer_group_record_count());
   }
   [[nodiscard]] bool contains(const StreamId& id) { return elements_.find(entry_key(id)).found; }
   // Returns an entry's encoded fields (see StreamEntryFields), or nullopt if there is no such
   // entry. The next operation on this stream invalidates the returned view.
-  [[nodiscard]] std::optional<std::string_view> fields_of(const StreamId& id) {
+  [[nodiscard]] std::optional<std::string_view> find_encoded_fields(const StreamId& id) {
     if (!contains(id)) return std::nullopt;
-    return elements_.value();
+    return elements_.last_found_value();
   }
 
   // A range of consecutive elements, given by position.
@@ -143,15 +147,15 @@ class Stream {
   // Returns the range of entries with ids from `first` to `last`, inclusive.
   [[nodiscard]] Range range_between(const StreamId& first, const StreamId& last) {
     if (first > last) return {};
-    const std::uint64_t from = position_of(first);
+    const std::uint64_t from = lower_bound_position(first);
     const std::optional<StreamId> after_last = next_stream_id(last);
-    const std::uint64_t to = after_last ? position_of(*after_last) : metadata_.length;
+    const std::uint64_t to = after_last ? lower_bound_position(*after_last) : metadata_.length;
     return {from, to - std::min(from, to)};
   }
   // Calls visit(id, fields) for each entry in `range`, until it returns false.
   template <class Visit>
   bool visit(const Range& range, Direction direction, Visit visit) {
-    return elements_.visit(group_element_count() + range.first, range.count, direction,
+    return elements_.visit(consumer_group_record_count() + range.first, range.count, direction,
                            [&](const Element& element) {
                              if (!element.key.starts_with(kEntryKeyPrefix)) return false;
                              return visit(decode_id(element.key.substr(1)), element.value);
@@ -175,14 +179,14 @@ class Stream {
   void erase_oldest(std::uint64_t count) {
     count = std::min(count, metadata_.length);
     if (count == 0) return;
-    elements_.erase_range(group_element_count(), count);
+    elements_.erase_range(consumer_group_record_count(), count);
     metadata_.length -= count;
   }
 
   // ---- The lag of consumer groups
   // Returns whether XDEL has left a gap at or after `id`. Gaps before the first entry do not count.
   // With a gap, a consumer group's lag can't be computed from its entries-read counter.
-  [[nodiscard]] bool has_deletions_from(const StreamId& id) {
+  [[nodiscard]] bool has_deletions_at_or_after(const StreamId& id) {
     return metadata_.length > 0 && metadata_.max_deleted_id != StreamId{} &&
            id <= metadata_.max_deleted_id && first_entry_id() <= metadata_.max_deleted_id;
   }
@@ -192,9 +196,10 @@ class Stream {
   // Calls visit(element) for the stored records of all consumer groups (groups, consumers, pending
   // entries), from position `first` on, until visit() returns false.
   template <class Visit>
-  bool visit_group_elements(std::uint64_t first, Visit visit) {
-    return elements_.visit(first, group_element_count() - std::min(first, group_element_count()),
-                           Direction::kForward, visit);
+  bool visit_consumer_group_records(std::uint64_t first, Visit visit) {
+    return elements_.visit(
+        first, consumer_group_record_count() - std::min(first, consumer_group_record_count()),
+        Direction::kForward, visit);
   }
 
   // ---- For ConsumerGroup
@@ -206,12 +211,12 @@ class Stream {
     const std::uint64_t end = elements_.find(prefix).rank;
     return {first, end - std::min(first, end)};
   }
-  static constexpr char kGroupKeyPrefix = '\x01';
+  static constexpr char kConsumerGroupKeyPrefix = '\x01';
   // The first key byte of a consumer group's consumers and pending entries.
-  static constexpr char kGroupElementKeyPrefix = '\x02';
+  static constexpr char kConsumerStateKeyPrefix = '\x02';
   static constexpr char kEntryKeyPrefix = '\x03';
   static constexpr std::size_t kIdBytes = 16;
-  static void append_id(std::string& key, const StreamId& id) {
+  static void append_id_to_key(std::string& key, const StreamId& id) {
     append_big_endian(key, id.time_ms, 8);
     append_big_endian(key, id.sequence, 8);
   }
@@ -225,13 +230,13 @@ class Stream {
   [[nodiscard]] StreamId id_at(std::uint64_t position);
   // Returns how many elements of the collection hold consumer group data. These elements sort
   // before the stream's entries.
-  [[nodiscard]] std::uint64_t group_element_count() const {
+  [[nodiscard]] std::uint64_t consumer_group_record_count() const {
     return elements_.size() - std::min(elements_.size(), metadata_.length);
   }
   // Returns the key under which the entry `id` is stored. The result points into `key_buffer_`.
   [[nodiscard]] std::string_view entry_key(const StreamId& id) {
     key_buffer_.assign(1, kEntryKeyPrefix);
-    append_id(key_buffer_, id);
+    append_id_to_key(key_buffer_, id);
     return key_buffer_;
   }
 
@@ -246,8 +251,9 @@ class Stream {
 // =================================================================================================
 
 inline std::string StreamEntryFields::encode(std::span<const std::string_view> fields) {
-  std::size_t size = varint_bytes(fields.size());
-  for (const std::string_view field : fields) size += varint_bytes(field.size()) + field.size();
+  std::size_t size = varint_size_bytes(fields.size());
+  for (const std::string_view field : fields)
+    size += varint_size_bytes(field.size()) + field.size();
   std::string value;
   value.reserve(size);
   append_varint(value, fields.size());
@@ -267,7 +273,7 @@ inline void Stream::decode_metadata() {
   metadata_.max_deleted_id = {in.read_varint(), in.read_varint()};
   metadata_.entries_added = in.read_varint();
   metadata_.length = in.read_varint();
-  metadata_.next_number = in.read_varint32();
+  metadata_.next_group_or_consumer_number = in.read_varint32();
 }
 
 inline std::string Stream::encoded() {
@@ -275,7 +281,7 @@ inline std::string Stream::encoded() {
   for (const std::uint64_t number :
        {metadata_.last_id.time_ms, metadata_.last_id.sequence, metadata_.max_deleted_id.time_ms,
         metadata_.max_deleted_id.sequence, metadata_.entries_added, metadata_.length,
-        std::uint64_t{metadata_.next_number}}) {
+        std::uint64_t{metadata_.next_group_or_consumer_number}}) {
     append_varint(head, number);
   }
   elements_.set_metadata(std::move(head));

@@ -71,9 +71,9 @@ class String {
   }
   // Writes the changed pages, and returns the value to store under the string's Redis key. Call it
   // once, after the last change.
-  [[nodiscard]] std::string save(Batch& batch);
+  [[nodiscard]] std::string write_pages_and_encode(Batch& batch);
   // Copies the pages of an unchanged, paged string. Returns the header of the copy.
-  [[nodiscard]] std::string copy_to(Batch& batch, const CollectionId& id);
+  [[nodiscard]] std::string copy_pages_to(Batch& batch, const CollectionId& id);
 
  private:
   // A page of the string that is cached in memory.
@@ -134,14 +134,14 @@ inline void String::read_page(std::uint64_t page, std::string& bytes) {
   Lookup lookup = read_status_;
   if (lookup == Lookup::kFound) {
     lookup = page * kPageBytes < stored_size_bytes_
-                 ? map_.get(page_key(kPagePrefix, header_->id, page), bytes)
+                 ? map_.get(page_key(kPageRowPrefix, header_->id, page), bytes)
                  : Lookup::kAbsent;
   }
   if (lookup == Lookup::kFound && bytes.size() > kPageBytes) lookup = Lookup::kFailed;
   if (lookup != Lookup::kFound) bytes.clear();
   if (lookup != Lookup::kAbsent) read_status_ = lookup;
   bytes_read_ += kPageBytes;
-  if (!map_.count_work(kPageBytes - bytes.size())) read_status_ = Lookup::kNotInMemory;
+  if (!map_.try_charge_work(kPageBytes - bytes.size())) read_status_ = Lookup::kNotInMemory;
 }
 
 inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) {
@@ -198,21 +198,21 @@ inline void String::write(std::uint64_t offset, std::string_view bytes) {
   }
 }
 
-inline std::string String::save(Batch& batch) {
+inline std::string String::write_pages_and_encode(Batch& batch) {
   mark_changed_and_resize(size());
   if (!header_) return *std::move(changed_value_);
   for (const auto& [number, page] : cached_pages_) {
-    if (page.is_changed) batch.put(page_key(kPagePrefix, header_->id, number), page.bytes);
+    if (page.is_changed) batch.put(page_key(kPageRowPrefix, header_->id, number), page.bytes);
   }
   return encode_tree_header(*header_, ElementOrder::kPosition);
 }
 
-inline std::string String::copy_to(Batch& batch, const CollectionId& id) {
+inline std::string String::copy_pages_to(Batch& batch, const CollectionId& id) {
   std::string bytes;
   for (std::uint64_t page = 0; page * kPageBytes < size() && read_status_ == Lookup::kFound;
        ++page) {
     read_page(page, bytes);
-    if (!bytes.empty()) batch.put(page_key(kPagePrefix, id, page), bytes);
+    if (!bytes.empty()) batch.put(page_key(kPageRowPrefix, id, page), bytes);
   }
   return encode_tree_header({id, {}, {0, size()}, {}}, ElementOrder::kPosition);
 }

@@ -65,7 +65,7 @@ class Tree {
   };
   // Looks up a key. value() then returns a view of its value, valid until the tree is used again.
   [[nodiscard]] SearchResult find(std::string_view key);
-  [[nodiscard]] std::string_view value() { return found_element().value; }
+  [[nodiscard]] std::string_view last_found_value() { return found_element().value; }
 
   // Calls visit(element) for `count` elements from rank `first` on, until it returns false.
   // kBackward visits the same elements in reverse order. Returns false if a row can't be read.
@@ -90,7 +90,8 @@ class Tree {
 
  private:
   static constexpr std::size_t kMaxLevels = 40;
-  static constexpr std::size_t kMinEntriesToSplit = 4;  // a smaller inner page is not split
+  static constexpr std::size_t kMinChildrenToSplitInnerPage =
+      4;  // a smaller inner page is not split
 
   // One page on the search path from the root to a leaf.
   struct PathNode {
@@ -98,29 +99,29 @@ class Tree {
     std::string bytes = {};
     Page page = {};
     std::size_t entry_index = 0;  // index of the entry in `page` that the search path goes through
-    // Whether `bytes` is the current encoding of `page`. Only load_level() sets it to true.
-    bool is_encoded = false;
+    // Whether `bytes` is the current encoding of `page`. Only load_page_into_path() sets it to true.
+    bool is_encoding_current = false;
   };
 
   // Buffers that a destroyed Tree leaves for the next Tree on the same thread. Each command creates
   // its own trees, so reuse saves allocations and the decoding of unchanged pages.
-  struct Buffers {
+  struct ReusableBuffers {
     std::vector<PathNode> path;
     std::string encoded;
   };
-  [[nodiscard]] static std::vector<Buffers>& spare_buffers() {
-    thread_local std::vector<Buffers> buffers;
+  [[nodiscard]] static std::vector<ReusableBuffers>& thread_local_buffer_pool() {
+    thread_local std::vector<ReusableBuffers> buffers;
     return buffers;
   }
 
-  // Appends an empty node to path_ and returns it. The existing nodes do not move in memory.
-  PathNode& extend_path() {
-    path_.reserve(kMaxLevels);
-    return path_.emplace_back();
+  // Appends an empty node to search_path_ and returns it. The existing nodes do not move in memory.
+  PathNode& append_path_node() {
+    search_path_.reserve(kMaxLevels);
+    return search_path_.emplace_back();
   }
-  // Reads page `number` into path_[level]. If the page is a leaf, removes the deeper levels from
-  // path_. Returns false on failure.
-  bool load_level(std::size_t level, std::uint64_t number);
+  // Reads page `number` into search_path_[level]. If the page is a leaf, removes the deeper levels from
+  // search_path_. Returns false on failure.
+  bool load_page_into_path(std::size_t level, std::uint64_t number);
   // Reads and decodes page `number` into `node`. Returns false on failure.
   bool read_page(std::uint64_t number, PathNode& node);
   bool decode_page(PathNode& node);
@@ -128,7 +129,7 @@ class Tree {
   void write_page(PathNode& node);
   // Compares the entry's key with `key`, like strcmp().
   [[nodiscard]] int compare_key(const Entry& entry, std::string_view key);
-  // Finds `key` from the root, and sets path_, path_rank_ and is_found_. Returns false if a read
+  // Finds `key` from the root, and sets search_path_, search_position_rank_ and last_search_found_key_. Returns false if a read
   // fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
@@ -144,14 +145,14 @@ class Tree {
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
                                       std::uint64_t row);
-  // Inserts an element at the position that the last search has left in `path_`.
-  void insert_at_path(std::string_view key, std::string_view value);
-  // Replaces the value of the element that `path_` points to.
-  void replace_at_path(std::string_view value);
-  // Erases the element that path_ points to, and rebalances the tree.
-  void erase_at_path();
+  // Inserts an element at the position that the last search has left in `search_path_`.
+  void insert_at_search_position(std::string_view key, std::string_view value);
+  // Replaces the value of the element that `search_path_` points to.
+  void replace_at_search_position(std::string_view value);
+  // Erases the element that search_path_ points to, and rebalances the tree.
+  void erase_at_search_position();
   // Returns the key at which the next leaf begins, or nullopt if the path leads to the last leaf.
-  [[nodiscard]] std::optional<std::string_view> next_leaf_key() const;
+  [[nodiscard]] std::optional<std::string_view> next_leaf_start_key() const;
   // Returns whether the entry is known to have this value, without reading its overflow row.
   [[nodiscard]] static bool has_same_inline_value(const Entry& entry, std::string_view value) {
     return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
@@ -165,19 +166,20 @@ class Tree {
   [[nodiscard]] std::size_t erase_in_leaf(std::span<const std::string_view> keys,
                                           std::uint64_t& erased);
 
-  // Writes the changed leaf at the end of path_, and updates its ancestors. Splits and merges pages
+  // Writes the changed leaf at the end of search_path_, and updates its ancestors. Splits and merges pages
   // if needed. `added` is the change in the number of elements.
-  void rebalance(std::int64_t added, bool check_all = false);
-  static void set_child_count(PathNode& parent, std::uint64_t count) {
+  void write_leaf_and_rebalance(std::int64_t added, bool check_all = false);
+  static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.entry_index];
-    parent.is_encoded = parent.is_encoded && patch_child_count(child, count, parent.bytes);
+    parent.is_encoding_current =
+        parent.is_encoding_current && try_patch_subtree_element_count(child, count, parent.bytes);
     child.count = count;
   }
   void remove_empty_page(std::size_t level);
-  // Splits the page path_[level] in two. `changed` is the position of the entry that made it grow.
+  // Splits the page search_path_[level] in two. `changed` is the position of the entry that made it grow.
   void split_page(std::size_t level, std::size_t changed);
   // Returns the position at which to split the page at `level` of the search path.
-  [[nodiscard]] std::size_t split_point(std::size_t level, std::size_t changed) const;
+  [[nodiscard]] std::size_t choose_split_index(std::size_t level, std::size_t changed) const;
   // Returns the key that separates two neighboring entries after a page split.
   [[nodiscard]] std::string_view make_separator_key(const Entry& left, const Entry& right);
   bool try_merge_with_sibling(std::size_t level);
@@ -190,18 +192,20 @@ class Tree {
   template <class Visit>
   bool visit_entry(const Entry& entry, Visit& visit, std::string& storage);
   template <class Visit>
-  bool visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t count,
-                  Direction direction, Visit& visit, std::size_t depth);
+  bool visit_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count,
+                     Direction direction, Visit& visit, std::size_t depth);
 
-  PageRows& rows_;
+  PageRows& page_rows_;
   TreeRoot& root_;
-  std::vector<PathNode> path_;  // root-to-leaf path; reallocating it invalidates views of its pages
-  // The position in the tree, counted in elements, that path_ points at.
-  std::uint64_t path_rank_ = 0;
+  std::vector<PathNode>
+      search_path_;  // root-to-leaf path; reallocating it invalidates views of its pages
+  // The position in the tree, counted in elements, that search_path_ points at.
+  std::uint64_t search_position_rank_ = 0;
   // Whether the last search has found its key.
-  bool is_found_ = false;
-  bool is_path_from_last_find_ = false;        // whether path_ is still that of the last find()
-  std::forward_list<std::string> separators_;  // separator keys created by the current change
+  bool last_search_found_key_ = false;
+  bool can_reuse_search_path_ = false;  // whether search_path_ is still that of the last find()
+  std::forward_list<std::string>
+      new_separator_keys_;  // separator keys created by the current change
   std::string page_buffer_;
   std::string element_buffer_;   // holds an element that was read from its overflow row
   std::string compare_buffer_;   // holds a large element while its key is compared
@@ -213,70 +217,70 @@ class Tree {
 // Bodies
 // =================================================================================================
 
-inline Tree::Tree(PageRows& rows, TreeRoot& root) : rows_(rows), root_(root) {
-  std::vector<Buffers>& spare = spare_buffers();
+inline Tree::Tree(PageRows& rows, TreeRoot& root) : page_rows_(rows), root_(root) {
+  std::vector<ReusableBuffers>& spare = thread_local_buffer_pool();
   if (spare.empty()) return;
-  path_.swap(spare.back().path);
+  search_path_.swap(spare.back().path);
   page_buffer_.swap(spare.back().encoded);
   spare.pop_back();
 }
 
 inline Tree::~Tree() {
   constexpr std::size_t kMaxSpareBuffers = 2;  // a sorted set has two trees
-  constexpr std::size_t kMaxSpareBufferBytes = 16 * kSplitAboveBytes;
+  constexpr std::size_t kMaxSpareBufferBytes = 16 * kPageSplitThresholdBytes;
   std::size_t size_bytes = page_buffer_.capacity();
-  for (const PathNode& node : path_) size_bytes += node.bytes.capacity();
-  if (rows_.failed() || size_bytes > kMaxSpareBufferBytes ||
-      spare_buffers().size() == kMaxSpareBuffers)
+  for (const PathNode& node : search_path_) size_bytes += node.bytes.capacity();
+  if (page_rows_.failed() || size_bytes > kMaxSpareBufferBytes ||
+      thread_local_buffer_pool().size() == kMaxSpareBuffers)
     return;
-  spare_buffers().push_back({std::move(path_), std::move(page_buffer_)});
+  thread_local_buffer_pool().push_back({std::move(search_path_), std::move(page_buffer_)});
 }
 
 // ---- Finding ------------------------------------------------------------------------------------
 
 inline bool Tree::read_page(std::uint64_t number, PathNode& node) {
   node.page_number = number;
-  node.is_encoded = false;
-  return rows_.read(number, node.bytes) && decode_page(node);
+  node.is_encoding_current = false;
+  return page_rows_.read(number, node.bytes) && decode_page(node);
 }
 
 inline bool Tree::decode_page(PathNode& node) {
-  if (!node.is_encoded && (!decode(node.bytes, node.page) || node.page.entries.empty()))
-    return rows_.fail();
-  return rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
+  if (!node.is_encoding_current && (!decode(node.bytes, node.page) || node.page.entries.empty()))
+    return page_rows_.fail();
+  return page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
 }
 
-// Reads page `number` into path_[level]. The page is read even if the last search left it there,
+// Reads page `number` into search_path_[level]. The page is read even if the last search left it there,
 // because every replica must charge the same reads to a log entry's work budget.
-inline bool Tree::load_level(std::size_t level, std::uint64_t number) {
-  if (level == kMaxLevels) (void)rows_.fail();
-  if (!rows_.read(number, page_buffer_)) return false;
-  if (level == path_.size()) extend_path();
-  PathNode& node = path_[level];
+inline bool Tree::load_page_into_path(std::size_t level, std::uint64_t number) {
+  if (level == kMaxLevels) (void)page_rows_.fail();
+  if (!page_rows_.read(number, page_buffer_)) return false;
+  if (level == search_path_.size()) append_path_node();
+  PathNode& node = search_path_[level];
   node.page_number = number;
-  node.is_encoded = node.is_encoded && node.bytes == page_buffer_;
-  if (!node.is_encoded) node.bytes.swap(page_buffer_);
-  node.is_encoded = decode_page(node);
-  if (node.page.is_leaf()) path_.resize(level + 1);
-  return node.is_encoded;
+  node.is_encoding_current = node.is_encoding_current && node.bytes == page_buffer_;
+  if (!node.is_encoding_current) node.bytes.swap(page_buffer_);
+  node.is_encoding_current = decode_page(node);
+  if (node.page.is_leaf()) search_path_.resize(level + 1);
+  return node.is_encoding_current;
 }
 
 inline void Tree::write_page(PathNode& node) {
-  (void)rows_.count_work(node.page.entries.size() * kDecodeCostBytes);
-  if (node.is_encoded) return rows_.write(node.page_number, node.bytes);
+  (void)page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
+  if (node.is_encoding_current) return page_rows_.write(node.page_number, node.bytes);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
   encode(node.page, page_buffer_);
-  rows_.write(node.page_number, page_buffer_);
+  page_rows_.write(node.page_number, page_buffer_);
 }
 
 inline Element Tree::load_element(const Entry& entry, std::string& storage) {
   if (entry.row == 0) return {entry.key, entry.value};
   std::string rest;
-  if (!rows_.read(entry.row, rest)) return {};
+  if (!page_rows_.read(entry.row, rest)) return {};
   storage.assign(entry.key);
   storage += rest;
   if (storage.size() != entry.key_bytes + entry.value_bytes) {
-    (void)rows_.fail();
+    (void)page_rows_.fail();
     return {};
   }
   const std::string_view bytes = storage;
@@ -291,65 +295,66 @@ inline int Tree::compare_key(const Entry& entry, std::string_view key) {
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
-  if (root_.page == 0) path_.clear();
-  path_rank_ = 0;
-  is_found_ = is_path_from_last_find_ = false;
+  if (root_.page == 0) search_path_.clear();
+  search_position_rank_ = 0;
+  last_search_found_key_ = can_reuse_search_path_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
-    if (!load_level(level, number)) return false;
-    PathNode& node = path_[level];
+    if (!load_page_into_path(level, number)) return false;
+    PathNode& node = search_path_[level];
     if (node.page.is_leaf()) {
       find_in_leaf(key);
-      return !rows_.failed();
+      return !page_rows_.failed();
     }
     const std::vector<Entry>& entries = node.page.entries;
     const auto after = std::partition_point(entries.begin() + 1, entries.end(),
                                             [&](const Entry& entry) { return entry.key <= key; });
     node.entry_index = static_cast<std::size_t>(after - entries.begin()) - 1;
-    for (std::size_t i = 0; i < node.entry_index; ++i) path_rank_ += entries[i].count;
+    for (std::size_t i = 0; i < node.entry_index; ++i) search_position_rank_ += entries[i].count;
     number = entries[node.entry_index].row;
   }
-  return path_.empty() || rows_.fail();
+  return search_path_.empty() || page_rows_.fail();
 }
 
-// Searches the current leaf for `key`, sets is_found_, and adds the position in the leaf to
-// path_rank_.
+// Searches the current leaf for `key`, sets last_search_found_key_, and adds the position in the leaf to
+// search_position_rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
-  PathNode& leaf = path_.back();
+  PathNode& leaf = search_path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
   const auto at = std::partition_point(entries.begin(), entries.end(), [&](const Entry& entry) {
     return compare_key(entry, key) < 0;
   });
   leaf.entry_index = static_cast<std::size_t>(at - entries.begin());
-  path_rank_ += leaf.entry_index;
-  is_found_ = at != entries.end() && compare_key(*at, key) == 0;
+  search_position_rank_ += leaf.entry_index;
+  last_search_found_key_ = at != entries.end() && compare_key(*at, key) == 0;
 }
 
 // Searches for `key`. It reuses the leaf of the preceding find() if possible, so ascending searches
 // read each leaf once, and a change after find() needs no read.
 inline bool Tree::seek(std::string_view key) {
-  if (!std::exchange(is_path_from_last_find_, false) || path_.empty()) return descend_to_key(key);
-  const std::vector<Entry>& entries = path_.back().page.entries;
+  if (!std::exchange(can_reuse_search_path_, false) || search_path_.empty())
+    return descend_to_key(key);
+  const std::vector<Entry>& entries = search_path_.back().page.entries;
   if (compare_key(entries.front(), key) > 0 || compare_key(entries.back(), key) < 0) {
     return descend_to_key(key);
   }
-  path_rank_ -= path_.back().entry_index;
+  search_position_rank_ -= search_path_.back().entry_index;
   find_in_leaf(key);
-  return rows_.charge_for_searches();
+  return page_rows_.try_charge_search_work();
 }
 
-// Points path_ at the element with this rank, or past the last element if `rank` is size().
+// Points search_path_ at the element with this rank, or past the last element if `rank` is size().
 inline bool Tree::descend_to_rank(std::uint64_t rank) {
-  if (root_.page == 0) path_.clear();
-  path_rank_ = rank;
-  is_found_ = is_path_from_last_find_ = false;
+  if (root_.page == 0) search_path_.clear();
+  search_position_rank_ = rank;
+  last_search_found_key_ = can_reuse_search_path_ = false;
   for (std::uint64_t level = 0, number = root_.page; number != 0; ++level) {
-    if (!load_level(level, number)) return false;
-    PathNode& node = path_[level];
+    if (!load_page_into_path(level, number)) return false;
+    PathNode& node = search_path_[level];
     const std::vector<Entry>& entries = node.page.entries;
     if (node.page.is_leaf()) {
-      if (rank > entries.size()) return rows_.fail();
+      if (rank > entries.size()) return page_rows_.fail();
       node.entry_index = static_cast<std::size_t>(rank);
-      is_found_ = node.entry_index < entries.size();
+      last_search_found_key_ = node.entry_index < entries.size();
       return true;
     }
     for (node.entry_index = 0;
@@ -359,44 +364,45 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
     }
     number = entries[node.entry_index].row;
   }
-  return path_.empty() || rows_.fail();
+  return search_path_.empty() || page_rows_.fail();
 }
 
 inline Tree::SearchResult Tree::find(std::string_view key) {
-  is_path_from_last_find_ = seek(key);
-  return is_path_from_last_find_ ? SearchResult{path_rank_, is_found_} : SearchResult{};
+  can_reuse_search_path_ = seek(key);
+  return can_reuse_search_path_ ? SearchResult{search_position_rank_, last_search_found_key_}
+                                : SearchResult{};
 }
 
 inline Element Tree::found_element() {
-  if (!is_found_ || rows_.failed()) return {};
-  const PathNode& leaf = path_.back();
+  if (!last_search_found_key_ || page_rows_.failed()) return {};
+  const PathNode& leaf = search_path_.back();
   return load_element(leaf.page.entries[leaf.entry_index], element_buffer_);
 }
 
 template <class Visit>
 bool Tree::visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
-  if (first >= root_.count || count == 0) return !rows_.failed();
+  if (first >= root_.count || count == 0) return !page_rows_.failed();
   count = std::min(count, root_.count - first);
-  (void)visit_page(root_.page, first, count, direction, visit, 0);
-  return !rows_.failed();
+  (void)visit_subtree(root_.page, first, count, direction, visit, 0);
+  return !page_rows_.failed();
 }
 
 // Visits one element, unless its row can't be read. Returns false if the traversal must stop.
 template <class Visit>
 bool Tree::visit_entry(const Entry& entry, Visit& visit, std::string& storage) {
   const Element element = load_element(entry, storage);
-  return !rows_.failed() && visit(element) && !rows_.failed();
+  return !page_rows_.failed() && visit(element) && !page_rows_.failed();
 }
 
 template <class Visit>
-bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t count,
-                      Direction direction, Visit& visit, std::size_t depth) {
+bool Tree::visit_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count,
+                         Direction direction, Visit& visit, std::size_t depth) {
   PathNode node;
-  if (depth == kMaxLevels) return rows_.fail();
+  if (depth == kMaxLevels) return page_rows_.fail();
   if (!read_page(number, node)) return false;
   const std::vector<Entry>& entries = node.page.entries;
   const bool is_leaf = node.page.is_leaf();
-  if (is_leaf && !rows_.count_work(count * kVisitCostBytes)) return false;
+  if (is_leaf && !page_rows_.try_charge_work(count * kWorkPerElementVisit)) return false;
   const bool forward = direction == Direction::kForward;
   const std::uint64_t end = first + count;
   std::uint64_t before = forward ? 0 : node.page.element_count();  // elements left of `entry`
@@ -409,7 +415,7 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
     if (from < to) {
       const bool continues =
           is_leaf ? visit_entry(entry, visit, storage)
-                  : visit_page(entry.row, from - before, to - from, direction, visit, depth + 1);
+                  : visit_subtree(entry.row, from - before, to - from, direction, visit, depth + 1);
       if (!continues) return false;
     }
     if (forward) before += entry.count;
@@ -422,85 +428,85 @@ bool Tree::visit_page(std::uint64_t number, std::uint64_t first, std::uint64_t c
 // Builds a leaf entry. Writes a large element to the overflow row `row` (0: allocates a new row).
 inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
                                    std::uint64_t row) {
-  if (key.size() + value.size() <= kMaxInlineBytes) {
-    if (row != 0) rows_.erase(row);
+  if (key.size() + value.size() <= kMaxInlineElementBytes) {
+    if (row != 0) page_rows_.erase(row);
     return make_inline_entry(key, value);
   }
-  if (row == 0) row = rows_.allocate_page();
+  if (row == 0) row = page_rows_.allocate_page();
   const std::string_view part = key.substr(0, kInlineKeyPrefixBytes);
   overflow_buffer_.assign(key.substr(part.size()));
   overflow_buffer_ += value;
-  rows_.write(row, overflow_buffer_);
+  page_rows_.write(row, overflow_buffer_);
   return {part, {}, row, 1, key.size(), value.size()};
 }
 
 inline bool Tree::put(std::string_view key, std::string_view value) {
   if (!seek(key)) return false;
-  const bool is_new = !is_found_;
-  is_new ? insert_at_path(key, value) : replace_at_path(value);
+  const bool is_new = !last_search_found_key_;
+  is_new ? insert_at_search_position(key, value) : replace_at_search_position(value);
   return is_new;
 }
 
 inline void Tree::insert_at(std::uint64_t rank, std::string_view key, std::string_view value) {
-  if (descend_to_rank(rank)) insert_at_path(key, value);
+  if (descend_to_rank(rank)) insert_at_search_position(key, value);
 }
 
 inline void Tree::replace_at(std::uint64_t rank, std::string_view value) {
-  if (descend_to_rank(rank) && is_found_) replace_at_path(value);
+  if (descend_to_rank(rank) && last_search_found_key_) replace_at_search_position(value);
 }
 
 inline bool Tree::erase(std::string_view key) {
-  if (!seek(key) || !is_found_) return false;
-  erase_at_path();
+  if (!seek(key) || !last_search_found_key_) return false;
+  erase_at_search_position();
   return true;
 }
 
-inline void Tree::insert_at_path(std::string_view key, std::string_view value) {
+inline void Tree::insert_at_search_position(std::string_view key, std::string_view value) {
   const Entry entry = make_leaf_entry(key, value, 0);
-  if (path_.empty()) {
-    PathNode& leaf = extend_path();
-    leaf.page_number = root_.page = rows_.allocate_page();
+  if (search_path_.empty()) {
+    PathNode& leaf = append_path_node();
+    leaf.page_number = root_.page = page_rows_.allocate_page();
   }
-  PathNode& leaf = path_.back();
+  PathNode& leaf = search_path_.back();
   leaf.page.entries.insert(
       leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index), entry);
-  rebalance(1);
+  write_leaf_and_rebalance(1);
 }
 
-inline void Tree::replace_at_path(std::string_view value) {
-  PathNode& leaf = path_.back();
+inline void Tree::replace_at_search_position(std::string_view value) {
+  PathNode& leaf = search_path_.back();
   Entry& entry = leaf.page.entries[leaf.entry_index];
   const std::string_view key = load_element(entry, replace_buffer_).key;
-  if (rows_.failed()) return;
+  if (page_rows_.failed()) return;
   entry = make_leaf_entry(key, value, entry.row);
-  rebalance(0);
+  write_leaf_and_rebalance(0);
 }
 
-inline void Tree::erase_at_path() {
-  PathNode& leaf = path_.back();
+inline void Tree::erase_at_search_position() {
+  PathNode& leaf = search_path_.back();
   const auto at = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index);
-  if (at->row != 0) rows_.erase(at->row);
+  if (at->row != 0) page_rows_.erase(at->row);
   leaf.page.entries.erase(at);
-  rebalance(-1);
+  write_leaf_and_rebalance(-1);
 }
 
 // ---- Changing many elements
 
-inline std::optional<std::string_view> Tree::next_leaf_key() const {
-  for (std::size_t level = path_.size() - 1; level-- > 0;) {
-    const std::vector<Entry>& children = path_[level].page.entries;
-    if (path_[level].entry_index + 1 < children.size())
-      return children[path_[level].entry_index + 1].key;
+inline std::optional<std::string_view> Tree::next_leaf_start_key() const {
+  for (std::size_t level = search_path_.size() - 1; level-- > 0;) {
+    const std::vector<Entry>& children = search_path_[level].page.entries;
+    if (search_path_[level].entry_index + 1 < children.size())
+      return children[search_path_[level].entry_index + 1].key;
   }
   return std::nullopt;
 }
 
 inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
   const std::uint64_t before = root_.count;
-  (void)rows_.charge_for_searches(elements.size());
+  (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_key(elements.front().key)) {
-    if (path_.empty()) {
-      insert_at_path(elements.front().key, elements.front().value);
+    if (search_path_.empty()) {
+      insert_at_search_position(elements.front().key, elements.front().value);
       elements = elements.subspan(1);
     } else {
       elements = elements.subspan(put_in_leaf(elements));
@@ -510,15 +516,15 @@ inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
 }
 
 inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
-  PathNode& leaf = path_.back();
+  PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> end = next_leaf_key();
+  const std::optional<std::string_view> end = next_leaf_start_key();
   std::size_t size = leaf.page.size_bytes();
   std::size_t done = 0;
   std::int64_t added = 0;
   bool is_changed = false;
   for (const auto& [key, value] : elements) {
-    if (done > 0 && (size > kSplitAboveBytes || (end && key >= *end))) break;
+    if (done > 0 && (size > kPageSplitThresholdBytes || (end && key >= *end))) break;
     while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
       ++leaf.entry_index;
     if (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) == 0) {
@@ -536,16 +542,16 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
       ++added;
     }
   }
-  if (is_changed || added > 0) rebalance(added);
+  if (is_changed || added > 0) write_leaf_and_rebalance(added);
   return done;
 }
 
 inline void Tree::insert_all_at(std::uint64_t rank, std::span<const Element> elements) {
-  (void)rows_.charge_for_searches(elements.size());
+  (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_rank(rank)) {
     std::size_t done = 1;
-    if (path_.empty()) {
-      insert_at_path(elements.front().key, elements.front().value);
+    if (search_path_.empty()) {
+      insert_at_search_position(elements.front().key, elements.front().value);
     } else {
       done = insert_in_leaf(elements);
     }
@@ -556,11 +562,11 @@ inline void Tree::insert_all_at(std::uint64_t rank, std::span<const Element> ele
 
 // Inserts elements until the leaf is so large that it must be split.
 inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
-  PathNode& leaf = path_.back();
+  PathNode& leaf = search_path_.back();
   std::size_t size = leaf.page.size_bytes();
   std::vector<Entry> added;
   for (const auto& [key, value] : elements) {
-    if (!added.empty() && size > kSplitAboveBytes) break;
+    if (!added.empty() && size > kPageSplitThresholdBytes) break;
     added.push_back(make_leaf_entry(key, value, 0));
     size += size_bytes(added.back(), true);
   }
@@ -568,14 +574,14 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index), added.begin(),
                  added.end());
   leaf.entry_index += added.size() - 1;
-  rebalance(static_cast<std::int64_t>(added.size()));
+  write_leaf_and_rebalance(static_cast<std::int64_t>(added.size()));
   return added.size();
 }
 
 inline std::uint64_t Tree::erase_all(std::span<const std::string_view> keys) {
   std::uint64_t erased = 0;
-  (void)rows_.charge_for_searches(keys.size());
-  while (!keys.empty() && descend_to_key(keys.front()) && !path_.empty()) {
+  (void)page_rows_.try_charge_search_work(keys.size());
+  while (!keys.empty() && descend_to_key(keys.front()) && !search_path_.empty()) {
     keys = keys.subspan(erase_in_leaf(keys, erased));
   }
   return erased;
@@ -583,9 +589,9 @@ inline std::uint64_t Tree::erase_all(std::span<const std::string_view> keys) {
 
 inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
                                        std::uint64_t& erased) {
-  PathNode& leaf = path_.back();
+  PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> end = next_leaf_key();
+  const std::optional<std::string_view> end = next_leaf_start_key();
   std::size_t done = 0;
   std::int64_t added = 0;
   for (const std::string_view key : keys) {
@@ -595,40 +601,40 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
       ++leaf.entry_index;
     if (leaf.entry_index == entries.size() || compare_key(entries[leaf.entry_index], key) != 0)
       continue;
-    if (entries[leaf.entry_index].row != 0) rows_.erase(entries[leaf.entry_index].row);
+    if (entries[leaf.entry_index].row != 0) page_rows_.erase(entries[leaf.entry_index].row);
     entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index));
     --added;
   }
-  if (added != 0) rebalance(added);
+  if (added != 0) write_leaf_and_rebalance(added);
   erased += static_cast<std::uint64_t>(-added);
   return done;
 }
 
 // ---- After a change
 
-inline void Tree::rebalance(std::int64_t added, bool check_all) {
-  separators_.clear();
+inline void Tree::write_leaf_and_rebalance(std::int64_t added, bool check_all) {
+  new_separator_keys_.clear();
   root_.count += static_cast<std::uint64_t>(added);
-  std::size_t changed = path_.back().entry_index;  // position of the added entry, if any
-  for (std::size_t level = path_.size(); level-- > 0;) {
-    PathNode& node = path_[level];
-    if (check_all || node.page.is_leaf()) node.is_encoded = false;
-    const std::size_t size = node.is_encoded ? node.bytes.size() : node.page.size_bytes();
-    const std::size_t min_count = node.page.is_leaf() ? 2 : kMinEntriesToSplit;
+  std::size_t changed = search_path_.back().entry_index;  // position of the added entry, if any
+  for (std::size_t level = search_path_.size(); level-- > 0;) {
+    PathNode& node = search_path_[level];
+    if (check_all || node.page.is_leaf()) node.is_encoding_current = false;
+    const std::size_t size = node.is_encoding_current ? node.bytes.size() : node.page.size_bytes();
+    const std::size_t min_count = node.page.is_leaf() ? 2 : kMinChildrenToSplitInnerPage;
     if (node.page.entries.empty()) {
       remove_empty_page(level);
-    } else if (size > kSplitAboveBytes && node.page.entries.size() >= min_count) {
+    } else if (size > kPageSplitThresholdBytes && node.page.entries.size() >= min_count) {
       split_page(level, changed);
       if (level == 0) return;
-      changed = path_[level - 1].entry_index + 1;
-    } else if (level > 0 && size < kMergeBelowBytes && try_merge_with_sibling(level)) {
-      changed = path_[level - 1].entry_index;
+      changed = search_path_[level - 1].entry_index + 1;
+    } else if (level > 0 && size < kPageMergeThresholdBytes && try_merge_with_sibling(level)) {
+      changed = search_path_[level - 1].entry_index;
     } else {
       write_page(node);
       if (level == 0) break;
-      set_child_count(path_[level - 1], node.page.element_count());
+      set_subtree_element_count(search_path_[level - 1], node.page.element_count());
       if (added == 0 && !check_all) return;
-      changed = path_[level - 1].entry_index;
+      changed = search_path_[level - 1].entry_index;
       continue;
     }
     check_all = true;  // the parent page has changed
@@ -637,12 +643,12 @@ inline void Tree::rebalance(std::int64_t added, bool check_all) {
 }
 
 inline void Tree::remove_empty_page(std::size_t level) {
-  rows_.erase(path_[level].page_number);
+  page_rows_.erase(search_path_[level].page_number);
   if (level == 0) {
     root_.page = 0;
     return;
   }
-  PathNode& parent = path_[level - 1];
+  PathNode& parent = search_path_[level - 1];
   parent.page.entries.erase(parent.page.entries.begin() +
                             static_cast<std::ptrdiff_t>(parent.entry_index));
 }
@@ -650,15 +656,15 @@ inline void Tree::remove_empty_page(std::size_t level) {
 // Returns the position at which to split a page. That is normally the middle. If an entry was added
 // at either end of the tree, the split is made at that end instead. So a list that grows by pushes
 // has full pages, not half-empty ones.
-inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) const {
-  const Page& page = path_[level].page;
+inline std::size_t Tree::choose_split_index(std::size_t level, std::size_t changed) const {
+  const Page& page = search_path_[level].page;
   const std::size_t size = page.entries.size();
   const std::size_t min_count = page.is_leaf() ? 1 : 2;
   bool is_first = changed == 0 && page.is_leaf();
   bool is_last = changed + 1 == size;
   for (std::size_t i = 0; i < level; ++i) {
-    is_first = is_first && path_[i].entry_index == 0;
-    is_last = is_last && path_[i].entry_index + 1 == path_[i].page.entries.size();
+    is_first = is_first && search_path_[i].entry_index == 0;
+    is_last = is_last && search_path_[i].entry_index + 1 == search_path_[i].page.entries.size();
   }
   if (is_last) return size - min_count;
   if (is_first) return min_count;
@@ -671,12 +677,12 @@ inline std::size_t Tree::split_point(std::size_t level, std::size_t changed) con
 }
 
 inline void Tree::split_page(std::size_t level, std::size_t changed) {
-  PathNode& left = path_[level];
-  left.is_encoded = false;
+  PathNode& left = search_path_[level];
+  left.is_encoding_current = false;
   std::vector<Entry>& entries = left.page.entries;
-  const auto at = static_cast<std::ptrdiff_t>(split_point(level, changed));
+  const auto at = static_cast<std::ptrdiff_t>(choose_split_index(level, changed));
   PathNode right;
-  right.page_number = rows_.allocate_page();
+  right.page_number = page_rows_.allocate_page();
   right.page.level = left.page.level;
   right.page.entries.assign(entries.begin() + at, entries.end());
   entries.erase(entries.begin() + at, entries.end());
@@ -688,7 +694,7 @@ inline void Tree::split_page(std::size_t level, std::size_t changed) {
   write_page(left);
   write_page(right);
   if (level > 0) {
-    PathNode& parent = path_[level - 1];
+    PathNode& parent = search_path_[level - 1];
     parent.page.entries[parent.entry_index].count = left_child.count;
     parent.page.entries.insert(
         parent.page.entries.begin() + static_cast<std::ptrdiff_t>(parent.entry_index) + 1,
@@ -696,7 +702,7 @@ inline void Tree::split_page(std::size_t level, std::size_t changed) {
     return;
   }
   PathNode root;
-  root.page_number = root_.page = rows_.allocate_page();
+  root.page_number = root_.page = page_rows_.allocate_page();
   root.page.level = static_cast<std::uint8_t>(left.page.level + 1);
   root.page.entries = {left_child, right_child};
   write_page(root);
@@ -708,27 +714,27 @@ inline std::string_view Tree::make_separator_key(const Entry& left, const Entry&
   const std::string_view high = load_element(right, element_buffer_).key;
   const auto differ = std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
   const auto common = static_cast<std::size_t>(differ - high.begin());
-  return separators_.emplace_front(high.substr(0, common + 1));
+  return new_separator_keys_.emplace_front(high.substr(0, common + 1));
 }
 
 // Merges a small page with a sibling if both are small enough, and returns whether it did. To avoid
 // reading a large sibling, the sibling's size is first estimated from its element count.
 inline bool Tree::try_merge_with_sibling(std::size_t level) {
-  PathNode& node = path_[level];
-  PathNode& parent = path_[level - 1];
+  PathNode& node = search_path_[level];
+  PathNode& parent = search_path_[level - 1];
   std::vector<Entry>& siblings = parent.page.entries;
   if (siblings.size() < 2) return false;
   const bool is_last = parent.entry_index + 1 == siblings.size();
   const std::size_t at = is_last ? parent.entry_index - 1 : parent.entry_index;  // the left page
   const Entry& other = siblings[is_last ? at : at + 1];
   const std::size_t size = node.page.size_bytes();
-  const std::uint64_t room = (kMaxMergedBytes - size) * node.page.element_count();
+  const std::uint64_t room = (kMaxMergedPageBytes - size) * node.page.element_count();
   if (other.count > room / size) return false;
   PathNode sibling;
   if (!read_page(other.row, sibling) || sibling.page.level != node.page.level) return false;
-  if (size + sibling.page.size_bytes() + siblings[at + 1].key.size() > kMaxMergedBytes)
+  if (size + sibling.page.size_bytes() + siblings[at + 1].key.size() > kMaxMergedPageBytes)
     return false;
-  node.is_encoded = false;
+  node.is_encoding_current = false;
   PathNode& left = is_last ? sibling : node;
   PathNode& right = is_last ? node : sibling;
   if (!right.page.is_leaf()) right.page.entries.front().key = siblings[at + 1].key;
@@ -736,7 +742,7 @@ inline bool Tree::try_merge_with_sibling(std::size_t level) {
                            right.page.entries.end());
   siblings[at].count = left.page.element_count();
   write_page(left);
-  rows_.erase(right.page_number);
+  page_rows_.erase(right.page_number);
   siblings.erase(siblings.begin() + static_cast<std::ptrdiff_t>(at) + 1);
   parent.entry_index = at;
   return true;
@@ -745,10 +751,10 @@ inline bool Tree::try_merge_with_sibling(std::size_t level) {
 // While the root has only one child, makes that child the root.
 inline void Tree::collapse_root() {
   if (root_.page == 0) return;
-  PathNode& root = path_.front();
-  while (!rows_.failed() && !root.page.is_leaf() && root.page.entries.size() == 1) {
+  PathNode& root = search_path_.front();
+  while (!page_rows_.failed() && !root.page.is_leaf() && root.page.entries.size() == 1) {
     root_.page = root.page.entries.front().row;
-    rows_.erase(root.page_number);
+    page_rows_.erase(root.page_number);
     if (!read_page(root_.page, root)) return;
   }
 }
@@ -757,22 +763,22 @@ inline void Tree::collapse_root() {
 
 inline void Tree::erase_range(std::uint64_t first, std::uint64_t count) {
   if (first >= root_.count || count == 0) return;
-  is_path_from_last_find_ = false;
+  can_reuse_search_path_ = false;
   count = std::min(count, root_.count - first);
   if (count == 1) {
-    if (descend_to_rank(first) && is_found_) erase_at_path();
+    if (descend_to_rank(first) && last_search_found_key_) erase_at_search_position();
     return;
   }
   if (count == root_.count) {
-    rows_.mark_subtree_as_garbage(root_.page);
+    page_rows_.mark_subtree_as_garbage(root_.page);
     root_ = {};
     return;
   }
   if (!erase_in_subtree(root_.page, first, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
-  if (first > 0 && descend_to_rank(first - 1)) rebalance(0, true);
-  if (first < root_.count && descend_to_rank(first)) rebalance(0, true);
+  if (first > 0 && descend_to_rank(first - 1)) write_leaf_and_rebalance(0, true);
+  if (first < root_.count && descend_to_rank(first)) write_leaf_and_rebalance(0, true);
 }
 
 // Removes a range of elements from the subtree of page `number`. The subtree must not become empty.
@@ -799,11 +805,11 @@ inline bool Tree::erase_in_subtree(std::uint64_t number, std::uint64_t first, st
       kept.push_back(entry);
     }
   }
-  if (kept.empty()) return rows_.fail();
+  if (kept.empty()) return page_rows_.fail();
   node.page.entries = std::move(kept);
   write_page(node);
   free_removed_entries(node.page.level, std::move(dropped));
-  return !rows_.failed();
+  return !page_rows_.failed();
 }
 
 // Frees the overflow rows or subtrees of entries that were removed from a page. Several subtrees
@@ -811,17 +817,17 @@ inline bool Tree::erase_in_subtree(std::uint64_t number, std::uint64_t first, st
 inline void Tree::free_removed_entries(std::uint8_t level, std::vector<Entry> children) {
   if (level == 0) {
     for (const Entry& element : children) {
-      if (element.row != 0) rows_.erase(element.row);
+      if (element.row != 0) page_rows_.erase(element.row);
     }
   } else if (children.size() == 1) {
-    rows_.mark_subtree_as_garbage(children.front().row);
+    page_rows_.mark_subtree_as_garbage(children.front().row);
   } else if (!children.empty()) {
     PathNode garbage;
-    garbage.page_number = rows_.allocate_page();
+    garbage.page_number = page_rows_.allocate_page();
     garbage.page.level = level;
     garbage.page.entries = std::move(children);
     write_page(garbage);
-    rows_.mark_subtree_as_garbage(garbage.page_number);
+    page_rows_.mark_subtree_as_garbage(garbage.page_number);
   }
 }
 

@@ -24,10 +24,10 @@ struct HostPort {
 // Splits "host:port". IPv6 addresses need brackets: "[::1]:6379" gives {"::1", 6379}. Returns
 // nullopt if the host is not a valid name or address, or if the port is not between 1 and 65535.
 // Does not resolve names.
-[[nodiscard]] std::optional<HostPort> split_address(std::string_view address);
+[[nodiscard]] std::optional<HostPort> split_host_port(std::string_view address);
 
 // Returns "host:port", with brackets around an IPv6 address.
-[[nodiscard]] std::string join_address(std::string_view host, std::uint16_t port);
+[[nodiscard]] std::string join_host_port(std::string_view host, std::uint16_t port);
 
 // Returns whether `host` is a wildcard, valid only for listening: 0.0.0.0, or any spelling of "::".
 [[nodiscard]] bool is_wildcard_host(std::string_view host);
@@ -37,7 +37,7 @@ struct HostPort {
 
 namespace config::detail {
 
-[[nodiscard]] inline bool consists_of(std::string_view text, std::string_view characters) {
+[[nodiscard]] inline bool has_only_characters(std::string_view text, std::string_view characters) {
   return !text.empty() && text.find_first_not_of(characters) == std::string_view::npos;
 }
 
@@ -54,10 +54,11 @@ namespace config::detail {
 }
 
 // Returns whether `host` is a host name (letters, digits, '-', '_', '.') or an IPv4 address.
-[[nodiscard]] inline bool is_name_or_ipv4(std::string_view host) {
+[[nodiscard]] inline bool is_host_name_or_ipv4(std::string_view host) {
   if (host.size() > 253) return false;
-  if (consists_of(host, "0123456789.")) return is_ipv4(host);
-  return consists_of(host, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.");
+  if (has_only_characters(host, "0123456789.")) return is_ipv4(host);
+  return has_only_characters(host,
+                             "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.");
 }
 
 // Returns whether `host` has the characters of an IPv6 address, with an optional zone such as
@@ -66,21 +67,21 @@ namespace config::detail {
   const std::size_t percent = std::min(host.find('%'), host.size());
   const std::string_view address = host.substr(0, percent);
   const std::string_view zone = host.substr(percent);
-  if (!zone.empty() && !is_name_or_ipv4(zone.substr(1))) return false;
+  if (!zone.empty() && !is_host_name_or_ipv4(zone.substr(1))) return false;
   return address.size() <= 45 && std::ranges::count(address, ':') >= 2 &&
-         consists_of(address, "0123456789abcdefABCDEF:.");
+         has_only_characters(address, "0123456789abcdefABCDEF:.");
 }
 
 }  // namespace config::detail
 
-inline std::optional<HostPort> split_address(std::string_view address) {
+inline std::optional<HostPort> split_host_port(std::string_view address) {
   const std::size_t colon = address.rfind(':');
   if (colon == std::string_view::npos) return std::nullopt;
   std::string_view host = address.substr(0, colon);
   if (host.starts_with('[') && host.ends_with(']')) {
     host = host.substr(1, host.size() - 2);
     if (!config::detail::looks_like_ipv6(host)) return std::nullopt;
-  } else if (!config::detail::is_name_or_ipv4(host)) {
+  } else if (!config::detail::is_host_name_or_ipv4(host)) {
     return std::nullopt;
   }
   const auto port = parse_number<std::uint16_t>(address.substr(colon + 1));
@@ -88,14 +89,14 @@ inline std::optional<HostPort> split_address(std::string_view address) {
   return HostPort{std::string(host), *port};
 }
 
-inline std::string join_address(std::string_view host, std::uint16_t port) {
+inline std::string join_host_port(std::string_view host, std::uint16_t port) {
   const bool ipv6 = host.find(':') != std::string_view::npos;
   return (ipv6 ? "[" + std::string(host) + "]" : std::string(host)) + ":" + std::to_string(port);
 }
 
 inline bool is_wildcard_host(std::string_view host) {
-  return host == "0.0.0.0" ||
-         (host.find(':') != std::string_view::npos && config::detail::consists_of(host, "0:."));
+  return host == "0.0.0.0" || (host.find(':') != std::string_view::npos &&
+                               config::detail::has_only_characters(host, "0:."));
 }
 
 inline bool is_loopback_host(std::string_view host) {
@@ -103,7 +104,7 @@ inline bool is_loopback_host(std::string_view host) {
   if (host.starts_with("127.")) return config::detail::is_ipv4(host);
   // Accept any spelling of "::1": zeros and colons, followed by 1.
   return host.find(':') != std::string_view::npos && host.ends_with('1') &&
-         config::detail::consists_of(host.substr(0, host.size() - 1), "0:");
+         config::detail::has_only_characters(host.substr(0, host.size() - 1), "0:");
 }
 
 }  // namespace seshat

@@ -25,15 +25,16 @@
 namespace seshat {
 
 // The output buffer limits for one class of clients. 0 means no limit.
-struct OutputLimit {
+struct OutputBufferLimit {
   std::uint64_t hard_bytes = 0;
   std::uint64_t soft_bytes = 0;  // may be exceeded for at most soft_secs
   std::uint64_t soft_secs = 0;
 };
 
-struct OutputLimits {
-  OutputLimit normal;
-  OutputLimit pubsub{32U << 20, 8U << 20, 60};  // Redis' default, which bounds slow subscribers
+struct OutputBufferLimits {
+  OutputBufferLimit normal;
+  OutputBufferLimit pubsub{32U << 20, 8U << 20,
+                           60};  // Redis' default, which bounds slow subscribers
 };
 
 // Parses "100", "64kb" or "1G" into bytes. As in Redis, kb, mb and gb are powers of two, and k, m
@@ -46,11 +47,11 @@ struct OutputLimits {
 
 // Parses a value of client-output-buffer-limit: one or more "CLASS HARD SOFT SECONDS". Client
 // classes that `text` does not name keep their limits from `before`.
-[[nodiscard]] std::optional<OutputLimits> parse_output_limits(std::string_view text,
-                                                              OutputLimits before = {});
+[[nodiscard]] std::optional<OutputBufferLimits> parse_output_limits(std::string_view text,
+                                                                    OutputBufferLimits before = {});
 
 // Formats the limits as Redis' CONFIG GET does, with sizes in bytes.
-[[nodiscard]] std::string format_output_limits(const OutputLimits& limits);
+[[nodiscard]] std::string format_output_limits(const OutputBufferLimits& limits);
 
 // =================================================================================================
 // Bodies
@@ -110,19 +111,20 @@ inline std::string_view take_word(std::string_view& text) {
 }
 
 // Parses "HARD SOFT SECONDS" and removes it from the front of `text`.
-inline std::optional<OutputLimit> take_output_limit(std::string_view& text) {
+inline std::optional<OutputBufferLimit> take_output_limit(std::string_view& text) {
   const auto hard = parse_memory_size(take_word(text));
   const auto soft = parse_memory_size(take_word(text));
   std::string_view last = take_word(text);
   const auto seconds = take_number(last);
   if (!hard || !soft || !seconds || !last.empty()) return std::nullopt;
-  return OutputLimit{*hard, *soft, *seconds};
+  return OutputBufferLimit{*hard, *soft, *seconds};
 }
 
 }  // namespace client_limits_detail
 
-inline std::optional<OutputLimits> parse_output_limits(std::string_view text, OutputLimits before) {
-  OutputLimits limits = before;
+inline std::optional<OutputBufferLimits> parse_output_limits(std::string_view text,
+                                                             OutputBufferLimits before) {
+  OutputBufferLimits limits = before;
   bool has_limit = false;
   for (;;) {
     const std::string name =
@@ -137,8 +139,8 @@ inline std::optional<OutputLimits> parse_output_limits(std::string_view text, Ou
   return has_limit ? std::optional(limits) : std::nullopt;
 }
 
-inline std::string format_output_limits(const OutputLimits& limits) {
-  const auto show = [](const OutputLimit& limit) {
+inline std::string format_output_limits(const OutputBufferLimits& limits) {
+  const auto show = [](const OutputBufferLimit& limit) {
     return std::to_string(limit.hard_bytes) + " " + std::to_string(limit.soft_bytes) + " " +
            std::to_string(limit.soft_secs);
   };

@@ -41,8 +41,8 @@ struct Credentials {
   std::shared_ptr<const tls::Context> sql_tls_context;
   // A hash of the TLS files and options for clients. A reload uses it to detect changes.
   std::uint64_t client_tls_hash = 0;
-  HttpsFiles https_files;
-  PeerSecurity peers;
+  HttpsCredentials https_credentials;
+  PeerSecurity peer_security;
   // The Unix time at which the certificate for TLS between nodes expires; 0: no certificate.
   std::int64_t peer_cert_expires_at_secs = 0;
 };
@@ -81,12 +81,12 @@ class CredentialsLoader {
   void load_and_validate(const CheckFile& check_acl_file) {
     load_certificates();
     load_cluster_secrets();
-    check_peer_port();
+    check_peer_port_protection();
     check_data_dir();
     const std::string& acl_file = config_.client.acl_file;
     if (acl_file.empty() || !check_acl_file) return;
     if (const Result<void> valid = check_acl_file(acl_file); !valid) {
-      add_error("client.acl_file", acl_file, valid.error().text);
+      add_path_problem("client.acl_file", acl_file, valid.error().text);
     }
   }
 
@@ -94,12 +94,13 @@ class CredentialsLoader {
   // Reports an error if other machines can reach the peer port without authentication. A node that
   // already has data only warns, so that an upgrade does not stop its cluster. With SQL enabled, an
   // open port is always an error, because a peer is a PostgreSQL superuser and can run programs.
-  void check_peer_port() {
-    const auto port = split_address(config_.node.internal_addr);
+  void check_peer_port_protection() {
+    const auto port = split_host_port(config_.node.internal_addr);
     const bool is_protected =
         config_.has_cluster_secret() || config_.has_peer_tls() || config_.cluster.private_network;
     if (!port || is_loopback_host(port->host) || is_protected) return;
-    (may_have_data() && !config_.sql.enabled ? command_line_.warnings : command_line_.problems)
+    (may_have_existing_database() && !config_.sql.enabled ? command_line_.warnings
+                                                          : command_line_.problems)
         .push_back(make_problem(
             "node.internal_addr", config::format_value(config_.node.internal_addr),
             "anyone who can reach this port can read and write all data. Make a secret with "
@@ -108,7 +109,7 @@ class CredentialsLoader {
   }
   // Returns whether the data directory holds a database, or can't be inspected. store/data_dir.hpp
   // describes its layout.
-  [[nodiscard]] bool may_have_data() const {
+  [[nodiscard]] bool may_have_existing_database() const {
     std::error_code error;
     return std::filesystem::exists(config_.node.data_dir + "/rocksdb/CURRENT", error) || error;
   }
@@ -119,7 +120,8 @@ class CredentialsLoader {
     std::error_code error;
     static_cast<void>(std::filesystem::status(config_.node.data_dir + "/.", error));
     if (error != std::errc::not_a_directory) return;
-    add_error("node.data_dir", config_.node.data_dir, "is not a directory, or is inside a file");
+    add_path_problem("node.data_dir", config_.node.data_dir,
+                     "is not a directory, or is inside a file");
   }
 
   void load_client_tls() {
@@ -145,12 +147,12 @@ class CredentialsLoader {
         hash = fnv1a(read_credential_file(file.setting_name, file.path), hash);
     }
     if (!config_.admin.tls) return;
-    credentials_.https_files.certificate =
+    credentials_.https_credentials.certificate =
         read_credential_file(files.certificate.setting_name, files.certificate.path);
-    credentials_.https_files.private_key =
+    credentials_.https_credentials.private_key =
         read_credential_file(files.private_key.setting_name, files.private_key.path);
-    if (verify == tls::PeerVerification::kYes) {
-      credentials_.https_files.ca_certificate =
+    if (verify == tls::PeerVerification::kRequired) {
+      credentials_.https_credentials.ca_certificate =
           read_credential_file(files.ca_certificates.setting_name, files.ca_certificates.path);
     }
   }
@@ -159,8 +161,8 @@ class CredentialsLoader {
   // does not apply to them.
   void load_sql_tls(const tls::PemFiles& files) {
     const auto context = std::make_shared<tls::Context>();
-    if (const auto fault = context->load(files, tls::Role::kServer, tls::PeerVerification::kNo)) {
-      return add_error(fault->setting_name, fault->path, fault->what);
+    if (const auto fault = context->load(files, tls::Role::kServer, tls::PeerVerification::kNone)) {
+      return add_path_problem(fault->setting_name, fault->path, fault->description);
     }
     context->require_alpn_protocol("postgresql");
     credentials_.sql_tls_context = context;
@@ -176,15 +178,16 @@ class CredentialsLoader {
       const tls::PemFiles files = {{"peer_tls.cert_file", tls.cert_file},
                                    {"peer_tls.key_file", tls.key_file},
                                    {"peer_tls.ca_file", tls.ca_file}};
-      if (!load_tls_context(checked, files, tls::PeerVerification::kYes)) return;
+      if (!load_tls_context(checked, files, tls::PeerVerification::kRequired)) return;
       if (const auto why = checked.why_not_signed_by_authority()) {
-        return add_error("peer_tls.cert_file", tls.cert_file,
-                         "it was not signed by the authority in " + tls.ca_file + ": " + *why);
+        return add_path_problem(
+            "peer_tls.cert_file", tls.cert_file,
+            "it was not signed by the authority in " + tls.ca_file + ": " + *why);
       }
-      expires_at_secs = checked.expires_at_secs();
+      expires_at_secs = checked.certificate_expires_at_secs();
     }
     credentials_.peer_cert_expires_at_secs = expires_at_secs;
-    PeerSecurity& peers = credentials_.peers;
+    PeerSecurity& peers = credentials_.peer_security;
     peers.certificate = read_credential_file("peer_tls.cert_file", tls.cert_file);
     peers.private_key = read_credential_file("peer_tls.key_file", tls.key_file);
     peers.ca_certificate = read_credential_file("peer_tls.ca_file", tls.ca_file);
@@ -195,7 +198,7 @@ class CredentialsLoader {
   // secret per line. Invalid lines after the first only cause a warning, because release 1.0
   // ignores them.
   void load_cluster_secrets() {
-    std::vector<std::string>& secrets = credentials_.peers.secrets;
+    std::vector<std::string>& secrets = credentials_.peer_security.secrets;
     if (!config_.cluster.secret.empty()) secrets = {config_.cluster.secret};
     const std::string& path = config_.cluster.secret_file;
     if (path.empty()) return;
@@ -207,7 +210,7 @@ class CredentialsLoader {
     for (int number = 1; std::getline(text, line); ++number) {
       line.resize(std::min(line.find('\r'), line.size()));
       const auto why = config::secret_validation_error(line);
-      if (why && number == 1) return add_error(key, path, "its first line " + *why);
+      if (why && number == 1) return add_path_problem(key, path, "its first line " + *why);
       if (!why) {
         secrets.push_back(line);
       } else if (!line.empty()) {
@@ -220,14 +223,14 @@ class CredentialsLoader {
   }
 
   // Returns a Problem for the setting `key`, with the file, variable or flag that set it.
-  [[nodiscard]] Problem make_problem(const std::string& key, std::string value,
-                                     std::string what) const {
+  [[nodiscard]] ConfigDiagnostic make_problem(const std::string& key, std::string value,
+                                              std::string what) const {
     const auto location = command_line_.locations.find(key);
     if (location == command_line_.locations.end())
       return {"", 0, key, std::move(value), std::move(what)};
     return {location->second.source, location->second.line, key, std::move(value), std::move(what)};
   }
-  void add_error(const std::string& key, const std::string& path, std::string what) {
+  void add_path_problem(const std::string& key, const std::string& path, std::string what) {
     command_line_.problems.push_back(
         make_problem(key, config::format_value(path), std::move(what)));
   }
@@ -236,12 +239,12 @@ class CredentialsLoader {
   [[nodiscard]] bool load_tls_context(tls::Context& context, const tls::PemFiles& files,
                                       tls::PeerVerification verify) {
     if (const auto fault = context.load(files, tls::Role::kServer, verify)) {
-      add_error(fault->setting_name, fault->path, fault->what);
+      add_path_problem(fault->setting_name, fault->path, fault->description);
       return false;
     }
     if (const auto warning = context.expiry_warning()) {
-      command_line_.warnings.push_back(
-          make_problem(warning->setting_name, config::format_value(warning->path), warning->what));
+      command_line_.warnings.push_back(make_problem(
+          warning->setting_name, config::format_value(warning->path), warning->description));
     }
     warn_if_others_can_read(files.private_key.setting_name, files.private_key.path);
     return true;
@@ -265,8 +268,9 @@ class CredentialsLoader {
     std::ostringstream text;
     if (stream) text << stream.rdbuf();
     if (!stream || text.str().empty()) {
-      add_error(key, path,
-                "can't be read: " + std::string(errno == 0 ? "it is empty" : std::strerror(errno)));
+      add_path_problem(
+          key, path,
+          "can't be read: " + std::string(errno == 0 ? "it is empty" : std::strerror(errno)));
     }
     return text.str();
   }
@@ -286,7 +290,7 @@ inline Settings load_settings(const Arguments& arguments, const Environment& env
       line.action == CommandLine::Action::kRun || line.action == CommandLine::Action::kCheckConfig;
   if (!needs_credentials) return settings;
   credentials_detail::CredentialsLoader(settings).load_and_validate(check_acl_file);
-  if (!line.problems.empty()) line.action = CommandLine::Action::kRefuse;
+  if (!line.problems.empty()) line.action = CommandLine::Action::kReportErrors;
   return settings;
 }
 

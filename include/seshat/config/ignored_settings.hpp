@@ -71,7 +71,7 @@ struct Setting {
   std::string_view choices = {};
 };
 
-inline constexpr auto kSettings = std::to_array<Setting>({
+inline constexpr auto kIgnoredSettings = std::to_array<Setting>({
     {"active-expire-effort", "", kInteger, "1", 1, 10},
     {"activedefrag", "", kYesOrNo, "no"},
     {"activerehashing", "", kYesOrNo, "yes"},
@@ -127,11 +127,11 @@ inline constexpr auto kSettings = std::to_array<Setting>({
 
 // Returns the ignored setting with this name or alias, or null if there is none.
 inline const Setting* find_ignored_setting(std::string_view name) {
-  const auto* const found = std::ranges::find_if(kSettings, [&](const Setting& setting) {
+  const auto* const found = std::ranges::find_if(kIgnoredSettings, [&](const Setting& setting) {
     return equals_ignoring_case(setting.name, name) ||
            (!name.empty() && equals_ignoring_case(setting.old_name, name));
   });
-  return found == kSettings.end() ? nullptr : found;
+  return found == kIgnoredSettings.end() ? nullptr : found;
 }
 
 // Validates a numeric `value` and normalizes it for CONFIG GET. Returns an error text, or "".
@@ -180,7 +180,7 @@ inline std::optional<std::string> IgnoredSettings::handle_config_set(
     const auto [at, is_new] = changed.emplace(setting->name, names_and_values[i + 1]);
     const std::string why =
         is_new ? detail::check_and_normalize_value(*setting, at->second) : "duplicate parameter";
-    if (!why.empty()) return config_set_error(name, why);
+    if (!why.empty()) return format_config_set_error(name, why);
   }
   for (auto& [name, value] : changed) values_[name] = std::move(value);
   return std::nullopt;
@@ -188,7 +188,8 @@ inline std::optional<std::string> IgnoredSettings::handle_config_set(
 
 inline void IgnoredSettings::append_to(
     std::vector<std::pair<std::string, std::string>>& settings) const {
-  for (const ignored_settings_detail::Setting& setting : ignored_settings_detail::kSettings) {
+  for (const ignored_settings_detail::Setting& setting :
+       ignored_settings_detail::kIgnoredSettings) {
     const auto set = values_.find(setting.name);
     const std::string_view value = set == values_.end() ? setting.default_value : set->second;
     settings.emplace_back(setting.name, value);

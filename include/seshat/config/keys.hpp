@@ -102,7 +102,7 @@ struct SettingDefinition {
 [[nodiscard]] std::string environment_variable_name(const SettingDefinition& key);
 
 // Describes the valid values of a setting, for example "an integer from 1 to 600000 (ms)".
-[[nodiscard]] std::string valid_values_text(const SettingDefinition& key);
+[[nodiscard]] std::string describe_valid_values(const SettingDefinition& key);
 
 // Returns why `value` is invalid, as "must be ...", or nothing if it is valid. Ids and addresses in
 // lists are checked elsewhere.
@@ -122,7 +122,7 @@ using Choices = std::array<std::string_view, kCount>;
 inline constexpr Choices<0> kNoChoices = {};
 inline constexpr Choices<2> kProfiles = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
-inline constexpr Choices<2> kMovedFormats = {"redis", "leader-id"};
+inline constexpr Choices<2> kMovedReplyFormats = {"redis", "leader-id"};
 inline constexpr Choices<2> kClientModes = {"auto", "cluster"};
 inline constexpr Choices<3> kFollowerRequestPolicies = {"redirect", "forward", "auto"};
 inline constexpr Choices<3> kFollowerReadModes = {"linearizable", "stale", "off"};
@@ -135,7 +135,7 @@ inline constexpr Choices<2> kLogFormats = {"text", "json"};
 
 // Returns the section that contains a field, for example config.raft for &Config::Raft::lease_ms.
 template <class Section, class Field>
-constexpr auto& section_of(auto& config, Field Section::* /*field*/) {
+constexpr auto& section_of_field(auto& config, Field Section::* /*field*/) {
   auto sections =
       std::tie(config.node, config.cluster, config.peer_tls, config.raft, config.client,
                config.admin, config.sql, config.log, config.trace, config.limits, config.storage);
@@ -158,8 +158,8 @@ constexpr SettingType setting_type_of() {
 // Defines a setting that is stored in the field `kField`. If the field is an enum, `kNames` lists
 // the names of its values.
 template <auto kField, const auto& kNames = kNoChoices,
-          class Field =
-              std::remove_cvref_t<decltype(section_of(std::declval<Config&>(), kField).*kField)>>
+          class Field = std::remove_cvref_t<
+              decltype(section_of_field(std::declval<Config&>(), kField).*kField)>>
 constexpr SettingDefinition define_setting(std::string_view path, std::string_view comment,
                                            SettingType type = setting_type_of<Field>(),
                                            std::string_view flag = {}) {
@@ -170,7 +170,7 @@ constexpr SettingDefinition define_setting(std::string_view path, std::string_vi
   key.flag = flag;
   key.choices = kNames;
   key.get = [](const Config& config) -> Value {
-    const Field& field = section_of(config, kField).*kField;
+    const Field& field = section_of_field(config, kField).*kField;
     if constexpr (std::is_enum_v<Field>) {
       return std::string(kNames[static_cast<std::size_t>(field)]);
     } else if constexpr (std::same_as<Field, std::uint64_t>) {
@@ -180,7 +180,7 @@ constexpr SettingDefinition define_setting(std::string_view path, std::string_vi
     }
   };
   key.set = [](Config& config, const Value& value) {
-    Field& field = section_of(config, kField).*kField;
+    Field& field = section_of_field(config, kField).*kField;
     if constexpr (std::is_enum_v<Field>) {
       const auto found = std::ranges::find(kNames, std::get<std::string>(value));
       field = static_cast<Field>(found - kNames.begin());
@@ -225,7 +225,7 @@ constexpr SettingDefinition define_secret(std::string_view path, std::string_vie
 
 inline constexpr std::int64_t kMaxNodeId = std::numeric_limits<std::int64_t>::max();
 inline constexpr std::int64_t kMaxThreads = 64;
-inline constexpr std::int64_t kMaxTimeMs = 600'000;
+inline constexpr std::int64_t kMaxDurationMs = 600'000;
 inline constexpr std::int64_t kMebi = 1'048'576;
 
 // The table of all settings, with their names, valid values, help texts and flags.
@@ -292,18 +292,19 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "peer_tls.ca_file", "the authority that signs the certificates of nodes (PEM)"),
     define_optional_text<&Config::PeerTls::server_name>(
         "peer_tls.server_name", "the name in the certificates of all nodes, if not their host"),
-    define_integer<&Config::Raft::heartbeat_interval_ms>(
-        "raft.heartbeat_interval_ms", 1, kMaxTimeMs, "ms", "how often the leader sends heartbeats"),
+    define_integer<&Config::Raft::heartbeat_interval_ms>("raft.heartbeat_interval_ms", 1,
+                                                         kMaxDurationMs, "ms",
+                                                         "how often the leader sends heartbeats"),
     define_integer<&Config::Raft::election_timeout_min_ms>(
-        "raft.election_timeout_min_ms", 1, kMaxTimeMs, "ms",
+        "raft.election_timeout_min_ms", 1, kMaxDurationMs, "ms",
         "time without a leader before an election, minimum"),
     define_integer<&Config::Raft::election_timeout_max_ms>(
-        "raft.election_timeout_max_ms", 1, kMaxTimeMs, "ms",
+        "raft.election_timeout_max_ms", 1, kMaxDurationMs, "ms",
         "time without a leader before an election, maximum"),
     define_integer<&Config::Raft::vote_withhold_ms>(
-        "raft.vote_withhold_ms", 1, kMaxTimeMs, "ms",
-        "how long after a leader's message to vote for no other node"),
-    define_integer<&Config::Raft::lease_ms>("raft.lease_ms", 1, kMaxTimeMs, "ms",
+        "raft.vote_withhold_ms", 1, kMaxDurationMs,
+        "ms", "how long after a leader's message to vote for no other node"),
+    define_integer<&Config::Raft::lease_ms>("raft.lease_ms", 1, kMaxDurationMs, "ms",
                                             "how long a leader may read alone after a heartbeat"),
     define_setting<&Config::Raft::read_mode, kReadModes>("raft.read_mode",
                                                          "how a leader makes reads linearizable"),
@@ -319,7 +320,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Raft::snapshot_max_mb_per_sec>(
         "raft.snapshot_max_mb_per_sec", 0, kMebi, "MB/s",
         "speed of sending a snapshot to one member; 0: no limit"),
-    define_setting<&Config::Client::moved, kMovedFormats>(
+    define_setting<&Config::Client::moved, kMovedReplyFormats>(
         "client.moved", "what MOVED contains: the address or the id of the leader"),
     define_setting<&Config::Client::on_follower, kFollowerRequestPolicies>(
         "client.on_follower", "what a follower does with commands for the leader"),
@@ -348,7 +349,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Client::slowlog_max_entries>(
         "client.slowlog_max_entries", 0, kMebi, "entries", "how many commands SLOWLOG keeps"),
     define_integer<&Config::Client::latency_monitor_threshold_ms>(
-        "client.latency_monitor_threshold_ms", 0, kMaxTimeMs, "ms",
+        "client.latency_monitor_threshold_ms", 0, kMaxDurationMs, "ms",
         "LATENCY lists events that take this long; 0: none"),
     define_optional_text<&Config::Client::notify_keyspace_events>(
         "client.notify_keyspace_events", "changes of keys to publish, as in Redis",
@@ -414,7 +415,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "log.peer_level", "the level for connections of nodes"),
     define_integer<&Config::Trace::one_in>("trace.one_in", 0, 1'000'000'000, "requests",
                                            "trace one of this many requests; 0: none"),
-    define_integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxTimeMs, "ms",
+    define_integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxDurationMs, "ms",
                                                    "trace requests that take this long; 0: none"),
     define_optional_text<&Config::Trace::otlp_addr>(
         "trace.otlp_addr", "a collector that gets the traces (OTLP over HTTP, JSON)",
@@ -486,8 +487,8 @@ inline std::string environment_variable_name(const SettingDefinition& key) {
 }
 
 // Descriptions of valid values, by SettingType. The entries for kInteger and kChoice are empty,
-// because valid_values_text() generates them.
-inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
+// because describe_valid_values() generates them.
+inline constexpr std::array<std::string_view, 11> kValidValueDescriptions = {
     "",
     "true or false",
     "a non-empty text",
@@ -505,15 +506,15 @@ inline constexpr std::array<std::string_view, 11> kValidValueTexts = {
   std::string list;
   for (const std::string_view choice : key.choices) {
     if (!list.empty()) list += " or ";
-    append_quoted(list, choice);
+    append_json_string(list, choice);
   }
   return list;
 }
 
-inline std::string valid_values_text(const SettingDefinition& key) {
+inline std::string describe_valid_values(const SettingDefinition& key) {
   if (key.type == SettingType::kChoice) return format_choices(key);
   if (key.type != SettingType::kInteger) {
-    return std::string(kValidValueTexts.at(static_cast<std::size_t>(key.type)));
+    return std::string(kValidValueDescriptions.at(static_cast<std::size_t>(key.type)));
   }
   const std::string range =
       "an integer from " + std::to_string(key.min) + " to " + std::to_string(key.max);
@@ -523,7 +524,7 @@ inline std::string valid_values_text(const SettingDefinition& key) {
 namespace detail {
 
 [[nodiscard]] inline bool is_valid_address(SettingType type, std::string_view text) {
-  const std::optional<HostPort> address = split_address(text);
+  const std::optional<HostPort> address = split_host_port(text);
   return address && (type != SettingType::kDialAddress || !is_wildcard_host(address->host));
 }
 
@@ -543,7 +544,7 @@ namespace detail {
   } else if (key.type == SettingType::kChoice) {
     is_valid = std::ranges::find(key.choices, text) != key.choices.end();
   }
-  return is_valid ? std::nullopt : std::optional("must be " + valid_values_text(key));
+  return is_valid ? std::nullopt : std::optional("must be " + describe_valid_values(key));
 }
 
 }  // namespace detail
@@ -551,9 +552,9 @@ namespace detail {
 inline std::optional<std::string> validation_error(const SettingDefinition& key,
                                                    const Value& value) {
   const Value default_value = key.get(Config{});
-  if (value.index() != default_value.index()) return "must be " + valid_values_text(key);
+  if (value.index() != default_value.index()) return "must be " + describe_valid_values(key);
   if (const auto* number = std::get_if<std::int64_t>(&value)) {
-    if (*number < key.min || *number > key.max) return "must be " + valid_values_text(key);
+    if (*number < key.min || *number > key.max) return "must be " + describe_valid_values(key);
   }
   if (const auto* text = std::get_if<std::string>(&value))
     return detail::text_validation_error(key, *text);
@@ -579,7 +580,7 @@ inline std::string format_value(const Value& value) {
   if (const auto* boolean = std::get_if<bool>(&value)) return *boolean ? "true" : "false";
   if (const auto* text = std::get_if<std::string>(&value)) {
     std::string quoted;
-    append_quoted(quoted, *text);
+    append_json_string(quoted, *text);
     return quoted;
   }
   if (const auto* members = std::get_if<Members>(&value)) {

@@ -68,9 +68,10 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 
 // The result of reading the configuration again.
 struct ReloadResult {
-  Config live;  // the configuration that is in effect after the reload
-  std::vector<const config::SettingDefinition*> changed;  // settings whose new values are in `live`
-  std::vector<const config::SettingDefinition*> keys_needing_restart;
+  Config effective_config;  // the configuration that is in effect after the reload
+  std::vector<const config::SettingDefinition*>
+      changed_settings;  // settings whose new values are in `live`
+  std::vector<const config::SettingDefinition*> settings_needing_restart;
 };
 
 // Looks up a setting by name or path. Returns null if it is unknown or cannot change at run time.
@@ -93,7 +94,7 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
 
 // Returns the memory limit for all clients together, or 0 for no limit. It is always enough to
 // receive the largest request.
-[[nodiscard]] inline std::uint64_t max_client_memory_bytes(const Config& config) {
+[[nodiscard]] inline std::uint64_t max_total_client_memory_bytes(const Config& config) {
   const std::uint64_t total_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const std::string& text = config.limits.maxmemory_clients;
   const std::uint64_t limit_bytes = text.empty()
@@ -104,9 +105,9 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
 
 // Returns the limits for data that waits to be sent to one client. A hard limit for normal clients
 // is raised to at least three times the largest request.
-[[nodiscard]] inline OutputLimits output_limits(const Config& config) {
-  OutputLimits limits =
-      parse_output_limits(config.limits.client_output_buffer_limit).value_or(OutputLimits{});
+[[nodiscard]] inline OutputBufferLimits output_buffer_limits(const Config& config) {
+  OutputBufferLimits limits =
+      parse_output_limits(config.limits.client_output_buffer_limit).value_or(OutputBufferLimits{});
   std::uint64_t& hard_bytes = limits.normal.hard_bytes;
   hard_bytes = live_settings_detail::raise_limit_to_fit_request(config, hard_bytes);
   return limits;
@@ -118,9 +119,9 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
   const config::SettingDefinition& key = *config::find_setting(setting.path);
   const config::Value value = key.get(config);
   if (key.type == config::SettingType::kOutputLimit)
-    return format_output_limits(output_limits(config));
+    return format_output_limits(output_buffer_limits(config));
   if (key.type == config::SettingType::kSizeOrPercent && std::get<std::string>(value).empty()) {
-    return std::to_string(max_client_memory_bytes(config));
+    return std::to_string(max_total_client_memory_bytes(config));
   }
   if (key.type == config::SettingType::kKeyEvents) {
     return format_key_event_classes(
@@ -135,7 +136,7 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
 // startup, and `live` is the current one.
 [[nodiscard]] inline std::vector<std::pair<std::string, std::string>> all_settings(
     const Config& at_start, const Config& live) {
-  const auto address = split_address(at_start.node.client_addr);
+  const auto address = split_host_port(at_start.node.client_addr);
   std::vector<std::pair<std::string, std::string>> settings = {
       {"bind", address ? address->host : ""},
       {"cluster-enabled", "yes"},
@@ -173,7 +174,8 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
 }
 
 // Returns Redis' error message for a CONFIG SET that failed because of the setting `name`.
-[[nodiscard]] inline std::string config_set_error(std::string_view name, std::string_view why) {
+[[nodiscard]] inline std::string format_config_set_error(std::string_view name,
+                                                         std::string_view why) {
   return "ERR CONFIG SET failed (possibly related to argument '" +
          std::string(name.substr(0, 128)) + "') - " + std::string(why);
 }
@@ -262,10 +264,10 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
   for (const config::SettingDefinition& key : config::setting_definitions()) {
     const config::Value value = key.get(updated);
     if (!live_settings_detail::is_reloadable(key.path, has_same_tls_mode)) {
-      if (value != key.get(at_start)) result.keys_needing_restart.push_back(&key);
+      if (value != key.get(at_start)) result.settings_needing_restart.push_back(&key);
     } else if (value != key.get(before)) {
-      key.set(result.live, value);
-      result.changed.push_back(&key);
+      key.set(result.effective_config, value);
+      result.changed_settings.push_back(&key);
     }
   }
   return result;
@@ -280,14 +282,14 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
     const std::string_view name = names_and_values[i];
     const LiveSetting* setting = find_live_setting(name);
     if (setting == nullptr && live_settings_detail::is_known_setting(name, config)) {
-      return config_set_error(name, "can't set immutable config");
+      return format_config_set_error(name, "can't set immutable config");
     }
     if (setting == nullptr) {
       return "ERR Unknown option or number of arguments for CONFIG SET - '" +
              std::string(name.substr(0, 128)) + "'";
     }
     if (std::ranges::find(settings, setting) != settings.end()) {
-      return config_set_error(name, "duplicate parameter");
+      return format_config_set_error(name, "duplicate parameter");
     }
     settings.push_back(setting);
   }
@@ -297,19 +299,19 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
     std::string why;
     auto value =
         live_settings_detail::parse_config_set_value(key, names_and_values[2 * i + 1], why);
-    if (!value) return config_set_error(names_and_values[2 * i], why);
+    if (!value) return format_config_set_error(names_and_values[2 * i], why);
     // Client classes that the new value does not name keep their output limits.
     if (key.type == config::SettingType::kOutputLimit) {
       const auto before = parse_output_limits(std::get<std::string>(key.get(config)));
       const auto updated =
-          parse_output_limits(std::get<std::string>(*value), before.value_or(OutputLimits{}));
-      value = format_output_limits(updated.value_or(OutputLimits{}));
+          parse_output_limits(std::get<std::string>(*value), before.value_or(OutputBufferLimits{}));
+      value = format_output_limits(updated.value_or(OutputBufferLimits{}));
     }
     key.set(changed, *value);
   }
   if (const std::string why = live_settings_detail::check_size_limits(config, changed);
       !why.empty())
-    return config_set_error(names_and_values[0], why);
+    return format_config_set_error(names_and_values[0], why);
   config = std::move(changed);
   return std::nullopt;
 }

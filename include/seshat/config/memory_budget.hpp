@@ -61,8 +61,8 @@ struct MemoryBudget {
 // Returns the memory that one write may use for its changes. This memory is not part of the
 // MemoryBudget. If the write runs a script, the script may use the same amount. `setting_mb` is
 // limits.max_memory_per_write_mb; 0 derives the limit from `memory_mb`.
-[[nodiscard]] constexpr std::uint64_t max_write_memory_bytes(std::uint64_t memory_mb,
-                                                             std::uint64_t setting_mb) {
+[[nodiscard]] constexpr std::uint64_t max_memory_per_write_bytes(std::uint64_t memory_mb,
+                                                                 std::uint64_t setting_mb) {
   if (setting_mb != 0) return std::max(setting_mb, kMinMemoryMb / 8) << 20;
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }

@@ -2,7 +2,7 @@
 // seshat/config/mistakes.hpp - explains typical mistakes in settings, flags and subcommands.
 //
 //   suggest_name("lease", names)         did you mean lease_ms?
-//   advice_for_flag("--port")            use --client-addr HOST:PORT, ...
+//   advice_for_unknown_flag("--port")            use --client-addr HOST:PORT, ...
 //   advice_for_missing_quotes(text, 2)   a string needs quotes: client_addr = "127.0.0.1:6379"
 //   find_misplaced_character(text)       (finds input on which the TOML parser would crash)
 //
@@ -80,12 +80,12 @@ inline constexpr std::size_t kMaxSuggestionLength = 64;
   return suggest_name(name, in_section);
 }
 
-inline constexpr std::string_view kBlanks = " \t\r\v\f";
+inline constexpr std::string_view kInlineWhitespace = " \t\r\v\f";
 inline constexpr std::string_view kBareKeyCharacters =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
 
 // Returns advice on what to use instead of a flag from Redis or other servers, such as --port.
-[[nodiscard]] inline std::optional<std::string> advice_for_flag(std::string_view flag) {
+[[nodiscard]] inline std::optional<std::string> advice_for_unknown_flag(std::string_view flag) {
   constexpr std::array<std::string_view, 4> kAddressFlags = {"--port", "-p", "--bind", "--host"};
   if (std::ranges::find(kAddressFlags, flag) != kAddressFlags.end()) {
     return "use --client-addr HOST:PORT, for example --client-addr 127.0.0.1:6380";
@@ -104,8 +104,8 @@ inline constexpr std::string_view kBareKeyCharacters =
   }
   text = text.substr(0, text.find_first_of("\n#"));
   const auto trimmed = [](std::string_view part) {
-    part.remove_prefix(std::min(part.find_first_not_of(kBlanks), part.size()));
-    return part.substr(0, part.find_last_not_of(kBlanks) + 1);
+    part.remove_prefix(std::min(part.find_first_not_of(kInlineWhitespace), part.size()));
+    return part.substr(0, part.find_last_not_of(kInlineWhitespace) + 1);
   };
   const std::size_t equals = text.find('=');
   if (equals == std::string_view::npos) return std::nullopt;
@@ -129,7 +129,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 
 // Returns the position after the TOML string that begins at `start`. In a triple-quoted string, it
 // stops early at a non-ASCII character after a backslash, which toml++ can't read.
-[[nodiscard]] inline std::size_t end_of_string(std::string_view text, std::size_t start) {
+[[nodiscard]] inline std::size_t find_toml_string_end(std::string_view text, std::size_t start) {
   const char quote = text[start];
   const std::string triple_quote(3, quote);
   const bool is_multiline = text.substr(start).starts_with(triple_quote);
@@ -150,15 +150,15 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 }
 
 // Returns whether the '[' or '[[' at `start` is followed by the name of a section.
-[[nodiscard]] inline bool has_section_name(std::string_view text, std::size_t start) {
+[[nodiscard]] inline bool is_followed_by_section_name(std::string_view text, std::size_t start) {
   text.remove_prefix(start + (text.substr(start).starts_with("[[") ? 2 : 1));
-  text.remove_prefix(std::min(text.find_first_not_of(kBlanks), text.size()));
+  text.remove_prefix(std::min(text.find_first_not_of(kInlineWhitespace), text.size()));
   return text.starts_with('"') || text.starts_with('\'') ||
-         consists_of(text.substr(0, 1), kBareKeyCharacters);
+         has_only_characters(text.substr(0, 1), kBareKeyCharacters);
 }
 
 // Returns whether the text begins with a date, followed by a time without a two-digit hour.
-[[nodiscard]] inline bool is_date_without_time(std::string_view text) {
+[[nodiscard]] inline bool is_date_with_malformed_time(std::string_view text) {
   std::string shape = to_lower(text.substr(0, 13));
   std::ranges::replace_if(shape, [](char c) { return c >= '1' && c <= '9'; }, '0');
   return (shape.starts_with("0000-00-00t") || shape.starts_with("0000-00-00 0")) &&
@@ -179,12 +179,12 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
     const char c = text[i];
     if (c == '#') i = std::min(text.find('\n', i), text.size()) - 1;
     if (c == '\n' && depth == 0) previous_char = c;
-    if (c == '#' || c == '\n' || kBlanks.find(c) != std::string_view::npos) continue;
+    if (c == '#' || c == '\n' || kInlineWhitespace.find(c) != std::string_view::npos) continue;
     const bool opens_section = c == '[' && depth == 0 && previous_char == '\n';
-    if (opens_section && !has_section_name(text, i)) return i;
+    if (opens_section && !is_followed_by_section_name(text, i)) return i;
     if (c == '}' && (previous_char == '[' || previous_char == ',')) return i;
-    if (!is_ascii(c) || is_date_without_time(text.substr(i))) return i;
-    if (c == '"' || c == '\'') i = end_of_string(text, i) - 1;
+    if (!is_ascii(c) || is_date_with_malformed_time(text.substr(i))) return i;
+    if (c == '"' || c == '\'') i = find_toml_string_end(text, i) - 1;
     if ((c == '[' || c == '{') && !opens_section) ++depth;
     if ((c == ']' || c == '}') && depth > 0) --depth;
     previous_char = c;
@@ -193,7 +193,8 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 }
 
 // Returns the error message for the mistake that find_misplaced_character() found at position `at`.
-[[nodiscard]] inline std::string misplaced_character_error(std::string_view text, std::size_t at) {
+[[nodiscard]] inline std::string describe_misplaced_character(std::string_view text,
+                                                              std::size_t at) {
   if (text[at] == '[') return "a section must be [name]";
   if (text[at] == '}') return "misplaced '}'";
   if (is_ascii(text[at])) return "a time must be HH:MM:SS";

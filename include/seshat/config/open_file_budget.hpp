@@ -70,7 +70,7 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 [[nodiscard]] inline OpenFileBudget open_file_budget(const Config& config,
                                                      std::size_t limit = open_file_limit()) {
   using file_shares_detail::kMaxOpenFileBudget;
-  constexpr std::size_t kMinShare = 4;
+  constexpr std::size_t kMinFilesPerComponent = 4;
   const std::size_t available =
       limit - std::min(limit, file_shares_detail::base_descriptor_count(config));
   OpenFileBudget shares;
@@ -78,13 +78,13 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
       std::min(OpenFileBudget::kRecommendedStoreFiles, available / 5 * 3 + 2);
   shares.store = std::clamp(available / 8 * 3, min_store_files, kMaxOpenFileBudget.store);
   if (config.listens_for_peers())
-    shares.peers = std::clamp(available / 8, 3 * kMinShare, kMaxOpenFileBudget.peers);
-  shares.http = std::clamp(available / 16, kMinShare, kMaxOpenFileBudget.http);
+    shares.peers = std::clamp(available / 8, 3 * kMinFilesPerComponent, kMaxOpenFileBudget.peers);
+  shares.http = std::clamp(available / 16, kMinFilesPerComponent, kMaxOpenFileBudget.http);
   shares.closing_clients =
-      std::clamp(available / 16, kMinShare, kMaxOpenFileBudget.closing_clients);
+      std::clamp(available / 16, kMinFilesPerComponent, kMaxOpenFileBudget.closing_clients);
   shares.sql = std::min(file_shares_detail::sql_descriptor_count(config), available / 4);
-  shares.clients =
-      std::max(available - std::min(available, shares.total_without_clients()), kMinShare);
+  shares.clients = std::max(available - std::min(available, shares.total_without_clients()),
+                            kMinFilesPerComponent);
   return shares;
 }
 
@@ -92,9 +92,9 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 // allows. Returns how many of these clients fit.
 [[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
                                                             std::size_t clients) {
-  raise_file_limit(file_shares_detail::base_descriptor_count(config) +
-                   file_shares_detail::sql_descriptor_count(config) +
-                   file_shares_detail::kMaxOpenFileBudget.total_without_clients() + clients);
+  raise_open_file_limit(file_shares_detail::base_descriptor_count(config) +
+                        file_shares_detail::sql_descriptor_count(config) +
+                        file_shares_detail::kMaxOpenFileBudget.total_without_clients() + clients);
   return std::min(clients, open_file_budget(config).clients);
 }
 

@@ -37,12 +37,12 @@ struct PeerSecurity {
 };
 
 // The contents of the PEM files for the HTTP endpoint.
-struct HttpsFiles {
+struct HttpsCredentials {
   std::string certificate;  // empty: HTTP without TLS
   std::string private_key;
   std::string ca_certificate;  // the CA of client certificates; empty: clients need no certificate
 
-  friend bool operator==(const HttpsFiles&, const HttpsFiles&) = default;
+  friend bool operator==(const HttpsCredentials&, const HttpsCredentials&) = default;
 };
 
 // Holds the current credentials, which new streams and calls use.

@@ -40,8 +40,8 @@ inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
 }
 
 // The settings of the "applications" profile. They also determine the size limit for a
-// transaction's replies (client_limits()) and the minimum memory for clients
-// (max_client_memory_bytes()).
+// transaction's replies (make_request_limits()) and the minimum memory for clients
+// (max_total_client_memory_bytes()).
 inline constexpr auto kApplicationsProfile = std::to_array<ProfileSetting>({
     {"client.on_follower", 0, "auto"},
     {"client.on_unknown_outcome", 0, "disconnect"},

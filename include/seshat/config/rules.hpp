@@ -46,7 +46,7 @@ struct RuleViolation {
 };
 
 // The paths of settings that were set explicitly.
-using GivenKeys = std::set<std::string, std::less<>>;
+using ExplicitlySetKeys = std::set<std::string, std::less<>>;
 
 // A rule between two integer settings: `left` must be at most `percent` percent of `right`, or less
 // than that if `is_strict` is set.
@@ -101,7 +101,7 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
 namespace detail {
 
 // Returns the value that a configuration profile (node.profile) assigns to the setting.
-[[nodiscard]] inline Value value_of(const ProfileSetting& setting) {
+[[nodiscard]] inline Value profile_setting_value(const ProfileSetting& setting) {
   if (setting.choice.empty()) return static_cast<std::int64_t>(setting.number);
   return std::string(setting.choice);
 }
@@ -116,29 +116,29 @@ namespace detail {
 // Collects violated rules. Each check_ function covers one subject.
 class ConfigValidator {
  public:
-  ConfigValidator(const Config& config, const GivenKeys& given)
+  ConfigValidator(const Config& config, const ExplicitlySetKeys& given)
       : config_(config), explicitly_set_keys_(given) {}
 
   // Checks all rules, and returns those that the configuration violates.
-  [[nodiscard]] std::vector<RuleViolation> run() {
+  [[nodiscard]] std::vector<RuleViolation> check_all_rules() {
     for (const RatioRule& limit : kRatioRules) check_ratio_rule(limit);
     check_profile_overrides();
     check_join_settings();
-    check_ports();
-    check_unprotected_port();
-    check_http();
-    check_sql();
+    check_peer_address();
+    warn_if_no_client_password();
+    check_http_address();
+    check_sql_settings();
     check_client_tls();
     check_peer_tls();
-    check_secret();
+    check_cluster_secret();
     check_member_count();
     check_replication_factor();
     if (config_.node.zone.size() > 64) add_error("node.zone", "", "must have at most 64 bytes");
     check_members_are_unique();
     check_node_is_member();
-    check_dial_addresses();
-    check_memory();
-    check_request_size();
+    check_dial_override_ids();
+    check_memory_budget();
+    check_request_fits_memory();
     return std::move(violations_);
   }
 
@@ -149,21 +149,21 @@ class ConfigValidator {
         {severity, std::move(key), std::move(related_key), std::move(value), std::move(what)});
   }
   void add_error(std::string_view key, std::string_view related_key, std::string what) {
-    add_violation(Severity::kError, std::string(key), std::string(related_key), display_value(key),
-                  std::move(what));
+    add_violation(Severity::kError, std::string(key), std::string(related_key),
+                  value_for_message(key), std::move(what));
   }
   void add_warning(std::string_view key, std::string_view related_key, std::string what) {
     add_violation(Severity::kWarning, std::string(key), std::string(related_key),
-                  display_value(key), std::move(what));
+                  value_for_message(key), std::move(what));
   }
   // Returns a setting's value for an error message. Returns "" for a secret or a member list,
   // because a secret must stay hidden and a list is too long.
-  [[nodiscard]] std::string display_value(std::string_view path) const {
+  [[nodiscard]] std::string value_for_message(std::string_view path) const {
     const SettingDefinition& key = *find_setting(path);
     return key.is_secret || key.type == SettingType::kMembers ? "" : format_value(key.get(config_));
   }
 
-  [[nodiscard]] std::int64_t integer_value(std::string_view path) const {
+  [[nodiscard]] std::int64_t integer_setting_value(std::string_view path) const {
     return std::get<std::int64_t>(find_setting(path)->get(config_));
   }
 
@@ -179,9 +179,9 @@ class ConfigValidator {
   }
 
   void check_ratio_rule(const RatioRule& limit) {
-    const std::int64_t left = integer_value(limit.left);
+    const std::int64_t left = integer_setting_value(limit.left);
     // This cannot overflow with the ranges of the settings in kRatioRules.
-    const std::int64_t bound = integer_value(limit.right) * limit.percent / 100;
+    const std::int64_t bound = integer_setting_value(limit.right) * limit.percent / 100;
     if (left < bound || (left == bound && !limit.is_strict)) return;
     std::string what = limit.is_strict ? "must be less than " : "must be at most ";
     if (limit.percent != 100) what += "0." + std::to_string(limit.percent) + " of ";
@@ -200,17 +200,17 @@ class ConfigValidator {
       if (!explicitly_set_keys_.contains(setting.path)) continue;
       const SettingDefinition& key = *find_setting(setting.path);
       const bool cancels = setting.choice.empty()
-                               ? std::cmp_less(integer_value(key.path), setting.number)
+                               ? std::cmp_less(integer_setting_value(key.path), setting.number)
                                : key.get(config_) == key.get(Config{});
       if (!cancels) continue;
       add_warning(key.path, "node.profile",
                   "cancels node.profile = \"applications\", which sets " +
-                      format_value(value_of(setting)) +
+                      format_value(profile_setting_value(setting)) +
                       "; remove this setting to use the value of the profile");
     }
   }
 
-  void check_memory() {
+  void check_memory_budget() {
     const Config::Storage& storage = config_.storage;
     const std::string total_key = "storage.memory_mb";
     const std::uint64_t machine_mb = machine_memory_bytes() >> 20;
@@ -233,7 +233,7 @@ class ConfigValidator {
                   "and fixed parts of the node. Lower one of these, or raise this one");
   }
 
-  void check_request_size() {
+  void check_request_fits_memory() {
     const std::uint64_t size_bytes = config_.limits.max_request_size_bytes;
     const std::uint64_t needed_mb = (kRequestMemoryFactor * size_bytes) >> 20;
     if (needed_mb <= config_.storage.memory_mb) return;
@@ -285,9 +285,9 @@ class ConfigValidator {
     }
   }
 
-  void check_ports() {
-    const auto clients = split_address(config_.node.client_addr);
-    const auto peers = split_address(config_.node.internal_addr);
+  void check_peer_address() {
+    const auto clients = split_host_port(config_.node.client_addr);
+    const auto peers = split_host_port(config_.node.internal_addr);
     if (!peers) {
       if (!config_.node.advertise_addr.empty()) {
         add_error("node.advertise_addr", "node.internal_addr",
@@ -302,12 +302,12 @@ class ConfigValidator {
   }
 
   // Warns if other machines can connect without a password.
-  void check_unprotected_port() {
-    const auto clients = split_address(config_.node.client_addr);
+  void warn_if_no_client_password() {
+    const auto clients = split_host_port(config_.node.client_addr);
     if (!clients || is_loopback_host(clients->host) || !config_.client.requirepass.empty()) return;
     const bool is_protected = config_.client.protected_mode;
-    const bool wants_certificate =
-        config_.client.tls_only && config_.client.tls_auth_clients == Config::TlsAuthClients::kYes;
+    const bool wants_certificate = config_.client.tls_only && config_.client.tls_auth_clients ==
+                                                                  Config::TlsClientAuthMode::kYes;
     if (wants_certificate && !is_protected) return;
     add_warning("node.client_addr", "client.requirepass",
                 is_protected
@@ -317,9 +317,9 @@ class ConfigValidator {
                       "password (client.requirepass)");
   }
 
-  void check_http() {
+  void check_http_address() {
     const std::string key = "admin.http_addr";
-    const auto http = split_address(config_.admin.http_addr);
+    const auto http = split_host_port(config_.admin.http_addr);
     if (!http) return;
     if (!kHasHttp) {
       if (!explicitly_set_keys_.contains(key)) return;
@@ -329,12 +329,12 @@ class ConfigValidator {
           "(`make deps`) and build again, or set \"\"");
     }
     for (const char* other : {"node.client_addr", "node.internal_addr"}) {
-      const auto taken = split_address(std::get<std::string>(find_setting(other)->get(config_)));
+      const auto taken = split_host_port(std::get<std::string>(find_setting(other)->get(config_)));
       if (!taken || !addresses_conflict(*taken, *http)) continue;
       add_error(key, other, "must differ from the port of " + std::string(other));
     }
     const bool wants_certificate =
-        config_.admin.tls && config_.client.tls_auth_clients == Config::TlsAuthClients::kYes;
+        config_.admin.tls && config_.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
     if (is_loopback_host(http->host) || wants_certificate || !config_.client.requirepass.empty()) {
       return;
     }
@@ -344,7 +344,7 @@ class ConfigValidator {
         "a private network");
   }
 
-  void check_sql() {
+  void check_sql_settings() {
     if (const auto parsed = parse_sql_settings(config_.sql.settings); !parsed) {
       add_error("sql.settings", "", parsed.error().text);
     }
@@ -356,7 +356,7 @@ class ConfigValidator {
       return;
     }
     const auto address_of = [&](std::string_view key) {
-      return split_address(std::get<std::string>(find_setting(key)->get(config_)));
+      return split_host_port(std::get<std::string>(find_setting(key)->get(config_)));
     };
     std::vector<std::string> others = {"node.client_addr", "node.internal_addr", "admin.http_addr"};
     for (const char* key : {"sql.addr", "sql.replica_addr"}) {
@@ -396,7 +396,7 @@ class ConfigValidator {
                 "must name the private key of this node's certificate" + why);
     }
     if (!config_.has_redis_or_http_tls()) return;
-    if (client.tls_auth_clients != Config::TlsAuthClients::kNo && client.tls_ca_file.empty()) {
+    if (client.tls_auth_clients != Config::TlsClientAuthMode::kNo && client.tls_ca_file.empty()) {
       add_error("client.tls_ca_file", user,
                 "must name the authority that signs client certificates. To serve clients without "
                 "certificates, set client.tls_auth_clients = \"no\"");
@@ -405,8 +405,8 @@ class ConfigValidator {
 
   void check_tls_port() {
     const std::uint64_t port = config_.client.tls_port;
-    const auto clients = split_address(config_.node.client_addr);
-    const auto peers = split_address(config_.node.internal_addr);
+    const auto clients = split_host_port(config_.node.client_addr);
+    const auto peers = split_host_port(config_.node.internal_addr);
     const auto add_taken = [&](const std::string& by, const std::string& addr) {
       add_error("client.tls_port", by, "must differ from the port of " + by + " (" + addr + ")");
     };
@@ -436,7 +436,7 @@ class ConfigValidator {
     }
   }
 
-  void check_secret() {
+  void check_cluster_secret() {
     const std::string& secret = config_.cluster.secret;
     if (secret.empty()) return;
     if (!config_.cluster.secret_file.empty()) {
@@ -511,7 +511,7 @@ class ConfigValidator {
               "must be the id of one of initial_members (" + ids + ")");
   }
 
-  void check_dial_addresses() {
+  void check_dial_override_ids() {
     const std::vector<Config::Member>& members = config_.cluster.initial_members;
     for (const auto& [id, address] : config_.cluster.dial) {
       const std::string key = "cluster.dial[" + std::to_string(id) + "]";
@@ -528,7 +528,7 @@ class ConfigValidator {
   }
 
   const Config& config_;
-  const GivenKeys& explicitly_set_keys_;
+  const ExplicitlySetKeys& explicitly_set_keys_;
   std::vector<RuleViolation> violations_;
 };
 
@@ -536,12 +536,12 @@ class ConfigValidator {
 
 // Applies the settings of node.profile, except those that were set explicitly. Returns the paths of
 // the settings that it changed.
-inline std::vector<std::string_view> apply_profile(Config& config, const GivenKeys& given) {
+inline std::vector<std::string_view> apply_profile(Config& config, const ExplicitlySetKeys& given) {
   std::vector<std::string_view> changed;
   if (config.node.profile != Config::Profile::kApplications) return changed;
   for (const ProfileSetting& setting : kApplicationsProfile) {
     if (given.contains(setting.path)) continue;
-    find_setting(setting.path)->set(config, detail::value_of(setting));
+    find_setting(setting.path)->set(config, detail::profile_setting_value(setting));
     changed.push_back(setting.path);
   }
   if (!given.contains("limits.max_request_size_bytes")) {
@@ -555,8 +555,8 @@ inline std::vector<std::string_view> apply_profile(Config& config, const GivenKe
 // were set explicitly. If storage.memory_mb has its default, explicit sizes that do not fit are
 // lowered, so that old configurations still work on small machines. Returns a warning for each
 // lowered size.
-[[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(Config& config,
-                                                                       const GivenKeys& given) {
+[[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
+    Config& config, const ExplicitlySetKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const MemoryBudget shares = memory_budget(memory_mb);
   // A memory setting that defaults to a share of storage.memory_mb.
@@ -605,19 +605,19 @@ inline std::vector<std::string_view> apply_profile(Config& config, const GivenKe
 
 // Returns all rules that `config` violates. Each single value must have passed validation_error().
 // Call this function before fill_derived_settings().
-[[nodiscard]] inline std::vector<RuleViolation> find_rule_violations(const Config& config,
-                                                                     const GivenKeys& given) {
-  return detail::ConfigValidator(config, given).run();
+[[nodiscard]] inline std::vector<RuleViolation> find_rule_violations(
+    const Config& config, const ExplicitlySetKeys& given) {
+  return detail::ConfigValidator(config, given).check_all_rules();
 }
 
 namespace detail {
 
 // Returns `address` with a wildcard host replaced by `host_name`, so that others can connect to it.
-[[nodiscard]] inline std::string with_connectable_host(const std::string& address,
+[[nodiscard]] inline std::string replace_wildcard_host(const std::string& address,
                                                        std::string_view host_name) {
-  const std::optional<HostPort> parts = split_address(address);
+  const std::optional<HostPort> parts = split_host_port(address);
   if (!parts || !is_wildcard_host(parts->host)) return address;
-  return join_address(host_name, parts->port);
+  return join_host_port(host_name, parts->port);
 }
 
 }  // namespace detail
@@ -636,8 +636,9 @@ inline void fill_derived_settings(Config& config, std::string_view host_name) {
   if (node.advertise_addr.empty()) {
     node.advertise_addr = self != members.end() && !node.internal_addr.empty()
                               ? self->addr
-                              : detail::with_connectable_host(node.internal_addr, host_name);
-    node.has_guessed_addr = self == members.end() && node.advertise_addr != node.internal_addr;
+                              : detail::replace_wildcard_host(node.internal_addr, host_name);
+    node.is_advertise_addr_guessed =
+        self == members.end() && node.advertise_addr != node.internal_addr;
   }
   if (config.client.tls_port == 0) {
     config.client.tls_advertise_port = 0;
@@ -645,18 +646,18 @@ inline void fill_derived_settings(Config& config, std::string_view host_name) {
     config.client.tls_advertise_port = config.client.tls_port;
   }
   if (node.advertise_client_addr.empty()) {
-    node.advertise_client_addr = detail::with_connectable_host(node.client_addr, host_name);
-    if (const auto parts = split_address(node.advertise_client_addr);
+    node.advertise_client_addr = detail::replace_wildcard_host(node.client_addr, host_name);
+    if (const auto parts = split_host_port(node.advertise_client_addr);
         parts && config.client.tls_only) {
       node.advertise_client_addr =
-          join_address(parts->host, static_cast<std::uint16_t>(config.client.tls_advertise_port));
+          join_host_port(parts->host, static_cast<std::uint16_t>(config.client.tls_advertise_port));
     }
   }
   Config::Admin& admin = config.admin;
   if (admin.advertise_http_addr.empty()) {
-    const std::optional<HostPort> clients = split_address(node.advertise_client_addr);
+    const std::optional<HostPort> clients = split_host_port(node.advertise_client_addr);
     admin.advertise_http_addr =
-        detail::with_connectable_host(admin.http_addr, clients ? clients->host : host_name);
+        detail::replace_wildcard_host(admin.http_addr, clients ? clients->host : host_name);
   }
   if (config.has_join_address()) config.cluster.bootstrap = false;
 }

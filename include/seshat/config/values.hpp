@@ -44,10 +44,10 @@ struct Config {
     kForward,
     kAuto,  // redirects cluster-aware clients, and forwards the requests of all other clients
   };
-  enum class FollowerReads : std::uint8_t { kLinearizable, kStale, kOff };
+  enum class FollowerReadMode : std::uint8_t { kLinearizable, kStale, kOff };
   enum class UnknownOutcomePolicy : std::uint8_t { kError, kDisconnect };
-  enum class TlsAuthClients : std::uint8_t { kNo, kOptional, kYes };
-  enum class SqlTls : std::uint8_t { kNo, kOptional, kRequired };
+  enum class TlsClientAuthMode : std::uint8_t { kNo, kOptional, kYes };
+  enum class SqlTlsMode : std::uint8_t { kNo, kOptional, kRequired };
   // The log level of one component. kDefault means that the setting log.level applies.
   enum class ComponentLogLevel : std::uint8_t { kDefault, kDebug, kInfo, kWarn, kError };
 
@@ -69,7 +69,7 @@ struct Config {
     std::string zone;  // failure domain, such as a rack; empty: a zone of its own
     std::uint64_t leader_priority = kDefaultLeaderPriority;
     // Whether advertise_addr was derived from the host name. Users can't set this field.
-    bool has_guessed_addr = false;
+    bool is_advertise_addr_guessed = false;
     friend bool operator==(const Node&, const Node&) = default;
   } node;
 
@@ -118,7 +118,7 @@ struct Config {
     MovedReplyFormat moved = MovedReplyFormat::kRedis;
     FollowerRequestPolicy on_follower = FollowerRequestPolicy::kRedirect;
     ReportedServerMode mode = ReportedServerMode::kAuto;
-    FollowerReads follower_reads = FollowerReads::kLinearizable;
+    FollowerReadMode follower_reads = FollowerReadMode::kLinearizable;
     UnknownOutcomePolicy on_unknown_outcome = UnknownOutcomePolicy::kError;
     std::string master_names = "mymaster";  // masters that SENTINEL lists, separated by commas
     std::string requirepass;                // empty: no password
@@ -135,7 +135,7 @@ struct Config {
     std::string tls_cert_file;
     std::string tls_key_file;
     std::string tls_ca_file;
-    TlsAuthClients tls_auth_clients = TlsAuthClients::kYes;
+    TlsClientAuthMode tls_auth_clients = TlsClientAuthMode::kYes;
     std::uint64_t tls_advertise_port = 0;  // TLS port in MOVED replies; 0: tls_port
     friend bool operator==(const Client&, const Client&) = default;
   } client;
@@ -164,7 +164,7 @@ struct Config {
     std::string replica_addr;  // address for reading this node's PostgreSQL; empty: none
     // Whether SQL clients may or must use TLS. The certificate and key come from
     // client.tls_cert_file and client.tls_key_file.
-    SqlTls tls = SqlTls::kNo;
+    SqlTlsMode tls = SqlTlsMode::kNo;
     std::uint64_t max_connections = 100;
     std::uint64_t max_replica_delay_ms = 1000;
     std::string archive_dir;   // directory that archives PostgreSQL's WAL; empty: no archive
@@ -232,7 +232,7 @@ struct Config {
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
   // Returns whether the Redis or HTTP port uses TLS, so that client.tls_auth_clients applies.
   [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }
-  [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTls::kNo; }
+  [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTlsMode::kNo; }
   [[nodiscard]] bool has_cluster_secret() const {
     return !cluster.secret.empty() || !cluster.secret_file.empty();
   }

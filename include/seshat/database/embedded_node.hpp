@@ -63,9 +63,9 @@ inline Settings to_server_settings(const Database::Options& options) {
   }
   for (const auto& [key, value] : options.settings) arguments.push_back("--" + key + "=" + value);
   Settings settings = load_server_settings(arguments, {});
-  for (std::vector<Problem>* problems :
+  for (std::vector<ConfigDiagnostic>* problems :
        {&settings.command_line.problems, &settings.command_line.warnings}) {
-    for (Problem& problem : *problems) {
+    for (ConfigDiagnostic& problem : *problems) {
       // Omit the problem's source: it names a command-line flag that the program never passed.
       if (!problem.key.empty()) problem.source.clear();
     }
@@ -86,7 +86,7 @@ class EmbeddedNode final : public Database::Node {
     if (options.data_dir.empty()) return Error{"data_dir must name a directory for the data"};
     Settings settings = database_detail::to_server_settings(options);
     std::string problems;
-    for (const Problem& problem : settings.command_line.problems) {
+    for (const ConfigDiagnostic& problem : settings.command_line.problems) {
       problems += (problems.empty() ? "" : "\n") + problem.text();
     }
     if (!problems.empty()) return Error{problems};
@@ -94,7 +94,8 @@ class EmbeddedNode final : public Database::Node {
     const Logger logger(options.log_level, settings.command_line.config.log.format,
                         std::move(options.log));
     logger.enable_rate_limit();
-    for (const Problem& warning : settings.command_line.warnings) logger.warn(warning.text());
+    for (const ConfigDiagnostic& warning : settings.command_line.warnings)
+      logger.warn(warning.text());
     std::unique_ptr<EmbeddedNode> node(
         new EmbeddedNode(std::move(settings), std::move(options.on_failure)));
     auto server = open_server(node->settings_.command_line.config, node->settings_.credentials,

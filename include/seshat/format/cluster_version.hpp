@@ -47,7 +47,7 @@ inline constexpr Capabilities kThisBuildCapabilities = kCanRunCommands;
 }
 
 // Formats `version` for display, such as "1.1".
-[[nodiscard]] inline std::string version_text(ClusterVersion version) {
+[[nodiscard]] inline std::string cluster_version_to_string(ClusterVersion version) {
   return "1." + std::to_string(static_cast<int>(version));
 }
 

@@ -45,13 +45,13 @@ namespace seshat::codec {
 
 // ---- Fields -------------------------------------------------------------------------------------
 
-inline constexpr std::size_t kMaxConfigurationNodes = 1024;
+inline constexpr std::size_t kMaxNodesInRaftConfiguration = 1024;
 // The space that is reserved for the numeric fields of an encoded value or operation.
 inline constexpr std::size_t kRecordOverheadBytes = 64;
 
 // Passes each field of `configuration` to the visitor `field`, which encodes or decodes it.
 void describe(auto& field, Is<raft::Configuration> auto& configuration) {
-  proto::RaftConfiguration::describe(field, configuration, kMaxConfigurationNodes);
+  proto::RaftConfiguration::describe(field, configuration, kMaxNodesInRaftConfiguration);
 }
 
 void describe(auto& field, Is<raft::HardState> auto& state) {
@@ -60,7 +60,7 @@ void describe(auto& field, Is<raft::HardState> auto& state) {
 }
 
 void describe(auto& field, Is<StoredValue> auto& value) {
-  field.version(value.type == ValueType::kString ? 1 : kBaselineRecordVersion);
+  field.version(value.type == ValueType::kString ? 1 : kFirstReleaseRecordVersion);
   proto::StoredValue::describe(field, value);
 }
 
@@ -93,8 +93,8 @@ inline Error damaged_record_error(const char* record, const char* why) {
 // Returns the error for a record that is too new or damaged, or nullopt if it is valid. `ok` says
 // whether it was parsed. The version is the first field, so a newer version is recognized even if
 // the other fields cannot be read.
-inline std::optional<Error> record_error(const char* name, std::uint32_t version, bool ok,
-                                         std::uint32_t newest = kNewestRecordVersion) {
+inline std::optional<Error> check_decoded_record(const char* name, std::uint32_t version, bool ok,
+                                                 std::uint32_t newest = kNewestRecordVersion) {
   if (version > newest) {
     return Error{std::string(name) + " has version " + std::to_string(version) +
                  ", but this version of seshat supports only up to " + std::to_string(newest) +
@@ -117,7 +117,7 @@ template <class Message, class Record>
 Result<Record> decode_and_validate(std::string_view bytes) {
   Record record;
   const bool ok = protobuf::decode<Message>(bytes, record) && is_valid(record);
-  if (auto fault = record_error(Message::kName, record.version, ok)) return *fault;
+  if (auto fault = check_decoded_record(Message::kName, record.version, ok)) return *fault;
   return record;
 }
 
@@ -127,7 +127,7 @@ Result<Record> decode_and_validate(std::string_view bytes) {
 
 // Returns the record format version with which `entry` is encoded.
 inline std::uint32_t record_version_of(const raft::Entry& entry) {
-  return entry.type == raft::EntryType::kConfigChange ? kConfigurationRecordVersion : 1;
+  return entry.type == raft::EntryType::kConfigChange ? kRaftConfigRecordVersion : 1;
 }
 
 // One stored row of the Raft log, for encoding: an entry and any later entries written with it.
@@ -175,7 +175,7 @@ namespace detail {
 
 inline Result<raft::Entry> entry_from_fields(const DecodedEntryFields& fields,
                                              std::uint32_t version, bool ok) {
-  if (auto fault = record_error("VersionedLogEntry", version, ok)) return *fault;
+  if (auto fault = check_decoded_record("VersionedLogEntry", version, ok)) return *fault;
   if (fields.type > raft::EntryType::kNoOp) {
     return damaged_record_error("VersionedLogEntry", "its entry type is unknown");
   }
@@ -204,7 +204,7 @@ inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t min
 inline Result<raft::Entry> decode_entry(std::string_view bytes) {
   std::uint32_t version = 0;
   DecodedEntryFields fields;
-  const bool ok = read(bytes, fields, version);
+  const bool ok = read_record_and_version(bytes, fields, version);
   return detail::entry_from_fields(fields, version, ok);
 }
 
@@ -222,14 +222,14 @@ inline void encode(std::span<const raft::Entry> entries, std::string& out) {
   if (entries.size() == 1) return encode(entries.front(), out);
   std::size_t size_hint = 0;
   for (const raft::Entry& entry : entries) size_hint += entry.size_bytes();
-  append_record(out, LogEntryRow{entries.front(), kBaselineRecordVersion, entries.subspan(1)},
+  append_record(out, LogEntryRow{entries.front(), kFirstReleaseRecordVersion, entries.subspan(1)},
                 size_hint);
 }
 
 inline Result<std::vector<raft::Entry>> decode_entries(std::string_view bytes) {
   std::uint32_t version = 0;
   DecodedEntryFields row;
-  const bool ok = read(bytes, row, version);
+  const bool ok = read_record_and_version(bytes, row, version);
   Result<raft::Entry> entry = detail::entry_from_fields(row, version, ok);
   if (!entry) return entry.error();
   std::vector<raft::Entry> entries{*std::move(entry)};
@@ -250,8 +250,8 @@ inline std::string encode(const raft::HardState& state) { return detail::encode_
 inline Result<raft::HardState> decode_hard_state(std::string_view bytes) {
   std::uint32_t version = 0;
   raft::HardState state;
-  const bool ok = read(bytes, state, version);
-  if (auto fault = detail::record_error("RaftHardState", version, ok)) return *fault;
+  const bool ok = read_record_and_version(bytes, state, version);
+  if (auto fault = detail::check_decoded_record("RaftHardState", version, ok)) return *fault;
   return state;
 }
 
@@ -265,8 +265,8 @@ inline void encode(const StoredValue& value, std::string& out) {
 inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   std::uint32_t version = 0;
   StoredValue value;
-  const bool ok = read(bytes, value, version);
-  if (auto fault = detail::record_error("StoredValue", version, ok)) return *fault;
+  const bool ok = read_record_and_version(bytes, value, version);
+  if (auto fault = detail::check_decoded_record("StoredValue", version, ok)) return *fault;
   if (value.type <= ValueType::kPagedString) return value;
   return detail::damaged_record_error("StoredValue", "its type is unknown");
 }
@@ -322,13 +322,13 @@ inline std::string encode(const MachineState& state) { return detail::encode_to_
 inline Result<MachineState> decode_machine_state(std::string_view bytes) {
   std::uint32_t version = 0;
   MachineStateFields fields;
-  bool ok = read(bytes, fields, version);
+  bool ok = read_record_and_version(bytes, fields, version);
   MachineState& state = fields;
   for (const DatabaseStateWithIndex& indexed : fields.databases) {
     ok = ok && indexed.database < kMaxDatabases;
     if (ok) state.databases[indexed.database] = indexed.state;
   }
-  if (auto fault = detail::record_error("MachineState", version, ok)) return *fault;
+  if (auto fault = detail::check_decoded_record("MachineState", version, ok)) return *fault;
   if (state.next_database_number == 0) state.next_database_number = kStandardDatabaseCount;
   state.cluster_version = cluster_version_of_record(version);
   return std::move(state);
@@ -364,7 +364,7 @@ inline std::string encode(const NodeIdentity& identity) {
   return protobuf::encode<proto::NodeIdentity>(identity);
 }
 
-inline Result<NodeIdentity> decode_identity(std::string_view bytes) {
+inline Result<NodeIdentity> decode_node_identity(std::string_view bytes) {
   return detail::decode_and_validate<proto::NodeIdentity, NodeIdentity>(bytes);
 }
 
@@ -386,9 +386,9 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   std::uint32_t version = 0;
   operation.arguments.clear();
   operation = Operation{.type = {}, .arguments = std::move(operation.arguments)};
-  const bool ok = read(bytes, operation, version);
-  if (auto fault = detail::record_error("Operation", version, ok,
-                                        operation_format_version(ClusterVersion::kNewest))) {
+  const bool ok = read_record_and_version(bytes, operation, version);
+  if (auto fault = detail::check_decoded_record(
+          "Operation", version, ok, operation_format_version(ClusterVersion::kNewest))) {
     return *fault;
   }
   if (min_operation_version(operation.type) == 0)

@@ -45,7 +45,7 @@ class DatabaseStates {
   }
   // Returns the number that identifies `database` in row keys until it is first flushed or swapped.
   [[nodiscard]] static constexpr std::uint32_t initial_storage_number(std::uint32_t database) {
-    return database < kStandardDatabaseCount ? database : kExtraDatabaseNumberBase + database;
+    return database < kStandardDatabaseCount ? database : kExtraStorageNumberBase + database;
   }
 
   // Returns the state of `database`, which must be below kMaxDatabases.
@@ -58,7 +58,7 @@ class DatabaseStates {
   }
   [[nodiscard]] DatabaseState& operator[](std::uint32_t database) {
     return database < kStandardDatabaseCount ? standard_databases_[database]
-                                             : find_or_add_database(database);
+                                             : find_or_add_extra_database(database);
   }
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return (*this)[database].number;
@@ -92,7 +92,7 @@ class DatabaseStates {
 
  private:
   // The initial storage number of an ExtraDatabase is this base plus its index.
-  static constexpr std::uint32_t kExtraDatabaseNumberBase = 1U << 31;
+  static constexpr std::uint32_t kExtraStorageNumberBase = 1U << 31;
 
   // The index and state of a Redis database whose index is 16 or higher.
   struct ExtraDatabase {
@@ -101,7 +101,7 @@ class DatabaseStates {
   };
   // Returns the state of a database whose index is kStandardDatabaseCount or higher. Creates the
   // state on first use.
-  [[nodiscard]] DatabaseState& find_or_add_database(std::uint32_t database) {
+  [[nodiscard]] DatabaseState& find_or_add_extra_database(std::uint32_t database) {
     const auto found =
         std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);
     if (found != extra_databases_.end() && found->database == database) return found->state;

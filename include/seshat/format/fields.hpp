@@ -43,7 +43,7 @@ template <class T, class Record>
 concept Is = std::same_as<std::remove_const_t<T>, Record>;
 
 // The `max_size` of a field that may have any size.
-inline constexpr std::size_t kNoLimit = std::numeric_limits<std::size_t>::max();
+inline constexpr std::size_t kNoSizeLimit = std::numeric_limits<std::size_t>::max();
 
 // Appends the encoded `record` to `out`. `size_hint` estimates the total size of the record's
 // strings, so that `out` needs to grow only once.
@@ -52,11 +52,12 @@ void append_record(std::string& out, const Record& record, std::size_t size_hint
 // Decodes `bytes` into `record`, and the record's version field into `version`. Returns false if
 // the bytes are incomplete or invalid. Fields that the bytes do not contain keep their values.
 template <class Record>
-[[nodiscard]] bool read(std::string_view bytes, Record&& record, std::uint32_t& version);
+[[nodiscard]] bool read_record_and_version(std::string_view bytes, Record&& record,
+                                           std::uint32_t& version);
 template <class Record>
 [[nodiscard]] bool read_record(std::string_view bytes, Record&& record) {
   std::uint32_t version = 0;
-  return read(bytes, record, version);
+  return read_record_and_version(bytes, record, version);
 }
 
 // A strongly typed integer, such as raft::Index.
@@ -127,7 +128,7 @@ class FieldWriter {
     describe(counted, value);
     out_.head(field, size.size_bytes());
     if constexpr (std::same_as<Out, wire::SizeCounter>) {
-      out_.skip(size.size_bytes());
+      out_.add_bytes(size.size_bytes());
     } else {
       describe(*this, value);
     }
@@ -140,12 +141,12 @@ class FieldWriter {
 // `max_size` bytes, or a list has more than `max_size` elements.
 class FieldReader {
  public:
-  explicit FieldReader(std::string_view bytes) : in_(bytes) { advance_to_next_field(); }
+  explicit FieldReader(std::string_view bytes) : wire_reader_(bytes) { advance_to_next_field(); }
 
   // Reads `field` into `value` if it comes next in the input. If the input has its fields in
   // ascending order, one call of describe() reads them all.
   template <class T>
-  void operator()(std::uint32_t field, T& value, std::size_t max_size = kNoLimit) {
+  void operator()(std::uint32_t field, T& value, std::size_t max_size = kNoSizeLimit) {
     while (next_field_number_ == field) {
       read_field_value(value, max_size);
       advance_to_next_field();
@@ -156,8 +157,8 @@ class FieldReader {
   void encoded(std::uint32_t first, std::uint32_t last, auto take) {
     for (std::string_view bytes; next_field_number_ >= first && next_field_number_ <= last;
          advance_to_next_field()) {
-      in_.read_value(bytes);
-      if (in_.ok() && !take(next_field_number_, bytes)) in_.mark_invalid();
+      wire_reader_.read_value(bytes);
+      if (wire_reader_.ok() && !take(next_field_number_, bytes)) wire_reader_.mark_invalid();
     }
   }
   // Reads the record's version from the input. The unused parameter gives this function the same
@@ -169,11 +170,12 @@ class FieldReader {
   template <class Record>
   [[nodiscard]] bool read_all_fields(Record& record) {
     while (next_field_number_ != 0) {
-      const std::size_t left_bytes = in_.remaining_bytes();
+      const std::size_t left_bytes = wire_reader_.remaining_bytes();
       describe(*this, record);
-      if (in_.remaining_bytes() == left_bytes) advance_to_next_field();  // skip an unknown field
+      if (wire_reader_.remaining_bytes() == left_bytes)
+        advance_to_next_field();  // skip an unknown field
     }
-    return in_.ok();
+    return wire_reader_.ok();
   }
 
  private:
@@ -181,23 +183,25 @@ class FieldReader {
   static constexpr std::uint32_t kUnknownEnumValue = 0xff;
 
   // Advances `next_field_number_` to the next field in the input, or to 0 at the end.
-  void advance_to_next_field() { next_field_number_ = in_.next() ? in_.field_number() : 0; }
+  void advance_to_next_field() {
+    next_field_number_ = wire_reader_.next() ? wire_reader_.field_number() : 0;
+  }
 
   // Decodes the current field into `value`.
   template <class T>
   void read_field_value(T& value, std::size_t max_size) {
     if constexpr (std::is_enum_v<T>) {
       std::uint32_t number = 0;
-      in_.read_value(number);
+      wire_reader_.read_value(number);
       value = static_cast<T>(std::min(number, kUnknownEnumValue));
     } else if constexpr (PlainNumber<T>) {
-      in_.read_value(value);
+      wire_reader_.read_value(value);
     } else if constexpr (TypedNumber<T>) {
-      in_.read_value(value.value);
+      wire_reader_.read_value(value.value);
     } else if constexpr (Text<T>) {
       std::string_view text;
-      in_.read_value(text);
-      if (text.size() > max_size) in_.mark_invalid();
+      wire_reader_.read_value(text);
+      if (text.size() > max_size) wire_reader_.mark_invalid();
       value = text;
     } else {
       read_nested_record(value);
@@ -205,42 +209,42 @@ class FieldReader {
   }
   void read_field_value(std::uint16_t& value, std::size_t) {
     std::uint32_t number = 0;
-    in_.read_value(number);
-    if (number > 0xffff) in_.mark_invalid();
+    wire_reader_.read_value(number);
+    if (number > 0xffff) wire_reader_.mark_invalid();
     value = static_cast<std::uint16_t>(number);
   }
   void read_field_value(std::int64_t& value, std::size_t) {
     std::uint64_t number = 0;
-    in_.read_value(number);
+    wire_reader_.read_value(number);
     value = static_cast<std::int64_t>(number);
   }
   void read_field_value(std::optional<std::uint64_t>& value, std::size_t) {
-    in_.read_value(value.emplace());
+    wire_reader_.read_value(value.emplace());
   }
   template <class T>
   void read_field_value(std::vector<T>& all, std::size_t max_size) {
     if constexpr (TypedNumber<T>) {
-      in_.for_each_number([&](std::uint64_t number) { all.push_back(T{number}); });
+      wire_reader_.for_each_number([&](std::uint64_t number) { all.push_back(T{number}); });
     } else if constexpr (Text<T>) {
       std::string_view text;
-      in_.read_value(text);
+      wire_reader_.read_value(text);
       all.emplace_back(text);
     } else {
       std::string_view bytes;
-      in_.read_value(bytes);
-      if (in_.ok() && !decode_list_element(all, bytes, *this)) in_.mark_invalid();
+      wire_reader_.read_value(bytes);
+      if (wire_reader_.ok() && !decode_list_element(all, bytes, *this)) wire_reader_.mark_invalid();
     }
-    if (all.size() > max_size) in_.mark_invalid();
+    if (all.size() > max_size) wire_reader_.mark_invalid();
   }
   // Decodes the current field as a nested record. An invalid record makes the whole input invalid.
   template <class Record>
   void read_nested_record(Record& record) {
     std::string_view bytes;
-    in_.read_value(bytes);
-    if (in_.ok() && !read_record(bytes, record)) in_.mark_invalid();
+    wire_reader_.read_value(bytes);
+    if (wire_reader_.ok() && !read_record(bytes, record)) wire_reader_.mark_invalid();
   }
 
-  wire::Reader in_;
+  wire::Reader wire_reader_;
   std::uint32_t next_field_number_ = 0;  // 0 after the last field
   std::uint32_t version_ = 0;
 };
@@ -269,7 +273,7 @@ void append_record(std::string& out, const Record& record, std::size_t size_hint
 }
 
 template <class Record>
-bool read(std::string_view bytes, Record&& record, std::uint32_t& version) {
+bool read_record_and_version(std::string_view bytes, Record&& record, std::uint32_t& version) {
   FieldReader fields(bytes);
   const bool ok = fields.read_all_fields(record);
   version = fields.version();

@@ -24,7 +24,7 @@ namespace seshat {
 // The smallest set of keys that can move between shards: a slot of database 0, or another database.
 using KeyUnit = std::uint32_t;
 inline constexpr KeyUnit kKeyUnitCount = kSlotCount + kMaxDatabases;
-using KeyUnits = std::bitset<kKeyUnitCount>;
+using KeyUnitBitset = std::bitset<kKeyUnitCount>;
 
 // Returns the unit in which a key is assigned to a shard: its slot in database 0, or else its whole
 // database.
@@ -45,7 +45,7 @@ struct KeySet {
   std::vector<std::uint32_t> databases = {};
 
   // Converts a bitmap of slots and databases to a KeySet.
-  [[nodiscard]] static KeySet of(const KeyUnits& units) {
+  [[nodiscard]] static KeySet of(const KeyUnitBitset& units) {
     KeySet keys;
     for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
       if (units[unit]) keys.append(unit);
@@ -61,21 +61,21 @@ struct KeySet {
   }
   // Calls visit(KeyUnit) for each slot and each database in this set.
   template <class Visit>
-  void for_each(Visit visit) const {
+  void for_each_unit(Visit visit) const {
     for (const SlotRange range : slots) {
       for (KeyUnit unit = range.first; unit <= range.last; ++unit) visit(unit);
     }
     for (const std::uint32_t database : databases) visit(key_unit_of(database, 0));
   }
-  [[nodiscard]] KeyUnits to_bitset() const {
-    KeyUnits units;
-    for_each([&](KeyUnit unit) { units.set(unit); });
+  [[nodiscard]] KeyUnitBitset to_bitset() const {
+    KeyUnitBitset units;
+    for_each_unit([&](KeyUnit unit) { units.set(unit); });
     return units;
   }
 
   [[nodiscard]] bool empty() const { return slots.empty() && databases.empty(); }
   // Returns the first range that ends at or after `slot`, or null if there is none.
-  [[nodiscard]] const SlotRange* first_range_from(KeyUnit slot) const {
+  [[nodiscard]] const SlotRange* find_range_at_or_after(KeyUnit slot) const {
     const auto found = std::ranges::lower_bound(
         slots, slot, {}, [](SlotRange range) -> KeyUnit { return range.last; });
     return found == slots.end() ? nullptr : &*found;
@@ -83,7 +83,7 @@ struct KeySet {
   // Returns whether this set contains the slot or database `unit`.
   [[nodiscard]] bool contains(KeyUnit unit) const {
     if (unit >= kSlotCount) return std::ranges::binary_search(databases, unit - kSlotCount);
-    const SlotRange* range = first_range_from(unit);
+    const SlotRange* range = find_range_at_or_after(unit);
     return range != nullptr && range->first <= unit;
   }
   [[nodiscard]] bool is_valid() const {

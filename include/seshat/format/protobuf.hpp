@@ -10,7 +10,7 @@
 // field, the C++ record needs a member of the same name, or bind() does not compile.
 //
 // Bounds:  proto/seshat.options limits the length of strings. encode() truncates a longer string,
-//          and decode() rejects it. A list of numbers or messages has at most kMaxElements.
+//          and decode() rejects it. A list of numbers or messages has at most kMaxListElements.
 // Threads: any. Needs: nanopb (-lprotobuf-nanopb).
 #ifndef SESHAT_FORMAT_PROTOBUF_HPP
 #define SESHAT_FORMAT_PROTOBUF_HPP
@@ -29,7 +29,7 @@
 namespace seshat::protobuf {
 
 // The maximum length of a decoded list of numbers or messages.
-inline constexpr std::size_t kMaxElements = 65'536;
+inline constexpr std::size_t kMaxListElements = 65'536;
 
 namespace detail {
 
@@ -43,14 +43,14 @@ struct MapEntry {
   Value value;
 };
 
-// Fills nanopb's struct from a C++ record, and encodes the struct. In Writer, FieldCopier and
+// Fills nanopb's struct from a C++ record, and encodes the struct. In Writer, DecodedFieldCopier and
 // Reader, the template parameter `Message` is void for fields that are not nested messages.
-struct Writer {
+struct MessageWriter {
   // Serializes `record` to `out` as a `Message`, with the nanopb function `encode`.
   template <class Message>
   static bool write_message(pb_ostream_t* out, const auto& record, decltype(pb_encode)* encode) {
     typename Message::Struct c{};
-    const Writer writer;
+    const MessageWriter writer;
     Message::bind(writer, c, record);
     return encode(out, Message::kFields, &c);
   }
@@ -106,7 +106,7 @@ struct Writer {
 };
 
 // Copies the fields from nanopb's struct to the C++ record, after pb_decode().
-struct FieldCopier {
+struct DecodedFieldCopier {
   template <class Message, class C, class T>
   void field(C& c, T& value) {
     if constexpr (std::is_array_v<C>) {
@@ -137,7 +137,7 @@ struct FieldCopier {
 };
 
 // Copies the next `count` input bytes to `out`. This is the read callback of nanopb's input stream.
-inline bool read_input(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
+inline bool read_input_stream_bytes(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
   std::memcpy(out, in->state, count);
   in->state = static_cast<char*>(in->state) + count;
   return true;
@@ -145,34 +145,34 @@ inline bool read_input(pb_istream_t* in, pb_byte_t* out, std::size_t count) {
 
 // Decodes a protobuf message into a C++ struct. Before calling pb_decode(), it sets the callbacks
 // that read strings and lists.
-struct Reader {
+struct MessageReader {
   // Decodes one protobuf message from `in` into `record`. Returns false if the input is invalid.
   template <class Message>
   static bool read_message(pb_istream_t* in, auto& record) {
     typename Message::Struct c{};
-    const Reader reader;
+    const MessageReader reader;
     Message::bind(reader, c, record);
-    FieldCopier copier{pb_decode_noinit(in, Message::kFields, &c)};
+    DecodedFieldCopier copier{pb_decode_noinit(in, Message::kFields, &c)};
     Message::bind(copier, c, record);
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
   // expected. To detect that case, it checks the stream's callback: for a number, nanopb passes a
-  // temporary stream that does not use read_input().
+  // temporary stream that does not use read_input_stream_bytes().
   template <class Message, class T>
   static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {
-      if (in->callback != read_input) return false;
+      if (in->callback != read_input_stream_bytes) return false;
       value = T(static_cast<const char*>(in->state), in->bytes_left);
       in->state = static_cast<char*>(in->state) + std::exchange(in->bytes_left, 0);
       return true;
     } else if constexpr (std::is_void_v<Message>) {
       std::uint64_t number = 0;
-      FieldCopier copier{pb_decode_varint(in, &number)};
+      DecodedFieldCopier copier{pb_decode_varint(in, &number)};
       copier.field<void>(number, value);
       return copier.ok;
     } else {
-      return in->callback == read_input && read_message<Message>(in, value);
+      return in->callback == read_input_stream_bytes && read_message<Message>(in, value);
     }
   }
 
@@ -188,12 +188,12 @@ struct Reader {
           MapEntry<typename T::key_type, typename T::mapped_type> entry{};
           const bool ok = read_element<Message>(in, entry);
           all.insert_or_assign(entry.key, std::move(entry.value));
-          return ok && all.size() <= kMaxElements;
+          return ok && all.size() <= kMaxListElements;
         } else {
           if (std::is_void_v<Message> && !codec::Text<typename T::value_type> &&
               in->bytes_left == 0)
             return true;  // an empty packed list of numbers
-          const bool fits = codec::Text<typename T::value_type> || all.size() < kMaxElements;
+          const bool fits = codec::Text<typename T::value_type> || all.size() < kMaxListElements;
           return fits && read_element<Message>(in, all.emplace_back());
         }
       };
@@ -222,7 +222,7 @@ template <class Message>
     static_cast<std::string*>(to->state)->append(reinterpret_cast<const char*>(data), count);
     return true;
   };
-  raft::require(detail::Writer::write_message<Message>(&out, record, pb_encode),
+  raft::require(detail::MessageWriter::write_message<Message>(&out, record, pb_encode),
                 "nanopb can't encode a record");
   return bytes;
 }
@@ -234,8 +234,8 @@ template <class Message>
 [[nodiscard]] bool decode(std::string_view bytes, auto& record) {
   pb_istream_t in =
       pb_istream_from_buffer(reinterpret_cast<const pb_byte_t*>(bytes.data()), bytes.size());
-  in.callback = detail::read_input;
-  return detail::Reader::read_message<Message>(&in, record);
+  in.callback = detail::read_input_stream_bytes;
+  return detail::MessageReader::read_message<Message>(&in, record);
 }
 
 }  // namespace seshat::protobuf

@@ -34,9 +34,9 @@ using raft::Term;
 // The newest format version of stored records that this program reads. A 1.0 cluster writes
 // versions 1 to 6, depending on the kind of record. Only a 1.1 cluster writes version 7.
 inline constexpr std::uint32_t kNewestRecordVersion = 7;
-inline constexpr std::uint32_t kConfigurationRecordVersion = 2;
+inline constexpr std::uint32_t kRaftConfigRecordVersion = 2;
 // The highest record version of release 1.0.
-inline constexpr std::uint32_t kBaselineRecordVersion = 6;
+inline constexpr std::uint32_t kFirstReleaseRecordVersion = 6;
 // The format versions of log operations in release 1.0; min_operation_version() picks one by type.
 inline constexpr std::uint32_t kCommandOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
@@ -47,17 +47,17 @@ inline constexpr std::uint32_t kScriptOperationVersion = 5;
   return kScriptOperationVersion + static_cast<std::uint32_t>(version);
 }
 [[nodiscard]] constexpr std::uint32_t record_format_version(ClusterVersion version) {
-  return kBaselineRecordVersion + static_cast<std::uint32_t>(version);
+  return kFirstReleaseRecordVersion + static_cast<std::uint32_t>(version);
 }
 // Returns the cluster version that corresponds to the record format version `version`.
 [[nodiscard]] constexpr ClusterVersion cluster_version_of_record(std::uint32_t version) {
   return static_cast<ClusterVersion>(
-      version > kBaselineRecordVersion ? version - kBaselineRecordVersion : 0);
+      version > kFirstReleaseRecordVersion ? version - kFirstReleaseRecordVersion : 0);
 }
 static_assert(record_format_version(ClusterVersion::kNewest) == kNewestRecordVersion);
 // The versions of the peer protocol that this program speaks.
-inline constexpr std::uint32_t kMinProtocolVersion = 6;
-inline constexpr std::uint32_t kMaxProtocolVersion = 7;
+inline constexpr std::uint32_t kMinPeerProtocolVersion = 6;
+inline constexpr std::uint32_t kMaxPeerProtocolVersion = 7;
 // The first version of the peer protocol with a higher message size limit (PeerQueueLimits).
 inline constexpr std::uint32_t kLargeMessageProtocolVersion = 7;
 
@@ -169,12 +169,12 @@ enum class OperationType : std::uint8_t {
   kSetMembership = 3,  // stores the member list; argument: a ClusterMembership record
   kSetShardMap = 4,    // stores the shard map; argument: a ShardMap record
   // The numbers 5, 6, 8 and 10 to 14 are not used.
-  kAdvanceClock = 7,    // no arguments: only advances the state machine's clock
-  kTrackRemovals = 9,   // no arguments: starts recording key deletions, for WATCH
-  kUsers = 15,          // changes ACL users; arguments: see kv/users.hpp
-  kCommand = 16,        // runs one Redis command; arguments: its name and its arguments
-  kTransaction = 17,    // runs a MULTI/EXEC block; arguments: see kv/transaction.hpp
-  kRemoveExpired = 18,  // deletes expired keys; arguments: see kv/expiry.hpp
+  kAdvanceClock = 7,     // no arguments: only advances the state machine's clock
+  kTrackRemovals = 9,    // no arguments: starts recording key deletions, for WATCH
+  kChangeAclUsers = 15,  // changes ACL users; arguments: see kv/users.hpp
+  kCommand = 16,         // runs one Redis command; arguments: its name and its arguments
+  kTransaction = 17,     // runs a MULTI/EXEC block; arguments: see kv/transaction.hpp
+  kRemoveExpired = 18,   // deletes expired keys; arguments: see kv/expiry.hpp
   // A transaction that runs, stores or removes scripts, or one such command outside of MULTI.
   kScripts = 19,
   kOutbox = 20,         // runs commands that SQL transactions have queued (kv/outbox.hpp)
@@ -194,7 +194,7 @@ enum class OperationType : std::uint8_t {
       return 1;
     case OperationType::kAdvanceClock:
     case OperationType::kTrackRemovals:
-    case OperationType::kUsers:
+    case OperationType::kChangeAclUsers:
     case OperationType::kCommand:
     case OperationType::kTransaction:
     case OperationType::kRemoveExpired:
@@ -221,13 +221,13 @@ enum class OperationType : std::uint8_t {
 }
 
 // Identifies a published message (cluster/message_order.hpp).
-struct MessageId {
+struct PubSubMessageId {
   NodeId source = {};        // the publishing node, or script_publisher_id() for a script's message
   std::uint64_t number = 0;  // the node's sequence number, or the log index; 0: no message
 
-  friend bool operator==(const MessageId&, const MessageId&) = default;
+  friend bool operator==(const PubSubMessageId&, const PubSubMessageId&) = default;
 };
-// Returns the pseudo node id that is the MessageId::source of Pub/Sub messages from scripts in
+// Returns the pseudo node id that is the PubSubMessageId::source of Pub/Sub messages from scripts in
 // `group`. No real node has this id.
 [[nodiscard]] constexpr NodeId script_publisher_id(GroupId group) {
   return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
@@ -250,7 +250,7 @@ struct KeyScope {
 };
 
 // How full the disks are, which decides whether scripts may add data. Never renumber the values.
-enum class DiskState : std::uint8_t {
+enum class DiskSpaceState : std::uint8_t {
   kHasRoom = 0,  // all scripts may add data
   kLow = 1,      // as in Redis, a script may add data only with allow-oom or after its first write
   kFull = 2,     // no script may add data
@@ -278,7 +278,7 @@ struct Operation {
   std::uint64_t max_steps = 0;
   // Keeps Pub/Sub messages in order: subscribers must receive the message with this id before any
   // message that this entry's scripts publish.
-  MessageId after_message = {};
+  PubSubMessageId after_message = {};
   // The memory limit for each script; 0 means 256 MB. Since 1.1, it also limits the entry's
   // changes. The leader uses the smallest limits.max_memory_per_write_mb among the nodes whose
   // setting it knows.
@@ -295,7 +295,7 @@ struct Operation {
   Index ordered_since = {};
   bool awaits_locks = false;            // the leader may wait for locked keys (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
-  DiskState disk_state = {};            // since 1.1: whether disk space lets scripts add data
+  DiskSpaceState disk_state = {};       // since 1.1: whether disk space lets scripts add data
   bool tracks_keys = false;  // since 1.1: report the keys that scripts read, for CLIENT TRACKING
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
@@ -371,8 +371,8 @@ struct GroupInfo {
   // nor a leader. Added in release 1.1.
   bool is_abandoned = false;
 
-  [[nodiscard]] KeySet keys() const { return {slots, databases}; }
-  [[nodiscard]] bool has_keys() const { return !slots.empty() || !databases.empty(); }
+  [[nodiscard]] KeySet owned_keys() const { return {slots, databases}; }
+  [[nodiscard]] bool owns_keys() const { return !slots.empty() || !databases.empty(); }
   friend bool operator==(const GroupInfo&, const GroupInfo&) = default;
 };
 
@@ -421,9 +421,9 @@ struct ShardMap {
   std::uint64_t epoch = 0;  // the map's version: the index of the log entry that recorded it
   std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
   std::vector<std::uint64_t> fenced = {};  // data directory ids of lost nodes, which are locked out
-  // The last epoch in which keys moved to another shard or key_scope_of() changed.
+  // The last epoch in which keys moved to another shard or script_key_scope_of() changed.
   std::uint64_t routing_epoch = 0;
-  // The last epoch that changed which keys a script may use together (key_scope_of()).
+  // The last epoch that changed which keys a script may use together (script_key_scope_of()).
   std::uint64_t rules_since = 0;
   // The latest plan for moving keys between shards, if any.
   std::optional<MovePlan> plan = {};
@@ -445,12 +445,12 @@ struct SnapshotMetadata {
   std::uint64_t row_count = 0;
   std::uint64_t checksum = 0;  // checksum of all rows (format/snapshot_rows.hpp)
 
-  std::uint32_t version = kConfigurationRecordVersion;
+  std::uint32_t version = kRaftConfigRecordVersion;
   friend bool operator==(const SnapshotMetadata&, const SnapshotMetadata&) = default;
 };
 
 // How a node began: it founded a cluster, or joined one.
-struct Origin {
+struct NodeOrigin {
   std::map<NodeId, std::string> founders;  // the peer addresses of all initial members
   std::string join_addr;  // the address of the member that the node contacted to join
   // The data directory ids of the initial members, if these members have agreed on the ids
@@ -459,10 +459,12 @@ struct Origin {
 
   // Returns whether this record says how the node entered its cluster: by founding or by joining
   // it.
-  [[nodiscard]] bool is_recorded() const { return !founders.empty() || !join_addr.empty(); }
+  [[nodiscard]] bool has_founded_or_joined() const {
+    return !founders.empty() || !join_addr.empty();
+  }
   [[nodiscard]] bool has_join_address() const { return !join_addr.empty(); }
 
-  friend bool operator==(const Origin&, const Origin&) = default;
+  friend bool operator==(const NodeOrigin&, const NodeOrigin&) = default;
 };
 
 // Identifies a data directory. It is written before the node opens a port.
@@ -471,7 +473,7 @@ struct NodeIdentity {
   std::uint64_t incarnation = 0;  // random id of the data directory
   std::string cluster_id;
   // How the node entered its cluster.
-  Origin origin = {};
+  NodeOrigin origin = {};
   bool removed = false;  // whether the node was removed from its cluster
   // The newest version of Seshat that has opened the directory.
   std::string written_by = {};
@@ -487,8 +489,8 @@ struct NodeIdentity {
 // The handshake that opens a stream between nodes. The receiver answers with a HelloReply.
 struct Hello {
   // The range of supported protocol versions. Both sides use the highest common one.
-  std::uint32_t min_protocol_version = kMinProtocolVersion;
-  std::uint32_t max_protocol_version = kMaxProtocolVersion;
+  std::uint32_t min_protocol_version = kMinPeerProtocolVersion;
+  std::uint32_t max_protocol_version = kMaxPeerProtocolVersion;
   std::string cluster_id;          // the id of the sender's cluster; empty: not known yet
   std::uint64_t members_hash = 0;  // hash of initial_members, compared while there is no cluster id
   NodeId node_id;
@@ -654,7 +656,7 @@ struct ForwardedReply {
   friend bool operator==(const ForwardedReply&, const ForwardedReply&) = default;
 };
 
-using Forwarded = std::variant<ForwardedRequest, ForwardedReply>;
+using ForwardedMessage = std::variant<ForwardedRequest, ForwardedReply>;
 
 // ---- Published messages (cluster/pubsub_relay.hpp) ------------------------------------------------
 
@@ -685,7 +687,7 @@ struct Published {
 
 // The kind of an EncodedMessage. Each value is also the protobuf field number of that kind in
 // Frame. Each kind has its own send queue.
-enum class MessageKind : std::uint8_t {
+enum class EncodedMessageKind : std::uint8_t {
   kRemoteRead = 11,
   kRemoteReply = 12,
   kBackupRequest = 13,
@@ -699,7 +701,7 @@ enum class MessageKind : std::uint8_t {
 
 // A peer message that its sender has already serialized. The network treats it as opaque bytes.
 struct EncodedMessage {
-  MessageKind kind;
+  EncodedMessageKind kind;
   std::string bytes;
   friend bool operator==(const EncodedMessage&, const EncodedMessage&) = default;
 };

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/releases.hpp - the format versions of each release, and which data it can read.
 //
-//   can_read_data_of("1.0.0", "1.1.0")     false: 1.1.0 writes newer records and operations
+//   can_read_data_written_by("1.0.0", "1.1.0")     false: 1.1.0 writes newer records and operations
 //
 // Whenever a format changes, the release number must change, too (version.hpp). The static_assert
 // and tests/unit/format/releases_test.cpp fail otherwise.
@@ -38,7 +38,7 @@ static_assert(
     kReleases.back().version == kVersion &&
         kReleases.back().record_version == kNewestRecordVersion &&
         kReleases.back().operation_version == operation_format_version(ClusterVersion::kNewest) &&
-        kReleases.back().protocol_version == kMaxProtocolVersion,
+        kReleases.back().protocol_version == kMaxPeerProtocolVersion,
     "a format or the version has changed: raise the version in version.hpp, and add a row "
     "to kReleases");
 
@@ -54,7 +54,8 @@ static_assert(
 
 // Returns whether release `reader` can read a data directory that release `writer` has written.
 // Returns false if either release is unknown.
-[[nodiscard]] constexpr bool can_read_data_of(std::string_view reader, std::string_view writer) {
+[[nodiscard]] constexpr bool can_read_data_written_by(std::string_view reader,
+                                                      std::string_view writer) {
   const Release* reads = find_release(reader);
   const Release* writes = find_release(writer);
   return reads != nullptr && writes != nullptr && reads->record_version >= writes->record_version &&

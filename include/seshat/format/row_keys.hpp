@@ -50,17 +50,17 @@ namespace seshat {
 
 // The first byte of a row key, which says what the row stores. Keys with a "WithDatabase" prefix
 // also contain the database's storage number; the others imply number 0.
-inline constexpr char kValuePrefix = '\x10';
-inline constexpr char kValueWithDatabasePrefix = '\x11';
-inline constexpr char kExpiryPrefix = '\x20';
-inline constexpr char kExpiryWithDatabasePrefix = '\x21';
+inline constexpr char kValueRowPrefix = '\x10';
+inline constexpr char kDatabaseValueRowPrefix = '\x11';
+inline constexpr char kExpiryRowPrefix = '\x20';
+inline constexpr char kDatabaseExpiryRowPrefix = '\x21';
 // The prefix of the rows that record when keys were last removed, for WATCH.
 inline constexpr char kLastRemovalRowPrefix = '\x30';
 // The key of the row that stores the progress of an import (kv/commands/import.hpp).
 inline constexpr std::string_view kImportProgressRowKey = "\x79";
-inline constexpr std::size_t kValueKeyHeaderBytes = 9;  // size of the prefix, slot and hash
+inline constexpr std::size_t kValueRowKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.
-inline constexpr std::size_t kExpiryKeyHeaderBytes = 17;
+inline constexpr std::size_t kExpiryRowKeyHeaderBytes = 17;
 // The size of two fields that a row key has only if its storage number is not 0: the reserved field
 // CC and the storage number DD.
 inline constexpr std::size_t kDatabaseFieldsBytes = 8;
@@ -74,7 +74,7 @@ inline void build_value_row_key(std::uint32_t number, Slot slot, std::string_vie
                                 std::string& out) {
   const std::uint64_t hash = key_hash(key);
   if (number != 0) {
-    out.assign(1, kValueWithDatabasePrefix);
+    out.assign(1, kDatabaseValueRowPrefix);
     append_big_endian(out, slot, 2);
     append_big_endian(out, number, 8);
     append_big_endian(out, hash, 6);
@@ -82,29 +82,29 @@ inline void build_value_row_key(std::uint32_t number, Slot slot, std::string_vie
     return;
   }
   const std::uint64_t position = std::uint64_t{slot} << 48 | hash << 16 >> 16;
-  std::array<char, kValueKeyHeaderBytes> head{kValuePrefix};
+  std::array<char, kValueRowKeyHeaderBytes> head{kValueRowPrefix};
   std::ranges::copy(to_big_endian(position), head.begin() + 1);
   out.assign(head.data(), head.size());
   out.append(key);
 }
 
 struct ValueRowKeyParts {
-  std::uint32_t slot_copy = 0;        // reserved for several copies of a slot; always 0 today
-  std::uint32_t database_number = 0;  // the storage number (DatabaseState::number)
-  std::uint64_t slot_and_hash = 0;    // determines the order of a database's rows
+  std::uint32_t slot_copy = 0;       // reserved for several copies of a slot; always 0 today
+  std::uint32_t storage_number = 0;  // the storage number (DatabaseState::number)
+  std::uint64_t slot_and_hash = 0;   // determines the order of a database's rows
   std::string_view key;
 };
 // Splits the row key of a value into its parts. Returns nullopt if `row` is not the key of a value.
 [[nodiscard]] inline std::optional<ValueRowKeyParts> parse_value_row_key(std::string_view row) {
-  const bool is_numbered = row.starts_with(kValueWithDatabasePrefix);
-  const std::size_t head_bytes = kValueKeyHeaderBytes + (is_numbered ? kDatabaseFieldsBytes : 0);
-  if (row.size() < head_bytes || !(is_numbered || row.starts_with(kValuePrefix))) {
+  const bool is_numbered = row.starts_with(kDatabaseValueRowPrefix);
+  const std::size_t head_bytes = kValueRowKeyHeaderBytes + (is_numbered ? kDatabaseFieldsBytes : 0);
+  if (row.size() < head_bytes || !(is_numbered || row.starts_with(kValueRowPrefix))) {
     return std::nullopt;
   }
   ValueRowKeyParts place;
   if (is_numbered) {
     place.slot_copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
-    place.database_number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
+    place.storage_number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
   }
   const std::uint64_t slot = read_big_endian(row.substr(1, 2));
   place.slot_and_hash = slot << 48 | read_big_endian(row.substr(head_bytes - 6, 6));
@@ -114,35 +114,36 @@ struct ValueRowKeyParts {
 
 // Returns the lowest row key at `position` (slot and hash) in the database with the storage number
 // `number`.
-[[nodiscard]] inline std::string first_row_key_at(std::uint32_t number, std::uint64_t position) {
+[[nodiscard]] inline std::string value_row_key_lower_bound(std::uint32_t number,
+                                                           std::uint64_t position) {
   std::string bytes;
   append_big_endian(bytes, position, 8);
-  std::string row(1, number == 0 ? kValuePrefix : kValueWithDatabasePrefix);
+  std::string row(1, number == 0 ? kValueRowPrefix : kDatabaseValueRowPrefix);
   row.append(bytes, 0, 2);
   if (number != 0) append_big_endian(row, number, 8);
   return row.append(bytes, 2);
 }
 
 // Writes to `out` the expiry index key for the value at `value_key`. The result begins with
-// kExpiryPrefix or kExpiryWithDatabasePrefix.
+// kExpiryRowPrefix or kDatabaseExpiryRowPrefix.
 inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view value_key,
                                  std::string& out) {
-  out.assign(1, value_key.starts_with(kValueWithDatabasePrefix) ? kExpiryWithDatabasePrefix
-                                                                : kExpiryPrefix);
+  out.assign(1, value_key.starts_with(kDatabaseValueRowPrefix) ? kDatabaseExpiryRowPrefix
+                                                               : kExpiryRowPrefix);
   append_big_endian(out, expires_at_ms, 8);
   out.append(value_key.substr(1));
 }
 
 // Returns the expiry time in a key of the expiry index. The key must be at least
-// kExpiryKeyHeaderBytes long.
+// kExpiryRowKeyHeaderBytes long.
 [[nodiscard]] inline std::uint64_t parse_expiry_time_ms(std::string_view expiry_key) {
   return read_big_endian(expiry_key.substr(1, sizeof(std::uint64_t)));
 }
 
 // Returns the row key of the value that a key of the expiry index refers to.
-[[nodiscard]] inline std::string value_row_key_of(std::string_view expiry_key) {
-  const bool is_numbered = expiry_key.starts_with(kExpiryWithDatabasePrefix);
-  std::string key(1, is_numbered ? kValueWithDatabasePrefix : kValuePrefix);
+[[nodiscard]] inline std::string expiry_to_value_row_key(std::string_view expiry_key) {
+  const bool is_numbered = expiry_key.starts_with(kDatabaseExpiryRowPrefix);
+  std::string key(1, is_numbered ? kDatabaseValueRowPrefix : kValueRowPrefix);
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
 }
 
@@ -152,7 +153,7 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t number,
                                                       std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio
-  const std::size_t at = (number == 0 ? 0 : kDatabaseFieldsBytes) + kValueKeyHeaderBytes - 2;
+  const std::size_t at = (number == 0 ? 0 : kDatabaseFieldsBytes) + kValueRowKeyHeaderBytes - 2;
   const std::uint64_t hash =
       read_big_endian(value_key.substr(at, 2)) + std::uint64_t{number} * kHashMultiplier;
   return {kLastRemovalRowPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};

@@ -64,7 +64,7 @@ namespace seshat {
 }
 
 // Returns all groups of the map, sorted by id.
-[[nodiscard]] inline std::vector<GroupInfo> groups_of(const ShardMap& map) {
+[[nodiscard]] inline std::vector<GroupInfo> all_groups_of(const ShardMap& map) {
   std::vector<GroupInfo> groups = map.shards;
   groups.insert(groups.end(), map.other_groups.begin(), map.other_groups.end());
   std::ranges::sort(groups, {}, &GroupInfo::id);
@@ -78,8 +78,8 @@ namespace seshat {
   };
   if (map.plan && !std::ranges::all_of(map.plan->targets, is_target)) return false;
   if (map.move && !is_target({map.move->to, map.move->keys})) return false;
-  return std::ranges::all_of(groups_of(map), [&](const GroupInfo& group) {
-    return group.kind <= GroupKind::kSql && is_target({group.id, group.keys()});
+  return std::ranges::all_of(all_groups_of(map), [&](const GroupInfo& group) {
+    return group.kind <= GroupKind::kSql && is_target({group.id, group.owned_keys()});
   });
 }
 
@@ -113,7 +113,7 @@ namespace seshat {
 // database, or those of the same slot. During a resharding, the scope narrows before the first key
 // moves, and widens only after the last key has moved. Moving all of database 0 at once does not
 // narrow the scope to a slot.
-[[nodiscard]] inline KeyScope::Kind key_scope_of(const ShardMap& map) {
+[[nodiscard]] inline KeyScope::Kind script_key_scope_of(const ShardMap& map) {
   if (key_owning_groups(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
   const auto is_part = [](const auto& keys) {
     return !keys.slots.empty() && keys.slots[0] != SlotRange{0, kSlotCount - 1};
@@ -135,10 +135,10 @@ class RoutingTable {
   // Builds the lookup tables. `is_known` is false on a joining node, which has no map yet and must
   // not route requests.
   explicit RoutingTable(ShardMap map = initial_shard_map(1), bool is_known = true)
-      : map_(std::move(map)), has_shard_map_(is_known) {
-    for (const GroupInfo& shard : map_.shards) {
+      : shard_map_(std::move(map)), has_shard_map_(is_known) {
+    for (const GroupInfo& shard : shard_map_.shards) {
       const auto id = static_cast<std::uint8_t>(shard.id.value);
-      if (shard.has_keys()) shards_.push_back(shard.id);
+      if (shard.owns_keys()) shards_.push_back(shard.id);
       for (const auto [first, last] : shard.slots)
         std::fill_n(&shard_by_slot_[first], last - first + 1, id);
       for (const std::uint32_t database : shard.databases) {
@@ -146,21 +146,23 @@ class RoutingTable {
         database_count_ = std::max(database_count_, database + 1);
       }
     }
-    for (const GroupInfo& group : groups_of(map_)) {
-      if (group.has_keys() || group.id == kFirstDataGroup) data_groups_.push_back(group.id);
+    for (const GroupInfo& group : all_groups_of(shard_map_)) {
+      if (group.owns_keys() || group.id == kFirstDataGroup) data_groups_.push_back(group.id);
     }
   }
 
-  [[nodiscard]] const ShardMap& map() const { return map_; }
+  [[nodiscard]] const ShardMap& shard_map() const { return shard_map_; }
   // Returns whether this node has the cluster's shard map. A joining node has none yet.
   [[nodiscard]] bool has_shard_map() const { return has_shard_map_; }
-  // Returns the last epoch in which keys moved to another shard or key_scope_of() changed.
-  [[nodiscard]] std::uint64_t routing_epoch() const { return map_.routing_epoch; }
+  // Returns the last epoch in which keys moved to another shard or script_key_scope_of() changed.
+  [[nodiscard]] std::uint64_t routing_epoch() const { return shard_map_.routing_epoch; }
   // Returns whether kFirstDataGroup has all keys, so that the cluster acts like one Redis server.
-  [[nodiscard]] bool is_unsharded_cluster() const { return key_scope_ == KeyScope::Kind::kAll; }
+  [[nodiscard]] bool is_unsharded_cluster() const {
+    return database_0_key_scope_ == KeyScope::Kind::kAll;
+  }
   // Returns the group with this id, or null if the map has none.
   [[nodiscard]] const GroupInfo* find_group(GroupId id) const {
-    for (const auto* groups : {&map_.shards, &map_.other_groups}) {
+    for (const auto* groups : {&shard_map_.shards, &shard_map_.other_groups}) {
       const auto found = std::ranges::find(*groups, id, &GroupInfo::id);
       if (found != groups->end()) return &*found;
     }
@@ -184,19 +186,20 @@ class RoutingTable {
   }
   // Returns the rule for which keys a single log entry may combine in `database`, such as only keys
   // of the same slot.
-  [[nodiscard]] KeyScope::Kind key_scope_for(std::uint32_t database) const {
-    return database == 0 || is_unsharded_cluster() ? key_scope_ : KeyScope::Kind::kDatabase;
+  [[nodiscard]] KeyScope::Kind key_scope_in_database(std::uint32_t database) const {
+    return database == 0 || is_unsharded_cluster() ? database_0_key_scope_
+                                                   : KeyScope::Kind::kDatabase;
   }
   // Returns whether the keys of `database` are divided among shards by hash slot.
-  [[nodiscard]] bool is_sharded(std::uint32_t database) const {
-    return key_scope_for(database) == KeyScope::Kind::kSlot;
+  [[nodiscard]] bool is_database_sharded(std::uint32_t database) const {
+    return key_scope_in_database(database) == KeyScope::Kind::kSlot;
   }
 
  private:
-  ShardMap map_;
+  ShardMap shard_map_;
   bool has_shard_map_;
   // Which keys of database 0 one request may use together, for example only those of one slot.
-  KeyScope::Kind key_scope_ = key_scope_of(map_);
+  KeyScope::Kind database_0_key_scope_ = script_key_scope_of(shard_map_);
   std::uint32_t database_count_ = 1;
   std::vector<GroupId> shards_;
   std::vector<GroupId> data_groups_;

@@ -82,7 +82,7 @@ struct Ownership {
   // The oldest ShardMap::epoch that this shard accepts. It refuses requests routed by older maps.
   std::uint64_t rules_since = 0;
   // A tag in the ids of new collections, so that the ids of different shards do not collide
-  // (Keyspace::set_collection_id_tag()).
+  // (Keyspace::set_collection_id_prefix()).
   std::uint64_t id_tag = 0;
 
   std::uint64_t move = 0;  // the id of the shard's latest move (Move::number)
@@ -161,13 +161,13 @@ struct TransactionRow {
 };
 
 // Returns whether `type` is a step of a two-phase commit across shards.
-[[nodiscard]] constexpr bool is_commit_step(OperationType type) {
+[[nodiscard]] constexpr bool is_two_phase_commit_step(OperationType type) {
   return type == OperationType::kCommitStep || type == OperationType::kCommitScripts;
 }
 
 // Returns whether `operation` is a commit step without commands, such as kFinish or kAbort. A
 // stopping node still proposes such steps, so that it leaves no locks behind.
-[[nodiscard]] inline bool ends_transaction(const Operation& operation) {
+[[nodiscard]] inline bool is_transaction_cleanup_step(const Operation& operation) {
   return operation.type == OperationType::kCommitStep && operation.arguments.size() == 1;
 }
 
@@ -175,7 +175,7 @@ struct TransactionRow {
 // type.
 [[nodiscard]] inline std::optional<CommitStep> decode_commit_step(const Operation& operation) {
   CommitStep step;
-  const bool ok = is_commit_step(operation.type) && !operation.arguments.empty() &&
+  const bool ok = is_two_phase_commit_step(operation.type) && !operation.arguments.empty() &&
                   protobuf::decode<proto::CommitStep>(operation.arguments[0], step) &&
                   step.kind >= CommitStep::Kind::kPrepare && step.kind <= CommitStep::Kind::kForget;
   return ok ? std::optional(std::move(step)) : std::nullopt;

@@ -30,7 +30,7 @@ inline constexpr std::size_t kSnapshotChunkSizeBytes = 1 << 20;
 
 // A chunk of consecutive, encoded rows of a snapshot.
 struct SnapshotRows {
-  // The rows, encoded by append_row().
+  // The rows, encoded by append_snapshot_row().
   std::string rows;
   std::string last_key;
   bool is_last_chunk = false;
@@ -62,23 +62,25 @@ class SnapshotWriter {
 
 // ---- Rows ---------------------------------------------------------------------------------------
 
-void append_row(std::string_view key, std::string_view value, std::string& rows);
+void append_snapshot_row(std::string_view key, std::string_view value, std::string& rows);
 
 // Removes the first row from `rows`. Returns false if `rows` is empty, or if the first row is
 // incomplete (then `rows` keeps it).
-[[nodiscard]] bool take_row(std::string_view& rows, std::string_view& key, std::string_view& value);
+[[nodiscard]] bool take_snapshot_row(std::string_view& rows, std::string_view& key,
+                                     std::string_view& value);
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline void append_row(std::string_view key, std::string_view value, std::string& rows) {
+inline void append_snapshot_row(std::string_view key, std::string_view value, std::string& rows) {
   append_little_endian(rows, key.size(), 4);
   append_little_endian(rows, value.size(), 4);
   rows.append(key).append(value);
 }
 
-inline bool take_row(std::string_view& rows, std::string_view& key, std::string_view& value) {
+inline bool take_snapshot_row(std::string_view& rows, std::string_view& key,
+                              std::string_view& value) {
   constexpr std::size_t kRowHeaderBytes = 8;
   if (rows.size() < kRowHeaderBytes) return false;
   const std::size_t key_size = read_little_endian(rows.substr(0, 4));
@@ -102,7 +104,7 @@ struct SnapshotOffer {
 // Consecutive rows of a snapshot, ordered by key.
 struct SnapshotChunk {
   std::uint64_t number = 0;    // sequence number within one transfer, from 1
-  std::string rows;            // rows encoded by append_row()
+  std::string rows;            // rows encoded by append_snapshot_row()
   std::uint64_t checksum = 0;  // checksum of `rows`
   bool last = false;           // this is the last chunk
   bool is_partial = false;     // since 1.1: the chunk's last row may continue in the next chunk

@@ -76,7 +76,7 @@ class SizeCounter {
     size_bytes_ += varint_size_bytes(make_tag(field, Type::kBytes)) + varint_size_bytes(size_bytes);
   }
   // Adds `size_bytes` to the total, for content whose size the caller already knows.
-  void skip(std::size_t size_bytes) { size_bytes_ += size_bytes; }
+  void add_bytes(std::size_t size_bytes) { size_bytes_ += size_bytes; }
 
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
@@ -158,22 +158,22 @@ class Reader {
   // Copies the current field into `value`. A wrong type, or a number that does not fit, makes the
   // input invalid.
   void read_value(std::uint64_t& value) {
-    if (type_ != Type::kVarint) return mark_invalid();
+    if (wire_type_ != Type::kVarint) return mark_invalid();
     value = varint_value_;
   }
   void read_value(std::uint32_t& value) {
-    if (type_ != Type::kVarint || varint_value_ > std::numeric_limits<std::uint32_t>::max()) {
+    if (wire_type_ != Type::kVarint || varint_value_ > std::numeric_limits<std::uint32_t>::max()) {
       return mark_invalid();
     }
     value = static_cast<std::uint32_t>(varint_value_);
   }
   // Reads the current field as a bool. Any number except 0 is true.
   void read_value(bool& value) {
-    if (type_ != Type::kVarint) return mark_invalid();
+    if (wire_type_ != Type::kVarint) return mark_invalid();
     value = varint_value_ != 0;
   }
   void read_value(std::string_view& value) {
-    if (type_ != Type::kBytes) return mark_invalid();
+    if (wire_type_ != Type::kBytes) return mark_invalid();
     value = bytes_value_;
   }
   // Calls visit(number) for each number in the current field, which is either a single varint or a
@@ -196,30 +196,30 @@ class Reader {
  private:
   [[nodiscard]] bool read_varint(std::uint64_t& value) {
     if (cursor_ == end_ || static_cast<unsigned char>(*cursor_) >= 0x80)
-      return read_long_varint(value);
+      return read_multibyte_varint(value);
     value = static_cast<unsigned char>(*cursor_++);
     return true;
   }
   // Reads a varint of up to ten bytes. Returns false if it is truncated or exceeds 64 bits.
-  [[nodiscard]] bool read_long_varint(std::uint64_t& value) {
-    constexpr unsigned kLastShift = 7 * (kMaxVarintSizeBytes - 1);
+  [[nodiscard]] bool read_multibyte_varint(std::uint64_t& value) {
+    constexpr unsigned kLastByteShiftBits = 7 * (kMaxVarintSizeBytes - 1);
     value = 0;
     const char* at = cursor_;
-    for (unsigned shift = 0; shift <= kLastShift && at != end_; shift += 7) {
+    for (unsigned shift = 0; shift <= kLastByteShiftBits && at != end_; shift += 7) {
       const auto byte = static_cast<unsigned char>(*at++);
       value |= std::uint64_t{byte & 0x7FU} << shift;
       if (byte >= 0x80) continue;
       cursor_ = at;
-      return shift < kLastShift || byte <= 1;
+      return shift < kLastByteShiftBits || byte <= 1;
     }
     return false;
   }
-  [[nodiscard]] bool read_payload() {
-    if (type_ == Type::kVarint) return read_varint(varint_value_);
+  [[nodiscard]] bool read_field_payload() {
+    if (wire_type_ == Type::kVarint) return read_varint(varint_value_);
     std::uint64_t size_bytes = 0;
-    if (type_ == Type::kBytes) return read_varint(size_bytes) && read_bytes(size_bytes);
-    if (type_ == Type::kFixed64) return read_bytes(8);
-    return type_ == Type::kFixed32 && read_bytes(4);  // all other types are invalid
+    if (wire_type_ == Type::kBytes) return read_varint(size_bytes) && read_bytes(size_bytes);
+    if (wire_type_ == Type::kFixed64) return read_bytes(8);
+    return wire_type_ == Type::kFixed32 && read_bytes(4);  // all other types are invalid
   }
   [[nodiscard]] bool read_bytes(std::uint64_t size_bytes) {
     if (size_bytes > remaining_bytes()) return false;
@@ -231,7 +231,7 @@ class Reader {
   const char* cursor_;
   const char* end_;
   bool ok_ = true;
-  Type type_ = Type::kVarint;
+  Type wire_type_ = Type::kVarint;
   std::uint32_t field_number_ = 0;
   std::uint64_t varint_value_ = 0;  // the current field's value, if the field is a varint
   std::string_view bytes_value_;    // the current field's value, if the field is not a varint
@@ -257,20 +257,20 @@ inline bool Reader::next() {
   std::uint64_t tag = static_cast<unsigned char>(*cursor_);
   if (tag < 0x80) {
     ++cursor_;
-  } else if (!read_long_varint(tag) || tag > std::numeric_limits<std::uint32_t>::max()) {
+  } else if (!read_multibyte_varint(tag) || tag > std::numeric_limits<std::uint32_t>::max()) {
     tag = 0;
   }
   field_number_ = static_cast<std::uint32_t>(tag >> 3);
-  type_ = static_cast<Type>(tag & 7);
-  if (field_number_ != 0 && read_payload()) return true;
+  wire_type_ = static_cast<Type>(tag & 7);
+  if (field_number_ != 0 && read_field_payload()) return true;
   mark_invalid();
   return false;
 }
 
 template <class Visit>
 void Reader::for_each_number(Visit visit) {
-  if (type_ == Type::kVarint) return visit(varint_value_);
-  if (type_ != Type::kBytes) return mark_invalid();
+  if (wire_type_ == Type::kVarint) return visit(varint_value_);
+  if (wire_type_ != Type::kBytes) return mark_invalid();
   Reader numbers(bytes_value_);
   while (numbers.cursor_ != numbers.end_) {
     std::uint64_t number = 0;

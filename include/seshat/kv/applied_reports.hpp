@@ -12,7 +12,7 @@
 // Every node reports the entries that it applies, no matter which node proposed them. So clients
 // also learn of writes that were sent to other nodes, and can wait on any node.
 //
-// Guarantees: once enable_reporting() has returned true, every change that becomes visible later is
+// Guarantees: once try_enable_reporting() has returned true, every change that becomes visible later is
 //             reported, until disable_reporting() is called.
 // Cost:       no reports are collected while reporting is disabled.
 // Threads:    the event loop enables, disables and takes reports. Any thread may read
@@ -44,7 +44,7 @@ class ApplyReportQueue {
  public:
   // ---- The event loop
   // Turns reporting on. Returns false if a batch is already being applied without a report.
-  [[nodiscard]] bool enable_reporting() {
+  [[nodiscard]] bool try_enable_reporting() {
     is_reporting_enabled_ = true;
     return !has_unreported_batch_;
   }
@@ -61,7 +61,7 @@ class ApplyReportQueue {
     has_queued_reports_ = !queued_reports_.empty();
     return taken;
   }
-  // Turns reporting off until the next enable_reporting(), and discards pending reports. A batch
+  // Turns reporting off until the next try_enable_reporting(), and discards pending reports. A batch
   // that is being applied may still publish its report; the next disable_reporting() discards that
   // report.
   void disable_reporting() {
@@ -74,16 +74,16 @@ class ApplyReportQueue {
 
   // ---- Applying
   // Starts the report of a new batch. The order of the atomic accesses ensures that either this
-  // function sees a concurrent enable_reporting(), or enable_reporting() sees that the batch has
+  // function sees a concurrent try_enable_reporting(), or try_enable_reporting() sees that the batch has
   // begun.
   void begin_batch() {
     has_unreported_batch_ = true;
-    is_reporting_batch_ = is_reporting_enabled_;
-    if (is_reporting_batch_) has_unreported_batch_ = false;
+    should_report_batch_ = is_reporting_enabled_;
+    if (should_report_batch_) has_unreported_batch_ = false;
     if (!batch_report_.empty()) batch_report_ = {};  // drop the report of an abandoned batch
   }
   // Returns whether a report is being collected for the current batch.
-  [[nodiscard]] bool is_reporting_batch() const { return is_reporting_batch_; }
+  [[nodiscard]] bool should_report_batch() const { return should_report_batch_; }
   // Returns the report of the batch that is being applied.
   [[nodiscard]] Report& batch_report() { return batch_report_; }
   // Discards the current report, because the batch's changes so far were rolled back.
@@ -92,7 +92,7 @@ class ApplyReportQueue {
   // is the index of its last entry.
   void publish_batch_report(Index last) {
     has_unreported_batch_ = false;
-    if (!is_reporting_batch_ || batch_report_.empty()) return;
+    if (!should_report_batch_ || batch_report_.empty()) return;
     const std::lock_guard lock(mutex_);
     if (queued_reports_.size() < kMaxQueuedReports) {
       queued_reports_.emplace_back(last, std::exchange(batch_report_, {}));
@@ -110,7 +110,7 @@ class ApplyReportQueue {
   std::atomic<bool> is_reporting_enabled_{false};
   std::atomic<bool> has_unreported_batch_{false};  // the current batch's changes are not collected
   // The state of the batch that is being applied.
-  bool is_reporting_batch_ = false;
+  bool should_report_batch_ = false;
   Report batch_report_;
 
   std::atomic<bool> has_queued_reports_{false};
@@ -129,7 +129,7 @@ class ChangedKeys {
   [[nodiscard]] bool all_keys_changed() const { return all_keys_changed_; }
   [[nodiscard]] bool empty() const { return keys_.empty() && !all_keys_changed_; }
 
-  // Records that the log entry `index` has changed `key`. If the recorded keys exceed kMaxBytes,
+  // Records that the log entry `index` has changed `key`. If the recorded keys exceed kMaxTotalKeyBytes,
   // all keys count as changed.
   void add(std::string_view key, Index index) {
     if (all_keys_changed_) return;
@@ -139,7 +139,7 @@ class ChangedKeys {
       return;
     }
     size_bytes_ += key.size() + kPerKeyOverheadBytes;
-    if (size_bytes_ > kMaxBytes) return mark_all_changed();
+    if (size_bytes_ > kMaxTotalKeyBytes) return mark_all_changed();
     keys_.emplace(key, index);
   }
   void mark_all_changed() {
@@ -159,7 +159,7 @@ class ChangedKeys {
 
  private:
   // If the collected keys exceed this size, all keys are reported as changed instead.
-  static constexpr std::size_t kMaxBytes = 8 << 20;
+  static constexpr std::size_t kMaxTotalKeyBytes = 8 << 20;
   static constexpr std::size_t kPerKeyOverheadBytes = 100;  // estimated memory overhead per key
 
   Keys keys_;
@@ -167,12 +167,12 @@ class ChangedKeys {
   bool all_keys_changed_ = false;
 };
 
-using ChangeReports = ApplyReportQueue<ChangedKeys>;
+using ChangedKeyReports = ApplyReportQueue<ChangedKeys>;
 
 // Says how many of the clients that are blocked on a key (BLPOP, XREAD) should retry.
 struct KeyReadiness {
   // The value of `elements` that wakes all blocked clients.
-  static constexpr std::uint64_t kAllWaiters = ~std::uint64_t{0};
+  static constexpr std::uint64_t kWakeAllWaiters = ~std::uint64_t{0};
   std::uint64_t elements = 0;   // how many blocked clients can get an element
   bool is_incremental = false;  // true: `elements` adds to earlier reports; false: it replaces them
   std::uint64_t fill_order = 0;  // the order in which keys gained elements; set by ReadyKeys
@@ -198,15 +198,15 @@ struct ReadyKeys {
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
     return sorted;
   }
-  // Merges `gain` into the report for `key`. A report that wakes all clients (kAllWaiters) is never
+  // Merges `gain` into the report for `key`. A report that wakes all clients (kWakeAllWaiters) is never
   // overwritten: clients blocked on a deleted stream must wake up, whatever the key holds later.
   void add(Key key, const KeyReadiness& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyReadiness& known = at->second;
     if (known.elements == 0) known.fill_order = ++last_fill_order;
-    if (known.elements == KeyReadiness::kAllWaiters) return;
+    if (known.elements == KeyReadiness::kWakeAllWaiters) return;
     const std::uint64_t kept = gain.is_incremental ? known.elements : 0;
-    known.elements = kept + std::min(gain.elements, KeyReadiness::kAllWaiters - kept);
+    known.elements = kept + std::min(gain.elements, KeyReadiness::kWakeAllWaiters - kept);
     known.is_incremental = gain.is_incremental && (is_new || known.is_incremental);
   }
   void add(ReadyKeys&& later) {
@@ -231,14 +231,14 @@ class DatabaseStorageNumbers {
  public:
   DatabaseStorageNumbers() {
     for (std::uint32_t i = 0; i < kMaxDatabases; ++i)
-      numbers_[i] = DatabaseStates::initial_storage_number(i);
+      storage_numbers_[i] = DatabaseStates::initial_storage_number(i);
   }
 
   // ---- Reading
   // Returns the seqlock counter. It is odd while the storage numbers are changing.
   [[nodiscard]] std::uint64_t seqlock_version() const { return seqlock_version_; }
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
-    return numbers_[database];
+    return storage_numbers_[database];
   }
   // Returns whether no storage number has changed since seqlock_version() returned `version`. If
   // none has, all rows read in that time were looked up under the right numbers.
@@ -250,34 +250,34 @@ class DatabaseStorageNumbers {
   // Begins a seqlock write if `next` changes any storage number. Call this function before the
   // batch's rows become visible.
   void begin_renumbering(const DatabaseStates& next) {
-    if (seqlock_version_ % 2 == 0 && have_database_numbers_changed(next)) ++seqlock_version_;
+    if (seqlock_version_ % 2 == 0 && have_storage_numbers_changed(next)) ++seqlock_version_;
   }
   // Stores the new storage numbers, and ends the seqlock write. Call this function once the batch's
   // rows are visible.
-  void publish(const DatabaseStates& databases) {
-    if (seqlock_version_ % 2 == 0 && !have_database_numbers_changed(databases)) return;
+  void finish_renumbering(const DatabaseStates& databases) {
+    if (seqlock_version_ % 2 == 0 && !have_storage_numbers_changed(databases)) return;
     if (seqlock_version_ % 2 == 0) ++seqlock_version_;
-    store_numbers(databases);
+    set_storage_numbers(databases);
     ++seqlock_version_;
   }
 
  private:
-  [[nodiscard]] bool have_database_numbers_changed(const DatabaseStates& databases) const {
+  [[nodiscard]] bool have_storage_numbers_changed(const DatabaseStates& databases) const {
     std::uint32_t changes = 0;
     databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
-      changes |= numbers_[i] ^ state.number;
+      changes |= storage_numbers_[i] ^ state.number;
     });
     return changes != 0;
   }
-  void store_numbers(const DatabaseStates& databases) {
+  void set_storage_numbers(const DatabaseStates& databases) {
     databases.for_each(
-        [&](std::uint32_t i, const DatabaseState& state) { numbers_[i] = state.number; });
+        [&](std::uint32_t i, const DatabaseState& state) { storage_numbers_[i] = state.number; });
   }
 
-  // The seqlock counter for `numbers_`. It is odd while the numbers are changing.
+  // The seqlock counter for `storage_numbers_`. It is odd while the numbers are changing.
   std::atomic<std::uint64_t> seqlock_version_{0};
   // The storage number of each database, by the index that clients pass to SELECT.
-  std::array<std::atomic<std::uint32_t>, kMaxDatabases> numbers_{};
+  std::array<std::atomic<std::uint32_t>, kMaxDatabases> storage_numbers_{};
 };
 
 }  // namespace seshat

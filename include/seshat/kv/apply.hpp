@@ -27,7 +27,7 @@ struct CommandToApply {
   std::uint64_t max_value_size_bytes = 0;
   std::string& reply;
   const Budget* budget = nullptr;  // the limits of the enclosing transaction, if any
-  bool is_awaited = true;          // whether anyone waits for the reply
+  bool is_reply_awaited = true;    // whether anyone waits for the reply
   // The remaining fields are mainly for scripts.
   std::uint64_t max_key_size_bytes = 0;
   resp::Protocol protocol = resp::Protocol::kResp3;
@@ -35,7 +35,7 @@ struct CommandToApply {
   bool has_waited = false;             // this is a retry of a blocking command
   std::uint64_t max_memory_bytes = 0;  // the script's memory limit, as in Operation
   KeyScope scope = {};                 // the keys that the script may use
-  DiskState disk_state = {};           // decides whether the script may add data
+  DiskSpaceState disk_state = {};      // decides whether the script may add data
 };
 
 namespace kv {

@@ -28,57 +28,59 @@ namespace seshat {
 namespace arguments {
 
 inline constexpr std::string_view kSyntaxError = "ERR syntax error";
-inline constexpr std::string_view kNotAnInteger = "ERR value is not an integer or out of range";
-inline constexpr std::string_view kNotAFloat = "ERR value is not a valid float";
-inline constexpr std::string_view kWrongType =
+inline constexpr std::string_view kNotAnIntegerError =
+    "ERR value is not an integer or out of range";
+inline constexpr std::string_view kNotAFloatError = "ERR value is not a valid float";
+inline constexpr std::string_view kWrongTypeError =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
-inline constexpr std::string_view kNotPositive = "ERR value is out of range, must be positive";
+inline constexpr std::string_view kNotPositiveError = "ERR value is out of range, must be positive";
 inline constexpr std::int64_t kMaxInteger = std::numeric_limits<std::int64_t>::max();
 
-inline constexpr std::string_view kValueTooLarge = "ERR value too large";
+inline constexpr std::string_view kValueTooLargeError = "ERR value too large";
 // Redis' default proto-max-bulk-len. Larger values are refused with Redis' own error text.
 inline constexpr std::uint64_t kRedisMaxValueBytes = 512ULL << 20;
 
 // Returns whether a value may have this size. If not, writes an error reply.
-inline bool check_value_size(const WriteCall& call, std::uint64_t size_bytes) {
+inline bool check_value_size_or_reply(const WriteCall& call, std::uint64_t size_bytes) {
   if (size_bytes <= call.max_value_size_bytes) return true;
   call.reply.error(size_bytes > kRedisMaxValueBytes
                        ? "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
-                       : kValueTooLarge);
+                       : kValueTooLargeError);
   return false;
 }
 
 // Writes WRONGTYPE and returns true if `value` is not a string. Null (an absent key) is accepted.
 // The value must come from Keyspace::get_string() or visit_string_values().
-inline bool reply_if_not_string(const StoredValue* value, resp::Writer& reply) {
+inline bool reply_error_if_not_string(const StoredValue* value, resp::Writer& reply) {
   if (value == nullptr || value->type == ValueType::kString) return false;
-  reply.error(kWrongType);
+  reply.error(kWrongTypeError);
   return true;
 }
 
-inline constexpr std::int64_t kMinDatabaseArgument = std::numeric_limits<std::int32_t>::min();
-inline constexpr std::int64_t kMaxDatabaseArgument = std::numeric_limits<std::int32_t>::max();
+inline constexpr std::int64_t kMinParsableDatabaseIndex = std::numeric_limits<std::int32_t>::min();
+inline constexpr std::int64_t kMaxParsableDatabaseIndex = std::numeric_limits<std::int32_t>::max();
 // Parses a database index as Redis does, without checking that the database exists. Returns nullopt
 // if `text` is not a 32-bit integer.
 inline std::optional<std::int64_t> parse_database_index(std::string_view text) {
   const auto database = resp::parse_integer(text);
   const bool fits =
-      database && *database >= kMinDatabaseArgument && *database <= kMaxDatabaseArgument;
+      database && *database >= kMinParsableDatabaseIndex && *database <= kMaxParsableDatabaseIndex;
   return fits ? database : std::nullopt;
 }
 
 // Returns Redis' error text for a `text` that parse_database_index() has refused.
-inline std::string database_index_error(std::string_view text) {
-  if (!resp::parse_integer(text)) return std::string(kNotAnInteger);
-  return "ERR value is out of range, value must between " + std::to_string(kMinDatabaseArgument) +
-         " and " + std::to_string(kMaxDatabaseArgument);
+inline std::string format_database_index_error(std::string_view text) {
+  if (!resp::parse_integer(text)) return std::string(kNotAnIntegerError);
+  return "ERR value is out of range, value must between " +
+         std::to_string(kMinParsableDatabaseIndex) + " and " +
+         std::to_string(kMaxParsableDatabaseIndex);
 }
 
 // Parses an integer. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_integer_or_reply(resp::Writer& reply,
                                                                         std::string_view text) {
   const auto number = resp::parse_integer(text);
-  if (!number) reply.error(kNotAnInteger);
+  if (!number) reply.error(kNotAnIntegerError);
   return number;
 }
 
@@ -146,7 +148,9 @@ struct ElementScanOptions {
   GlobMatcher glob = GlobMatcher();
   bool with_values = true;
 
-  [[nodiscard]] bool matches(std::string_view element) { return glob.matches(pattern, element); }
+  [[nodiscard]] bool matches_pattern(std::string_view element) {
+    return glob.matches(pattern, element);
+  }
 };
 
 [[nodiscard]] inline std::optional<std::uint64_t> parse_scan_cursor(resp::Writer& reply,
@@ -158,7 +162,7 @@ struct ElementScanOptions {
 }
 
 // Returns the error text for an option that a scan command does not accept.
-[[nodiscard]] inline std::string_view scan_option_error(std::string_view option) {
+[[nodiscard]] inline std::string_view invalid_scan_option_error(std::string_view option) {
   return equals_ignoring_case(option, "novalues") ? "ERR NOVALUES option can only be used in HSCAN"
                                                   : kSyntaxError;
 }
@@ -181,7 +185,7 @@ struct ElementScanOptions {
       scan.with_values = false;
       --i;  // NOVALUES takes no argument
     } else {
-      reply.error(scan_option_error(options[i]));
+      reply.error(invalid_scan_option_error(options[i]));
       return false;
     }
   }
@@ -225,7 +229,7 @@ struct KeysAndOptions {
 }
 
 // The arguments of LMPOP and ZMPOP: the keys, the end to pop from, and the COUNT option.
-struct PopArguments {
+struct MultiPopArguments {
   Args keys;
   bool pops_from_front = false;  // true for LEFT or MIN, false for RIGHT or MAX
   std::uint64_t count = 1;
@@ -233,21 +237,19 @@ struct PopArguments {
 
 // Parses the arguments of LMPOP or ZMPOP. `first` and `last` are the keywords for the two ends,
 // such as LEFT and RIGHT. On failure, writes an error reply and returns nullopt.
-[[nodiscard]] inline std::optional<PopArguments> parse_pop_arguments(Args args,
-                                                                     std::string_view first,
-                                                                     std::string_view last,
-                                                                     resp::Writer& reply) {
+[[nodiscard]] inline std::optional<MultiPopArguments> parse_multi_pop_arguments(
+    Args args, std::string_view first, std::string_view last, resp::Writer& reply) {
   const auto count =
       arguments::parse_integer_at_least(reply, args[1], 1, "ERR numkeys should be greater than 0");
   if (!count) return std::nullopt;
   const Args rest = args.subspan(2);
-  const auto refuse = [&reply]() -> std::optional<PopArguments> {
+  const auto refuse = [&reply]() -> std::optional<MultiPopArguments> {
     reply.error(arguments::kSyntaxError);
     return std::nullopt;
   };
   if (static_cast<std::uint64_t>(*count) >= rest.size()) return refuse();
   const auto keys = static_cast<std::size_t>(*count);
-  PopArguments parsed{rest.first(keys), equals_ignoring_case(rest[keys], first)};
+  MultiPopArguments parsed{rest.first(keys), equals_ignoring_case(rest[keys], first)};
   if (!parsed.pops_from_front && !equals_ignoring_case(rest[keys], last)) return refuse();
   const Args options = rest.subspan(keys + 1);
   if (options.empty()) return parsed;

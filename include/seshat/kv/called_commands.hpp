@@ -39,7 +39,7 @@ class ScriptCallRecorder {
   };
 
   explicit ScriptCallRecorder(bool is_monitored, bool tracks_keys = false)
-      : is_monitored_(is_monitored), tracks_keys_(tracks_keys) {}
+      : is_monitored_(is_monitored), is_tracking_keys_(tracks_keys) {}
 
   // Records that a script has called `command`. The name is not copied, so it must point into the
   // command table.
@@ -62,21 +62,21 @@ class ScriptCallRecorder {
   }
 
   // Returns whether the keys that scripts read are recorded, for CLIENT TRACKING.
-  [[nodiscard]] bool tracks_keys() const { return tracks_keys_; }
+  [[nodiscard]] bool is_tracking_keys() const { return is_tracking_keys_; }
   // Records that the script has read `key`, for CLIENT TRACKING. Stops tracking if there are too
   // many keys.
   void record_key_read(std::string_view key) {
-    tracks_keys_ = tracks_keys_ && read_key_lines_.size() < kMaxTrackedKeysBytes;
-    if (!tracks_keys_ || !read_keys_.emplace(key).second) return;
-    read_key_lines_ += '@';
-    for (const char byte : key) append_hex(read_key_lines_, static_cast<unsigned char>(byte), 2);
-    read_key_lines_ += '\n';
+    is_tracking_keys_ = is_tracking_keys_ && tracked_key_lines_.size() < kMaxTrackedKeysBytes;
+    if (!is_tracking_keys_ || !tracked_keys_.emplace(key).second) return;
+    tracked_key_lines_ += '@';
+    for (const char byte : key) append_hex(tracked_key_lines_, static_cast<unsigned char>(byte), 2);
+    tracked_key_lines_ += '\n';
   }
   // Returns the keys that a script has read, according to its `report`. Returns nullopt if keys
   // were not tracked, or if there were too many.
   [[nodiscard]] static std::optional<std::vector<std::string>> read_keys_in_report(
       std::string_view report) {
-    if (!report.starts_with(kTrackedKeysMarker)) return std::nullopt;
+    if (!report.starts_with(kTrackedKeysHeaderLine)) return std::nullopt;
     std::vector<std::string> keys;
     for (const std::string_view line : split(report, "\n")) {
       if (!line.starts_with('@')) continue;
@@ -96,7 +96,7 @@ class ScriptCallRecorder {
   static constexpr std::string_view kCrossSlotMarker = "!slots";
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
   // Records the marker `name`, unless it is already recorded.
-  void record_marker(std::string_view name) {
+  void record_cross_shard_marker(std::string_view name) {
     if (std::ranges::count(call_counts_, name, &CallCount::command) == 0)
       call_counts_.push_back({name, 1});
   }
@@ -104,7 +104,8 @@ class ScriptCallRecorder {
   // Serializes the script's activity as text: the tracked keys, the call counts of each command,
   // and the lines for MONITOR.
   [[nodiscard]] std::string encode_report() const {
-    std::string text = tracks_keys_ ? std::string(kTrackedKeysMarker) + read_key_lines_ : "";
+    std::string text =
+        is_tracking_keys_ ? std::string(kTrackedKeysHeaderLine) + tracked_key_lines_ : "";
     for (const auto& [command, calls, failed] : call_counts_) {
       text.append(command)
           .append(" ")
@@ -134,7 +135,7 @@ class ScriptCallRecorder {
 
  private:
   // The first line of encode_report() if the report lists the keys that were read.
-  static constexpr std::string_view kTrackedKeysMarker = "!keys\n";
+  static constexpr std::string_view kTrackedKeysHeaderLine = "!keys\n";
   static constexpr std::size_t kMaxTrackedKeysBytes = 256 << 10;
   static constexpr std::size_t kMaxMonitorOutputBytes = 64 << 10;
   static constexpr std::size_t kMaxMonitorArguments = 32;
@@ -142,9 +143,9 @@ class ScriptCallRecorder {
 
   // Whether the called commands are reported for MONITOR.
   bool is_monitored_;
-  bool tracks_keys_;
-  std::set<std::string> read_keys_;
-  std::string read_key_lines_;  // the report's lines for the keys in `read_keys_`
+  bool is_tracking_keys_;
+  std::set<std::string> tracked_keys_;
+  std::string tracked_key_lines_;  // the report's lines for the keys in `tracked_keys_`
   std::vector<CallCount> call_counts_;
   std::string monitor_lines_;
 };

@@ -42,14 +42,14 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 
 // ---- What a command's function is given ---------------------------------------------------------
 
-// The value of ReadCall::first_key if no hash slot was precomputed. It matches no argument.
+// The value of ReadCall::first_key_position if no hash slot was precomputed. It matches no argument.
 inline constexpr int kNoKeyPosition = 1 << 30;
 // The minimum work limit, in Lua instructions, for a script that runs as a read. The limit can be
 // high, because reads do not delay writes.
 inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
 // Lets a read fetch the current time lazily, once it finds a key that can expire. The fields are
-// the arguments of ReplicatedStore::read_times(). Only the event loop may use this struct.
+// the arguments of ReplicatedStore::expiry_check_times(). Only the event loop may use this struct.
 struct LazyReadTimes {
   const ReplicatedStore& store;
   GroupId group;
@@ -63,15 +63,16 @@ struct ReadCall {
   Args args;
   Slot slot;  // the slot of the first key
   ReadScratch& scratch;
-  std::variant<ReadTimes, LazyReadTimes> clock;  // the time for expiry checks, or how to fetch it
-  int first_key = 1;  // position in `args` of the key from which `slot` was computed
+  std::variant<ExpiryCheckTimes, LazyReadTimes>
+      clock;                   // the time for expiry checks, or how to fetch it
+  int first_key_position = 1;  // position in `args` of the key from which `slot` was computed
   std::optional<std::uint64_t> key_count = {};  // for DBSIZE; nullopt: read it from `map`
   // The limits on reply size and work. Only commands with many keys or values come near them.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
   // The storage number of `database` (DatabaseState::number). Scans outside
   // transactions and scripts look it up on their own.
-  std::uint32_t database_number = 0;
+  std::uint32_t database_storage_number = 0;
   // The seed for commands that choose elements at random. In a log entry, it is the same on every
   // replica. If it is 0, the command picks its own seed.
   std::uint64_t random_seed = 0;
@@ -84,7 +85,7 @@ struct ReadCall {
   KeyAccessTimes* key_access_times = nullptr;
   // Each database's storage number, for scripts that call SELECT. Null when the read runs in a log
   // entry.
-  const DatabaseStorageNumbers* database_numbers = nullptr;
+  const DatabaseStorageNumbers* database_storage_numbers = nullptr;
   std::string_view permissions = {};            // a script's ACL rules; empty: no restrictions
   std::uint64_t max_memory_bytes = 0;           // a script's memory limit, as in Operation
   bool reads_snapshot = false;                  // `map` is a snapshot that does not change
@@ -98,10 +99,10 @@ struct ReadCall {
   // The work limit for a script, in Lua instructions. It does not apply on a thread that must
   // return quickly (`budget.must_finish_quickly`).
   std::uint64_t max_steps = kMinReadStepLimit;
-  bool is_nested = false;  // the read runs in a transaction or script
+  bool is_in_transaction_or_script = false;  // the read runs in a transaction or script
 
   // Returns the clock values by which this read decides whether a key has expired.
-  [[nodiscard]] ReadTimes times() const;
+  [[nodiscard]] ExpiryCheckTimes times() const;
 
   // Looks up `key`. Returns kFound, kAbsent, or why the answer is unknown. `value.data` points into
   // `scratch`.
@@ -112,7 +113,7 @@ struct ReadCall {
   [[nodiscard]] Lookup get_all(Args keys, Visit visit) const;
   // Converts the result of a lookup to the result of a ReadFunction. kAbsent becomes kFound,
   // because an absent key also gets a reply.
-  [[nodiscard]] static Lookup to_read_result(Lookup lookup) {
+  [[nodiscard]] static Lookup treat_absent_as_found(Lookup lookup) {
     return lookup == Lookup::kAbsent ? Lookup::kFound : lookup;
   }
 };
@@ -131,15 +132,16 @@ struct WriteCall {
   bool has_waited = false;                // this is a retry of a blocking command
   // Whether the calling thread has little time. If so, the command may postpone slow argument
   // checks until its log entry is applied.
-  bool is_urgent = false;
+  bool may_defer_slow_checks = false;
 
   // Returns whether this call only validates the arguments, instead of executing the command.
-  [[nodiscard]] bool is_validating() const { return keys == nullptr; }
+  [[nodiscard]] bool is_validation_only() const { return keys == nullptr; }
   // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded. If a script calls the command, the work is charged
   // even while the arguments are only being validated.
-  [[nodiscard]] bool count_work_from_version(ClusterVersion version, std::uint64_t bytes) const {
-    return entry == nullptr || entry->keys.count_work_from_version(version, bytes);
+  [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
+                                                   std::uint64_t bytes) const {
+    return entry == nullptr || entry->keys.try_charge_work_since_version(version, bytes);
   }
   // Returns whether a blocked client must skip `key`, because the key now holds a type other than
   // `type`. As in Redis, the client keeps waiting instead of getting WRONGTYPE.
@@ -183,7 +185,7 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
   const bool in_seconds = time.kind == Kind::kSeconds || time.kind == Kind::kAtSeconds;
   const bool from_now = time.kind == Kind::kSeconds || time.kind == Kind::kMilliseconds;
   const std::int64_t base_ms =
-      from_now && !call.is_validating() ? static_cast<std::int64_t>(call.keys->now_ms()) : 0;
+      from_now && !call.is_validation_only() ? static_cast<std::int64_t>(call.keys->now_ms()) : 0;
   std::int64_t at_ms = 0;
   if (__builtin_mul_overflow(*given, in_seconds ? 1000 : 1, &at_ms) ||
       __builtin_add_overflow(at_ms, base_ms, &at_ms)) {
@@ -215,7 +217,7 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
-inline constexpr std::size_t kMaxChannelBytes = 16'384;
+inline constexpr std::size_t kMaxChannelNameBytes = 16'384;
 inline constexpr std::string_view kChannelTooLargeError =
     "ERR channel too large: a name or pattern may have at most 16384 bytes";
 
@@ -224,7 +226,7 @@ inline constexpr std::string_view kDiskFullError =
     "delete keys, or free some space there";
 // The prefix of the error for a stopped script. One of the next three constants follows it as the
 // reason.
-inline constexpr std::string_view kScriptStoppedPrefix =
+inline constexpr std::string_view kScriptStoppedErrorPrefix =
     "ERR the script was stopped, and nothing was changed: ";
 inline constexpr std::string_view kStepLimitReason =
     "it needs more steps than limits.max_steps_per_write allows";
@@ -239,20 +241,20 @@ using LocalFunction = void (*)(const LocalCall& call);
 // Executes a read command: appends the reply and returns kFound. If it returns anything else, it
 // has appended nothing.
 using ReadFunction = Lookup (*)(const ReadCall& call, resp::Writer& reply);
-// Executes a write command, and appends the reply. If `call.is_validating()`, it appends only
+// Executes a write command, and appends the reply. If `call.is_validation_only()`, it appends only
 // errors.
 using WriteFunction = void (*)(WriteCall& call);
 // Calls the read function `kFunction` with extra constant arguments, so that several commands can
 // share one function.
 template <auto kFunction, auto... kConstants>
-Lookup read_with_constants(const ReadCall& call, resp::Writer& reply) {
+Lookup bound_read_handler(const ReadCall& call, resp::Writer& reply) {
   return kFunction(call, reply, kConstants...);
 }
 
 // Calls the write function `kFunction` with extra constant arguments. For example, LPUSH is
-// &write_with_constants<push, ListEnd::kLeft, IfKeyMissing::kCreate>.
+// &bound_write_handler<push, ListEnd::kLeft, MissingKeyPolicy::kCreate>.
 template <auto kFunction, auto... kConstants>
-void write_with_constants(WriteCall& call) {
+void bound_write_handler(WriteCall& call) {
   kFunction(call, kConstants...);
 }
 
@@ -260,9 +262,9 @@ void write_with_constants(WriteCall& call) {
 // The command's own function never waits. It replies null if it finds nothing, and the server
 // repeats the request when one of its keys gains an element (server/blocked_clients.hpp). In MULTI
 // and scripts, null is the final reply.
-using WaitFunction = std::optional<std::uint64_t> (*)(Args args);
+using BlockTimeoutFunction = std::optional<std::uint64_t> (*)(Args args);
 // Returns whether a write command only reads when it has these arguments.
-using OnlyReadsFunction = bool (*)(Args args);
+using IsReadOnlyFunction = bool (*)(Args args);
 // Returns the consumer group of a request. Requests of different groups do not compete for
 // elements.
 using ConsumerGroupFunction = std::string_view (*)(Args args);
@@ -352,7 +354,7 @@ enum class ReplyMergePolicy : std::uint8_t {
 
 // How a command's RESP2 reply differs from its RESP3 reply, beyond the standard type conversions.
 enum class Resp2Conversion : std::uint8_t {
-  kUsual,
+  kStandard,
   kFlatPairs,         // an array of pairs becomes a flat array
   kPairsByKey,        // a map becomes an array of pairs; each null becomes a null array
   kNullArrays,        // each null becomes a null array
@@ -377,7 +379,7 @@ struct KeyPositions {
   int store_at = 0;
 
   // Returns the distance between the keys that follow the `numkeys` argument.
-  [[nodiscard]] std::size_t numkeys_step() const {
+  [[nodiscard]] std::size_t key_step_after_numkeys() const {
     return first == 0 && step > 1 ? static_cast<std::size_t>(step) : 1;
   }
 };
@@ -435,18 +437,18 @@ struct Command {
   // The type of log entry that the command uses when it is called without options in database 0.
   OperationType plain_operation = OperationType::kCommand;
   std::span<const Command> subcommands = {};
-  WaitFunction block_timeout = nullptr;               // null if the command never blocks
+  BlockTimeoutFunction block_timeout = nullptr;       // null if the command never blocks
   ConsumerGroupFunction consumer_group_of = nullptr;  // returns the consumer group of an XREADGROUP
   // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
-  OnlyReadsFunction is_read_only_request = nullptr;
+  IsReadOnlyFunction is_read_only_request = nullptr;
   // How the command's RESP3 reply is converted for RESP2 clients.
-  Resp2Conversion resp2 = Resp2Conversion::kUsual;
+  Resp2Conversion resp2_conversion = Resp2Conversion::kStandard;
   AccessScope access_scope = AccessScope::kKeys;
   // How the replies are combined if several shards execute the command.
-  ReplyMergePolicy merge = ReplyMergePolicy::kAllSucceeded;
+  ReplyMergePolicy reply_merge_policy = ReplyMergePolicy::kAllSucceeded;
   // The cluster version that introduced the command. In an older cluster, clients get an error, and
   // scripts in log entries do not see the command.
-  ClusterVersion first_version = ClusterVersion::k1_0;
+  ClusterVersion min_cluster_version = ClusterVersion::k1_0;
   std::string_view short_name = strip_parent_command(name);  // "get" for "config|get"
 
   [[nodiscard]] constexpr bool has_flag(CommandFlag flag) const { return (flags & flag) != 0; }
@@ -466,14 +468,14 @@ struct Command {
 // Returns the error for a command that is newer than the cluster's version.
 [[nodiscard]] inline std::string command_too_new_error(const Command& command) {
   return "ERR '" + std::string(command.name) + "' needs the cluster version " +
-         version_text(command.first_version) +
+         cluster_version_to_string(command.min_cluster_version) +
          ": upgrade all nodes, and check that none has cluster.auto_upgrade = false";
 }
 
 // Returns `commands` with `group` filled in for each command that has no group yet.
 template <std::size_t kCount>
-consteval std::array<Command, kCount> with_default_group(std::string_view group,
-                                                         std::array<Command, kCount> commands) {
+consteval std::array<Command, kCount> with_default_docs_group(
+    std::string_view group, std::array<Command, kCount> commands) {
   for (Command& command : commands) {
     if (command.group.empty()) command.group = group;
   }
@@ -492,7 +494,8 @@ using CommandTable = std::span<const Command>;
 
 // Finds a command or subcommand by its full name, such as "get" or "client|list". Returns nullptr
 // if the name is unknown.
-[[nodiscard]] inline const Command* find_by_full_name(CommandTable table, std::string_view name) {
+[[nodiscard]] inline const Command* find_command_by_full_name(CommandTable table,
+                                                              std::string_view name) {
   const std::size_t bar = name.find('|');
   const Command* command = find_command(table, name.substr(0, bar));
   if (command == nullptr || bar == std::string_view::npos) return command;
@@ -515,7 +518,7 @@ class CommandIndex {
   CommandIndex(const CommandIndex&) = delete;
   CommandIndex& operator=(const CommandIndex&) = delete;
 
-  [[nodiscard]] CommandTable all() const { return commands_; }
+  [[nodiscard]] CommandTable all_commands() const { return commands_; }
   // Returns the command or subcommand that a request names, or nullptr if there is none.
   [[nodiscard]] const Command* find(Args args) const {
     return args.empty() ? nullptr : resolve_subcommand(find(args[0]), args);
@@ -617,7 +620,9 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
   for (const CommandTable table : tables) {
     commands_.insert(commands_.end(), table.begin(), table.end());
   }
-  const auto is_newer = [&](const Command& command) { return command.first_version > version; };
+  const auto is_newer = [&](const Command& command) {
+    return command.min_cluster_version > version;
+  };
   std::erase_if(commands_, is_newer);
   for (Command& command : commands_) {
     if (!command.is_allowed_in_transaction(version)) command.flags |= kNoMulti;
@@ -639,7 +644,7 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
 
 // Returns the positions [first, end) of the keys of XREAD or XREADGROUP. The range is empty if an
 // odd number of arguments follows STREAMS.
-inline std::pair<std::size_t, std::size_t> stream_key_range(Args args) {
+inline std::pair<std::size_t, std::size_t> xread_key_positions(Args args) {
   for (std::size_t at = 1; at < args.size(); ++at) {
     if (equals_ignoring_case(args[at], "streams")) {
       const std::size_t left = args.size() - at - 1;
@@ -654,20 +659,22 @@ inline std::pair<std::size_t, std::size_t> stream_key_range(Args args) {
 
 // Returns the positions [first, end) of the keys that follow numkeys or STREAMS. The range is empty
 // if numkeys is invalid; the command will then reply with an error.
-inline std::pair<std::size_t, std::size_t> movable_key_range(const KeyPositions& keys, Args args) {
-  if (keys.streams_at != 0) return stream_key_range(args);
+inline std::pair<std::size_t, std::size_t> movable_key_positions(const KeyPositions& keys,
+                                                                 Args args) {
+  if (keys.streams_at != 0) return xread_key_positions(args);
   const auto at = static_cast<std::size_t>(keys.numkeys_at);
   if (at == 0 || at >= args.size()) return {0, 0};
   const auto count = resp::parse_integer(args[at]);
   const std::size_t left = args.size() - at - 1;
-  if (!count || *count < 1 || static_cast<std::uint64_t>(*count) > left / keys.numkeys_step())
+  if (!count || *count < 1 ||
+      static_cast<std::uint64_t>(*count) > left / keys.key_step_after_numkeys())
     return {0, 0};
-  return {at + 1, at + 1 + static_cast<std::size_t>(*count) * keys.numkeys_step()};
+  return {at + 1, at + 1 + static_cast<std::size_t>(*count) * keys.key_step_after_numkeys()};
 }
 
 // Returns the position of the key in which SORT or GEORADIUS stores its result, or 0 if there is
 // none.
-inline std::size_t store_key_position(const KeyPositions& keys, Args args) {
+inline std::size_t store_option_key_position(const KeyPositions& keys, Args args) {
   if (keys.store_at == 0) return 0;
   const auto is = [&](std::size_t at, std::string_view name) {
     return equals_ignoring_case(args[at], name);
@@ -687,9 +694,10 @@ inline std::size_t store_key_position(const KeyPositions& keys, Args args) {
 
 inline bool is_key_argument(const Command& command, std::size_t index, Args args) {
   const KeyPositions& keys = command.keys;
-  if (keys.store_at != 0 && index != 0 && index == store_key_position(keys, args)) return true;
-  const auto [first, end] = movable_key_range(keys, args);
-  if (index >= first && index < end) return (index - first) % keys.numkeys_step() == 0;
+  if (keys.store_at != 0 && index != 0 && index == store_option_key_position(keys, args))
+    return true;
+  const auto [first, end] = movable_key_positions(keys, args);
+  if (index >= first && index < end) return (index - first) % keys.key_step_after_numkeys() == 0;
   const auto at = static_cast<std::int64_t>(index);
   const auto size = static_cast<std::int64_t>(args.size());
   const std::int64_t last = keys.last < 0 ? size + keys.last : keys.last;
@@ -701,8 +709,8 @@ template <class Visit>
 void for_each_key_position(const Command& command, Args args, Visit visit) {
   const KeyPositions& keys = command.keys;
   if (keys.numkeys_at != 0 || keys.streams_at != 0) {
-    const auto [first, end] = movable_key_range(keys, args);
-    for (std::size_t i = first; i < end; i += keys.numkeys_step()) visit(i);
+    const auto [first, end] = movable_key_positions(keys, args);
+    for (std::size_t i = first; i < end; i += keys.key_step_after_numkeys()) visit(i);
   }
   if (keys.first == 0) return;
   const auto size = static_cast<std::int64_t>(args.size());
@@ -711,15 +719,15 @@ void for_each_key_position(const Command& command, Args args, Visit visit) {
     visit(static_cast<std::size_t>(i));
   }
   if (keys.store_at == 0) return;  // fast path: most commands have no STORE option
-  if (const std::size_t stored = store_key_position(keys, args); stored != 0) visit(stored);
+  if (const std::size_t stored = store_option_key_position(keys, args); stored != 0) visit(stored);
 }
 
 inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
-  const auto first = static_cast<std::size_t>(first_key);
+  const auto first = static_cast<std::size_t>(first_key_position);
   const bool knows_slot =
       first < args.size() && key.data() == args[first].data() && key.size() == args[first].size();
-  const Lookup lookup =
-      read_value(map, database_number, knows_slot ? slot : slot_of(key), key, scratch, value);
+  const Lookup lookup = read_value(map, database_storage_number, knows_slot ? slot : slot_of(key),
+                                   key, scratch, value);
   const bool may_be_expired = lookup == Lookup::kFound && has_expiry(value);
   const Lookup found = may_be_expired ? check_expiry(value, times()) : lookup;
   scratch.hits += found == Lookup::kFound ? 1 : 0;
@@ -736,13 +744,13 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
     if (lookup == Lookup::kFound || lookup == Lookup::kAbsent) {
       (void)visit(lookup == Lookup::kFound ? &value : nullptr);
     }
-    return to_read_result(lookup);
+    return treat_absent_as_found(lookup);
   }
   std::vector<std::string> rows(keys.size());
   for (std::size_t i = 0; i < keys.size(); ++i) {
-    build_value_row_key(database_number, slot_of(keys[i]), keys[i], rows[i]);
+    build_value_row_key(database_storage_number, slot_of(keys[i]), keys[i], rows[i]);
   }
-  std::optional<ReadTimes> now;
+  std::optional<ExpiryCheckTimes> now;
   Lookup problem = Lookup::kFound;
   const Lookup lookup = map.get_many(rows, [&](Lookup found, std::string_view record) {
     if (found == Lookup::kFound) {
@@ -755,7 +763,7 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
     scratch.hits += found == Lookup::kFound ? 1 : 0;
     scratch.misses += found == Lookup::kAbsent ? 1 : 0;
     if (found == Lookup::kFound) scratch.read_bytes += value.data.size();
-    if (scratch.read_bytes > budget.work_units) {
+    if (scratch.read_bytes > budget.max_work_units) {
       scratch.is_budget_exceeded = true;
       return false;
     }
@@ -768,10 +776,10 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
   return lookup == Lookup::kFound ? problem : lookup;
 }
 
-inline ReadTimes ReadCall::times() const {
+inline ExpiryCheckTimes ReadCall::times() const {
   const auto* of = std::get_if<LazyReadTimes>(&clock);
-  if (of == nullptr) return std::get<ReadTimes>(clock);
-  ReadTimes times = of->store.read_times(of->group, of->read_only);
+  if (of == nullptr) return std::get<ExpiryCheckTimes>(clock);
+  ExpiryCheckTimes times = of->store.expiry_check_times(of->group, of->read_only);
   times.is_applied_time_fresh = of->is_fresh;
   return times;
 }

@@ -63,10 +63,10 @@ inline std::vector<std::string> routing_policy_tips(const Command& command) {
   const bool is_for_all = reach == AccessScope::kDatabase || reach == AccessScope::kStoredScripts ||
                           reach == AccessScope::kEverything;
   if (!is_for_all && reach != AccessScope::kEachKey) return {};
-  const std::string split = command.merge == ReplyMergePolicy::kCursor ? "special"
-                            : is_for_all                               ? "all_shards"
-                                                                       : "multi_shard";
-  const std::string merge(kResponsePolicies[static_cast<std::size_t>(command.merge)]);
+  const std::string split = command.reply_merge_policy == ReplyMergePolicy::kCursor ? "special"
+                            : is_for_all                                            ? "all_shards"
+                                                                                    : "multi_shard";
+  const std::string merge(kResponsePolicies[static_cast<std::size_t>(command.reply_merge_policy)]);
   if (merge.empty()) return {"request_policy:" + split};
   return {"request_policy:" + split, "response_policy:" + merge};
 }
@@ -115,7 +115,7 @@ inline void write_numkeys_key_spec(const KeyPositions& keys, resp::Writer& reply
   begin_key_spec(keys.first == 0 ? keys.access : "RO access", keys.numkeys_at, "keynum", reply);
   reply.field("keynumidx", 0);
   reply.field("firstkey", 1);
-  reply.field("keystep", keys.numkeys_step());
+  reply.field("keystep", keys.key_step_after_numkeys());
 }
 
 // Writes the specification of stream keys: the first half of the arguments after STREAMS.
@@ -125,8 +125,8 @@ inline void write_streams_key_spec(const KeyPositions& keys, resp::Writer& reply
 }
 
 // Writes the specification of the key that follows STORE or STOREDIST.
-inline void write_store_key_spec(const KeyPositions& keys, std::string_view keyword,
-                                 resp::Writer& reply) {
+inline void write_store_option_key_spec(const KeyPositions& keys, std::string_view keyword,
+                                        resp::Writer& reply) {
   begin_key_spec("OW update", keys.store_at, "range", reply, keyword);
   end_range_key_spec(0, 1, 0, reply);
 }
@@ -149,14 +149,14 @@ inline void write_key_specs(const Command& command, resp::Writer& reply) {
   begin_key_spec(keys.access, keys.first, "range", reply);
   end_range_key_spec(keys.last < 0 ? keys.last : keys.last - keys.first, keys.step, 0, reply);
   if (keys.numkeys_at != 0) write_numkeys_key_spec(keys, reply);
-  if (stores) write_store_key_spec(keys, "STORE", reply);
-  if (stores_distances) write_store_key_spec(keys, "STOREDIST", reply);
+  if (stores) write_store_option_key_spec(keys, "STORE", reply);
+  if (stores_distances) write_store_option_key_spec(keys, "STOREDIST", reply);
 }
 
 }  // namespace detail
 
 // Writes the ten-element array that describes one command: https://redis.io/commands/command/
-inline void describe_command(const Command& command, resp::Writer& reply) {
+inline void write_command_info(const Command& command, resp::Writer& reply) {
   reply.array(10);
   reply.bulk(command.name);
   reply.integer(command.arity);
@@ -169,15 +169,15 @@ inline void describe_command(const Command& command, resp::Writer& reply) {
   detail::write_key_specs(command, reply);
   if (command.subcommands.empty()) return reply.set(0);
   reply.array(command.subcommands.size());
-  for (const Command& subcommand : command.subcommands) describe_command(subcommand, reply);
+  for (const Command& subcommand : command.subcommands) write_command_info(subcommand, reply);
 }
 
 // ---- COMMAND and its subcommands ----------------------------------------------------------------
 
 // Implements COMMAND without a subcommand: describes every command.
-inline void describe_all_commands(CommandTable commands, Args /*request*/, resp::Writer& reply) {
+inline void write_all_command_info(CommandTable commands, Args /*request*/, resp::Writer& reply) {
   reply.array(commands.size());
-  for (const Command& command : commands) describe_command(command, reply);
+  for (const Command& command : commands) write_command_info(command, reply);
 }
 
 // Implements COMMAND COUNT.
@@ -188,14 +188,14 @@ inline void count(CommandTable commands, Args /*request*/, resp::Writer& reply) 
 // Implements COMMAND INFO.
 inline void info(CommandTable commands, Args request, resp::Writer& reply) {
   const Args names = request.subspan(2);
-  if (names.empty()) return describe_all_commands(commands, request, reply);
+  if (names.empty()) return write_all_command_info(commands, request, reply);
   reply.array(names.size());
   for (const std::string_view name : names) {
-    const Command* command = find_by_full_name(commands, name);
+    const Command* command = find_command_by_full_name(commands, name);
     if (command == nullptr) {
       reply.null();
     } else {
-      describe_command(*command, reply);
+      write_command_info(*command, reply);
     }
   }
 }

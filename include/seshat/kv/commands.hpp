@@ -23,7 +23,7 @@ namespace seshat::kv {
 template <class = void>
 [[nodiscard]] const CommandIndex& index();
 
-inline CommandTable commands() { return index().all(); }
+inline CommandTable commands() { return index().all_commands(); }
 // Returns the command that `args` names, or null if there is none.
 inline const Command* find(Args args) { return index().find(args); }
 
@@ -55,29 +55,29 @@ inline const Command* find(Args args) { return index().find(args); }
 
 template <class>
 const seshat::CommandIndex& seshat::kv::index() {
-  static const CommandIndex kIndex({bit_commands::kTable,
-                                    hyperloglog_commands::kTable,
-                                    string_commands::kTable,
-                                    blocking_commands::kTable,
-                                    geo_commands::kTable,
-                                    hash_commands::kTable,
-                                    hash_commands::kExpiryTable,
-                                    import_commands::kTable,
-                                    stream_group_commands::kDeletionTable,
-                                    key_commands::kTable,
-                                    key_commands::kDumpTable,
-                                    key_commands::kScanTable,
-                                    list_commands::kTable,
-                                    set_commands::kTable,
-                                    sort_commands::kTable,
-                                    sorted_set_commands::kSetOperationTable,
-                                    sorted_set_commands::kTable,
-                                    stream_commands::kTable,
-                                    stream_group_commands::kTable,
-                                    stream_group_commands::kStreamInfoTable,
-                                    function_commands::kTable,
-                                    script_commands::kTable});
-  return kIndex;
+  static const CommandIndex kCommandIndex({bit_commands::kTable,
+                                           hyperloglog_commands::kTable,
+                                           string_commands::kTable,
+                                           blocking_commands::kTable,
+                                           geo_commands::kTable,
+                                           hash_commands::kTable,
+                                           hash_commands::kExpiryTable,
+                                           import_commands::kTable,
+                                           stream_group_commands::kEntryDeletionCommands,
+                                           key_commands::kTable,
+                                           key_commands::kDumpRestoreCommands,
+                                           key_commands::kScanTable,
+                                           list_commands::kTable,
+                                           set_commands::kTable,
+                                           sort_commands::kTable,
+                                           sorted_set_commands::kSetOperationCommands,
+                                           sorted_set_commands::kTable,
+                                           stream_commands::kTable,
+                                           stream_group_commands::kTable,
+                                           stream_group_commands::kStreamInfoCommands,
+                                           function_commands::kTable,
+                                           script_commands::kTable});
+  return kCommandIndex;
 }
 #endif
 

@@ -52,49 +52,51 @@ using collections::StreamId;
 
 // Adds one part of a backed-up stream, such as an entry or a consumer group, to `stream`. Returns
 // false if the part is damaged or inconsistent with the earlier parts.
-[[nodiscard]] bool restore_part(Stream& stream, std::string_view part, std::uint64_t now_ms);
+[[nodiscard]] bool restore_backup_part(Stream& stream, std::string_view part, std::uint64_t now_ms);
 
 using backup::StreamPart;
 
 // Encodes one stream entry for a backup.
 inline std::string encode_entry(const StreamId& id, std::string_view value) {
-  const std::string text = text_of(id);
-  StreamPart part = backup::stream_entry_part(text);
+  const std::string text = format_stream_id(id);
+  StreamPart part = backup::make_stream_entry_part(text);
   collections::StreamEntryFields fields(value);
-  for (std::size_t i = 0; i < fields.count(); ++i) part.push_back(fields.next());
+  for (std::size_t i = 0; i < fields.field_and_value_count(); ++i) part.push_back(fields.next());
   return serialize_stream_part(part);
 }
 
 // Encodes the stream's metadata for a backup: its last id, entries added, and highest deleted id.
 inline std::string encode_metadata(Stream& stream) {
   const Stream::Metadata& head = stream.metadata();
-  return serialize_stream_part(backup::stream_metadata_part(
-      text_of(head.last_id), std::to_string(head.entries_added), text_of(head.max_deleted_id)));
+  return serialize_stream_part(backup::make_stream_metadata_part(
+      format_stream_id(head.last_id), std::to_string(head.entries_added),
+      format_stream_id(head.max_deleted_id)));
 }
 
 // Encodes the consumer group `name` for a backup.
 inline std::string encode_consumer_group(Stream& stream, std::string_view name) {
   const ConsumerGroup group(stream, name);
   const auto& read = group.entries_read();
-  return serialize_stream_part(backup::stream_group_part(name, text_of(group.last_delivered_id()),
-                                                         read ? std::to_string(*read) : "-1"));
+  return serialize_stream_part(backup::make_consumer_group_part(
+      name, format_stream_id(group.last_delivered_id()), read ? std::to_string(*read) : "-1"));
 }
 
 // Encodes a consumer or a pending entry of `group` for a backup. Returns an empty string if
 // `element` is neither.
-inline std::string encode_group_element(ConsumerGroup& group, const collections::Element& element) {
+inline std::string encode_consumer_or_pel_entry(ConsumerGroup& group,
+                                                const collections::Element& element) {
   std::optional<std::string> part;
-  ConsumerGroup::decode_element(
+  ConsumerGroup::decode_consumer_or_pending(
       element,
       [&](std::string_view name, const collections::Consumer& consumer) {
-        part = serialize_stream_part(
-            backup::stream_consumer_part(group.name(), name, std::to_string(consumer.seen_ms),
-                                         std::to_string(consumer.active_ms)));
+        part = serialize_stream_part(backup::make_stream_consumer_part(
+            group.name(), name, std::to_string(consumer.seen_at_ms),
+            std::to_string(consumer.active_at_ms)));
       },
       [&](const StreamId& id, const collections::PendingEntry& entry) {
-        part = serialize_stream_part(backup::stream_pending_entry_part(
-            group.name(), group.consumer_name(entry.consumer), text_of(id),
-            std::to_string(entry.delivered_ms), std::to_string(entry.delivery_count)));
+        part = serialize_stream_part(backup::make_pending_entry_part(
+            group.name(), group.consumer_name(entry.consumer), format_stream_id(id),
+            std::to_string(entry.delivered_at_ms), std::to_string(entry.delivery_count)));
       });
   return part.value_or(std::string());
 }
@@ -103,7 +105,8 @@ inline std::string encode_group_element(ConsumerGroup& group, const collections:
 // visit(part) for each part from `position` on, until visit() returns false. Returns the position
 // at which to continue, or 0 after the last part.
 template <class Visit>
-[[nodiscard]] std::uint64_t visit_parts(Stream& stream, std::uint64_t position, Visit visit) {
+[[nodiscard]] std::uint64_t visit_backup_parts(Stream& stream, std::uint64_t position,
+                                               Visit visit) {
   bool wants_more = true;
   const std::uint64_t length = stream.length();
   if (position < length) {
@@ -116,25 +119,26 @@ template <class Visit>
   }
   if (position == length) {
     ++position;
-    if (length == 0) wants_more = visit(serialize_stream_part(backup::empty_stream_part()));
+    if (length == 0)
+      wants_more = visit(serialize_stream_part(backup::make_part_for_empty_stream()));
     wants_more = visit(encode_metadata(stream)) && wants_more;
     if (!wants_more) return position;
   }
   std::map<std::uint32_t, ConsumerGroup> groups;
-  visit_groups(stream, [&](std::string_view name) {
+  visit_consumer_group_names(stream, [&](std::string_view name) {
     ConsumerGroup group(stream, name);
-    groups.emplace(group.number(), group);
+    groups.emplace(group.group_number(), group);
     return true;
   });
   const std::uint64_t first = position - length - 1;
-  stream.visit_group_elements(first, [&](const collections::Element& element) {
+  stream.visit_consumer_group_records(first, [&](const collections::Element& element) {
     ++position;
     std::string part;
-    if (element.key.starts_with(Stream::kGroupKeyPrefix)) {
+    if (element.key.starts_with(Stream::kConsumerGroupKeyPrefix)) {
       part = encode_consumer_group(stream, element.key.substr(1));
     } else if (const auto group = groups.find(ConsumerGroup::group_number_from_key(element.key));
                group != groups.end()) {
-      part = encode_group_element(group->second, element);
+      part = encode_consumer_or_pel_entry(group->second, element);
     }
     return wants_more = part.empty() || visit(part);
   });
@@ -179,11 +183,12 @@ inline bool restore_pending_entry(Stream& stream, const StreamPart& part, std::u
   const auto known = group.find_consumer(part[2]);
   const std::uint32_t consumer =
       known ? known->number : group.add_or_touch_consumer(part[2], now_ms);
-  group.put_pending(*id, {consumer, *delivered_ms, *deliveries}, group.find_pending(*id));
+  group.put_pending_entry(*id, {consumer, *delivered_ms, *deliveries},
+                          group.find_pending_entry(*id));
   return true;
 }
 
-inline bool restore_part(Stream& stream, std::string_view bytes, std::uint64_t now_ms) {
+inline bool restore_backup_part(Stream& stream, std::string_view bytes, std::uint64_t now_ms) {
   const auto part = backup::parse_stream_part(bytes);
   if (!part) return false;
   if (part->front() == "XADD") return restore_entry(stream, *part);
@@ -219,7 +224,7 @@ inline constexpr std::size_t kFooterBytes = 10;
 }  // namespace dump_payloads
 
 // Returns the backup type that corresponds to the value type, or nullopt if there is none.
-[[nodiscard]] inline std::optional<backup::RecordType> backup_type_of(ValueType type) {
+[[nodiscard]] inline std::optional<backup::RecordType> backup_record_type_of(ValueType type) {
   switch (type) {
     case ValueType::kString:
     case ValueType::kPagedString:
@@ -252,7 +257,7 @@ inline constexpr std::size_t kFooterBytes = 10;
                                                              const collections::Element& field) {
   return {.name = field.key,
           .value = field.value,
-          .expires_at_ms = hash.field_expiry_ms(field.key).value_or(0)};
+          .expires_at_ms = hash.field_expires_at_ms(field.key).value_or(0)};
 }
 
 // ---- Payloads -----------------------------------------------------------------------------------
@@ -284,16 +289,16 @@ class PayloadReader {
  public:
   PayloadReader(std::string_view value, std::uint64_t max_value_size_bytes)
       : input_(backup::RdbInput::make_memory_reader(value),
-               std::max<std::uint64_t>(max_value_size_bytes, max_packed_string_bytes(value))) {}
+               std::max<std::uint64_t>(max_value_size_bytes, max_listpack_bytes(value))) {}
   [[nodiscard]] backup::RdbInput& operator*() { return input_; }
   [[nodiscard]] backup::RdbInput* operator->() { return &input_; }
 
  private:
   // Returns the size up to which a listpack or other packed string in `value` is always accepted.
-  [[nodiscard]] static std::uint64_t max_packed_string_bytes(std::string_view value) {
+  [[nodiscard]] static std::uint64_t max_listpack_bytes(std::string_view value) {
     constexpr std::uint64_t kDefaultLimitBytes = 1 << 20;
     const bool is_stream =
-        !value.empty() && backup::is_rdb_stream(static_cast<std::uint8_t>(value.front()));
+        !value.empty() && backup::is_rdb_stream_type(static_cast<std::uint8_t>(value.front()));
     return is_stream ? std::max<std::uint64_t>(value.size(), kDefaultLimitBytes)
                      : kDefaultLimitBytes;
   }
@@ -339,9 +344,10 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
 // limit, it gives up and lets the payload pass. The second is charged to the log entry.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
-  if (call.entry == nullptr) return call.is_urgent ? kMaxEventLoopWorkUnits : Budget::kUnlimited;
+  if (call.entry == nullptr)
+    return call.may_defer_slow_checks ? kMaxEventLoopWorkUnits : Budget::kUnlimited;
   if (call.entry->keys.cluster_version() < ClusterVersion::k1_1) return Budget::kUnlimited;
-  return call.is_validating() ? 0 : call.keys->rows().remaining_work_units();
+  return call.is_validation_only() ? 0 : call.keys->rows().remaining_work_units();
 }
 
 }  // namespace dump_payloads
@@ -354,13 +360,13 @@ template <ValueType kType>
 void dump_elements(const ReadCall& call, CollectionReader& in, std::string& payload) {
   auto* contents = in.open<kType>(call.args[1]);
   if (contents == nullptr) return;
-  Collection& collection = collection_calls_detail::collection_of(*contents);
-  const backup::RecordType type = *backup_type_of(kType);
+  Collection& collection = collection_calls_detail::underlying_collection(*contents);
+  const backup::RecordType type = *backup_record_type_of(kType);
   payload.assign(1, backup::rdb_type_byte(type));
   backup::append_rdb_length(collection.size(), payload);
   collection.visit(0, collection.size(), Direction::kForward, [&](const Element& element) {
     backup::append_rdb_element(type, to_backup_element(kType, element), payload);
-    return payload.size() <= call.budget.memory_bytes;
+    return payload.size() <= call.budget.max_memory_bytes;
   });
 }
 
@@ -373,7 +379,7 @@ inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& p
   backup::append_rdb_collection_header(type, hash->size(), payload);
   hash->visit(0, hash->size(), Direction::kForward, [&](const Element& field) {
     backup::append_rdb_element(type, field_to_backup_element(*hash, field), payload);
-    return payload.size() <= call.budget.memory_bytes;
+    return payload.size() <= call.budget.max_memory_bytes;
   });
 }
 
@@ -381,15 +387,15 @@ inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& p
 inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string& payload) {
   collections::Stream* stream = in.open<ValueType::kStream>(call.args[1]);
   if (stream == nullptr) return true;
-  payload.assign(1, static_cast<char>(backup::kStreamOfRedis7));
-  backup::RdbStreamWriter writer(backup::kStreamOfRedis7, stream->length(),
-                                 call.times().latest_ms(), payload);
+  payload.assign(1, static_cast<char>(backup::kRdbTypeStreamRedis7));
+  backup::RdbStreamWriter writer(backup::kRdbTypeStreamRedis7, stream->length(),
+                                 call.times().latest_time_ms(), payload);
   bool is_valid = true;
-  (void)stream_parts::visit_parts(*stream, 0, [&](std::string_view part) {
+  (void)stream_parts::visit_backup_parts(*stream, 0, [&](std::string_view part) {
     is_valid = writer.add(part, payload);
-    return is_valid && payload.size() <= call.budget.memory_bytes;
+    return is_valid && payload.size() <= call.budget.max_memory_bytes;
   });
-  return payload.size() > call.budget.memory_bytes || (is_valid && writer.finish(payload));
+  return payload.size() > call.budget.max_memory_bytes || (is_valid && writer.finish(payload));
 }
 
 inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
@@ -473,14 +479,15 @@ inline std::optional<RestoreOptions> parse_restore_options(const WriteCall& call
 // Adds the next batch of `elements` to a hash, list or set. Returns false after the last batch.
 inline bool restore_element_batch(Collection& value, ValueType type,
                                   backup::RdbElementReader& elements) {
-  constexpr std::size_t kBatchElements = 4096;
-  constexpr std::size_t kBatchBytes = 1 << 20;
+  constexpr std::size_t kMaxBatchElements = 4096;
+  constexpr std::size_t kMaxBatchBytes = 1 << 20;
   std::size_t size_bytes = 0;
   std::deque<std::string> texts;
   std::vector<std::string_view> names;
   std::vector<Element> fields;
   bool has_more = true;
-  for (backup::Element element; texts.size() < 2 * kBatchElements && size_bytes < kBatchBytes;) {
+  for (backup::Element element;
+       texts.size() < 2 * kMaxBatchElements && size_bytes < kMaxBatchBytes;) {
     has_more = elements.next(element);
     if (!has_more) break;
     size_bytes += element.name.size() + element.value.size();
@@ -494,30 +501,33 @@ inline bool restore_element_batch(Collection& value, ValueType type,
 template <ValueType kType>
 void restore_elements(WriteCall& call, backup::RdbElementReader& elements,
                       std::optional<std::uint64_t> expires_at_ms) {
-  ChangedValue<kType> value(call, call.args[1], typename ChangedValue<kType>::ReplaceTag{});
+  WritableCollection<kType> value(call, call.args[1],
+                                  typename WritableCollection<kType>::DiscardOldValueTag{});
   if constexpr (kType == ValueType::kSortedSet) {
     for (backup::Element element; !value->failed() && elements.next(element);) {
       value->put(element.name, element.score, value->score(element.name));
     }
   } else {
     while (!value->failed() &&
-           restore_element_batch(collection_calls_detail::collection_of(*value), kType, elements)) {
+           restore_element_batch(collection_calls_detail::underlying_collection(*value), kType,
+                                 elements)) {
     }
   }
-  value.expire_at(expires_at_ms);
+  value.set_expiry_time_ms(expires_at_ms);
   value.save();
 }
 
-inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fields,
-                                  std::optional<std::uint64_t> expires_at_ms) {
-  ChangedValue<ValueType::kHash> hash(call, call.args[1],
-                                      ChangedValue<ValueType::kHash>::ReplaceTag{});
+inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementReader& fields,
+                                         std::optional<std::uint64_t> expires_at_ms) {
+  WritableCollection<ValueType::kHash> hash(
+      call, call.args[1], WritableCollection<ValueType::kHash>::DiscardOldValueTag{});
   std::map<std::string, std::pair<std::string, std::uint64_t>> by_name;
   for (backup::Element field; fields.next(field);) {
-    if (!call.keys->rows().count_work(collections::kSortCostBytes)) return;
+    if (!call.keys->rows().try_charge_work(collections::kWorkPerElementSort)) return;
     if (field.expires_at_ms != 0 && field.expires_at_ms <= call.keys->expiry_cutoff_ms()) continue;
     by_name[std::string(field.name)] = {
-        std::string(field.value), std::min(field.expires_at_ms, collections::kMaxFieldExpiryMs)};
+        std::string(field.value),
+        std::min(field.expires_at_ms, collections::kLatestFieldExpiryTimeMs)};
   }
   std::vector<Element> values;
   std::vector<SortedSet::ScoredMember> times;
@@ -527,7 +537,7 @@ inline void restore_expiring_hash(WriteCall& call, backup::RdbElementReader& fie
   }
   hash->put_all(values);
   hash->add_field_expiries(times);
-  hash.expire_at(expires_at_ms);
+  hash.set_expiry_time_ms(expires_at_ms);
   hash.save();
 }
 
@@ -542,30 +552,30 @@ inline void xrestore(WriteCall& call) {
   for (const std::string_view part : call.args.subspan(2)) {
     const auto words = backup::parse_stream_part(part);
     if (!words) return call.reply.error("ERR Bad data format");
-    if (!call.count_work_from_version(ClusterVersion::k1_1, kWorkPerArgument * words->size()))
+    if (!call.try_charge_work_since_version(ClusterVersion::k1_1, kWorkPerArgument * words->size()))
       return;
-    if (!arguments::check_value_size(
+    if (!arguments::check_value_size_or_reply(
             call, backup::Element{.name = part, .is_stream_part = true}.longest_argument_bytes()))
       return;
   }
-  if (call.is_validating()) return;
-  ChangedValue<ValueType::kStream> stream(call, call.args[1]);
-  if (stream.is_refused()) return;
+  if (call.is_validation_only()) return;
+  WritableCollection<ValueType::kStream> stream(call, call.args[1]);
+  if (stream.failed_to_open()) return;
   for (const std::string_view part : call.args.subspan(2))
-    (void)stream_parts::restore_part(*stream, part, call.keys->now_ms());
+    (void)stream_parts::restore_backup_part(*stream, part, call.keys->now_ms());
   stream.save();
   call.reply.simple_string("OK");
 }
 
 inline void restore_stream(WriteCall& call, backup::RdbElementReader& elements,
                            std::optional<std::uint64_t> expires_at_ms) {
-  ChangedValue<ValueType::kStream> stream(call, call.args[1],
-                                          ChangedValue<ValueType::kStream>::ReplaceTag{});
+  WritableCollection<ValueType::kStream> stream(
+      call, call.args[1], WritableCollection<ValueType::kStream>::DiscardOldValueTag{});
   for (backup::Element element; elements.next(element);) {
     // The result can be ignored, because restore() has already validated the payload.
-    (void)stream_parts::restore_part(*stream, element.name, call.keys->now_ms());
+    (void)stream_parts::restore_backup_part(*stream, element.name, call.keys->now_ms());
   }
-  stream.expire_at(expires_at_ms);
+  stream.set_expiry_time_ms(expires_at_ms);
   stream.save();
 }
 
@@ -586,7 +596,7 @@ inline void restore_value(WriteCall& call, std::string_view value,
     case backup::RecordType::kHash:
       return restore_elements<ValueType::kHash>(call, elements, expires_at_ms);
     case backup::RecordType::kExpiringHash:
-      return restore_expiring_hash(call, elements, expires_at_ms);
+      return restore_hash_with_field_ttls(call, elements, expires_at_ms);
     case backup::RecordType::kList:
       return restore_elements<ValueType::kList>(call, elements, expires_at_ms);
     case backup::RecordType::kSet:
@@ -630,22 +640,23 @@ inline void restore(WriteCall& call) {
   const std::uint64_t max_work_units = dump_payloads::validation_work_limit(call);
   dump_payloads::PayloadReader input(*value, call.max_value_size_bytes);
   input->set_work_limit(max_work_units);
-  input->count_work(kWorkPerPayload + value->size());
+  input->charge_work(kWorkPerPayload + value->size());
   const bool is_valid = dump_payloads::is_valid_payload(
       input, value->size(), backup::dump_payload_version(call.args[3]), call.max_value_size_bytes);
-  if (!is_valid && input->work_units() <= max_work_units) call.reply.error("ERR Bad data format");
-  if (call.is_validating()) return;
+  if (!is_valid && input->used_work_units() <= max_work_units)
+    call.reply.error("ERR Bad data format");
+  if (call.is_validation_only()) return;
   const BudgetedBatch& rows = call.keys->rows();
-  const std::uint64_t min_work_bytes = rows.used_work_units() + input->work_units();
+  const std::uint64_t min_work_bytes = rows.used_work_units() + input->used_work_units();
   if (is_valid) restore_key(call, *options, *value);
-  (void)call.keys->count_work_from_version(
+  (void)call.keys->try_charge_work_since_version(
       ClusterVersion::k1_1, min_work_bytes - std::min(min_work_bytes, rows.used_work_units()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kDumpTable = with_default_group("generic", std::to_array<Command>({
+inline constexpr auto kDumpRestoreCommands = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "dump", .read = &dump, .arity = 2, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the size of the value",

@@ -12,11 +12,11 @@
 // scan ended. If a write adds a row before that position, the next round starts further back.
 //
 // A round is a series of back-to-back scans that removes all keys that had expired when it began.
-// Each round first writes the applied state to disk, so rounds start kRoundIntervalMs or more
+// Each round first writes the applied state to disk, so rounds start kMinRoundIntervalMs or more
 // apart. The faster clients set expiry times, the more keys each scan takes, so removal keeps up.
 //
 // Reads never return an expired key, even if its row still exists (kv/keyspace.hpp). A removal
-// entry lists pairs of a DatabaseState::database_number and a key. Each replica removes a listed
+// entry lists pairs of a DatabaseState::storage_number and a key. Each replica removes a listed
 // key only if the key has expired according to the state machine's clock.
 //
 // Threads: the event loop; find_expired_keys() runs on the pool.
@@ -44,30 +44,31 @@ namespace seshat {
 using ExpiryCursor = std::array<std::string, 2>;
 
 // The parameters of one scan of the expiry index.
-struct ExpiryScan {
+struct ExpiryScanRequest {
   static constexpr std::size_t kKeysPerLogEntry = 512;
   // The size limit for the keys that one scan takes from each part of the index (see ExpiryCursor).
-  static constexpr std::size_t kMaxKeyBytesPerPart = 1 << 20;
+  static constexpr std::size_t kMaxKeyBytesPerIndexPart = 1 << 20;
 
-  ExpiryCursor from = {};                   // index position at which the scan starts
+  ExpiryCursor start_cursor = {};           // index position at which the scan starts
   std::uint64_t until_ms = 0;               // the scan finds keys that expire up to this time
   std::size_t max_keys = kKeysPerLogEntry;  // limit for each of the expiry index's two parts
-  DiskReadKind read_mode = DiskReadKind::kScan;
+  DiskReadKind disk_read_kind = DiskReadKind::kScan;
 };
 
 // The result of one scan of the expiry index.
 struct ExpiredKeys {
   std::vector<std::string> keys;
   // No key outside `keys` expires before this time. The value is 0 if the scan has failed.
-  std::uint64_t next_expiry_ms = 0;
-  // For each of `keys`, the internal number of its database (DatabaseState::database_number).
+  std::uint64_t next_expiry_at_ms = 0;
+  // For each of `keys`, the internal number of its database (DatabaseState::storage_number).
   std::vector<std::uint32_t> database_numbers = {};
   ExpiryCursor begin = {};  // index position of the first key found
   ExpiryCursor end = {};    // index position after the last key found
 
   // Returns how many log entries are needed to remove `keys`; see make_removal_operation().
-  [[nodiscard]] std::size_t log_entry_count() const {
-    return (keys.size() + ExpiryScan::kKeysPerLogEntry - 1) / ExpiryScan::kKeysPerLogEntry;
+  [[nodiscard]] std::size_t removal_entry_count() const {
+    return (keys.size() + ExpiryScanRequest::kKeysPerLogEntry - 1) /
+           ExpiryScanRequest::kKeysPerLogEntry;
   }
 };
 
@@ -92,42 +93,44 @@ class ExpiryScheduler final : public Waiter {
   // expires at `earliest_ms`.
   void on_index_rows_added(std::uint64_t earliest_ms, std::uint64_t rows) {
     earliest_added_expiry_ms_ = std::min(earliest_added_expiry_ms_, earliest_ms);
-    added_index_rows_ += rows;
+    index_rows_added_since_scan_ += rows;
   }
   // Makes the next round of scans read the expiry index from its beginning.
-  void rescan_from_start() { earliest_added_expiry_ms_ = 0; }
+  void request_full_rescan() { earliest_added_expiry_ms_ = 0; }
 
   // Returns the scan to run now, or nullopt if no scan is due. `time_ms` is the leader's clock.
-  [[nodiscard]] std::optional<ExpiryScan> begin_scan_if_due(std::uint64_t now_ms,
-                                                            std::uint64_t time_ms) {
+  [[nodiscard]] std::optional<ExpiryScanRequest> begin_scan_if_due(std::uint64_t now_ms,
+                                                                   std::uint64_t time_ms) {
     if (state_ == State::kScanning || state_ == State::kRemoving) return std::nullopt;
-    const std::uint64_t added_rows = std::exchange(added_index_rows_, 0);
+    const std::uint64_t added_rows = std::exchange(index_rows_added_since_scan_, 0);
     if (state_ == State::kHasMore) {
-      scan_.read_mode = DiskReadKind::kManyLookups;
-      scan_.max_keys = ExpiryScan::kKeysPerLogEntry + 2 * added_rows;
+      scan_request_.disk_read_kind = DiskReadKind::kManyLookups;
+      scan_request_.max_keys = ExpiryScanRequest::kKeysPerLogEntry + 2 * added_rows;
     } else {
       if (now_ms < next_round_at_ms_ ||
-          std::min(next_expiry_ms_, earliest_added_expiry_ms_) > time_ms)
+          std::min(next_expiry_at_ms_, earliest_added_expiry_ms_) > time_ms)
         return std::nullopt;
       const std::string added =
           expiry_index_position(std::exchange(earliest_added_expiry_ms_, Keyspace::kNeverExpires));
-      scan_ = {{std::min(scan_.from[0], added), std::min(scan_.from[1], added)}, time_ms};
-      next_round_at_ms_ = now_ms + kRoundIntervalMs;
+      scan_request_ = {{std::min(scan_request_.start_cursor[0], added),
+                        std::min(scan_request_.start_cursor[1], added)},
+                       time_ms};
+      next_round_at_ms_ = now_ms + kMinRoundIntervalMs;
     }
     state_ = State::kScanning;
-    return scan_;
+    return scan_request_;
   }
   // Accepts the result of a scan. The caller must then propose the log entries that remove the
   // found keys, with this object as their Waiter.
   void on_scan_result(const ExpiredKeys& found) {
     state_ = State::kRemoving;
-    next_expiry_ms_ = found.next_expiry_ms;
-    if (next_expiry_ms_ != 0) scan_.from = found.begin;
-    scan_end_ = found.end;
-    entries_in_flight_ = found.log_entry_count();
+    next_expiry_at_ms_ = found.next_expiry_at_ms;
+    if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = found.begin;
+    scan_end_cursor_ = found.end;
+    removal_entries_in_flight_ = found.removal_entry_count();
     keys_left_to_remove_ = found.keys.size();
     was_removal_slow_ = false;
-    if (entries_in_flight_ == 0) end_scan();
+    if (removal_entries_in_flight_ == 0) end_scan();
   }
   // Returns whether more expired keys remain, so that begin_scan_if_due() should be called at once.
   [[nodiscard]] bool has_more_expired_keys() const { return state_ == State::kHasMore; }
@@ -139,21 +142,21 @@ class ExpiryScheduler final : public Waiter {
     removed_key_count_ += static_cast<std::uint64_t>(outcome.integer);
     keys_left_to_remove_ -= static_cast<std::size_t>(outcome.integer);
     was_removal_slow_ = was_removal_slow_ || outcome.was_slow;
-    if (--entries_in_flight_ == 0) end_scan();
+    if (--removal_entries_in_flight_ == 0) end_scan();
   }
   // Does nothing, because this waiter waits only for proposals, never for reads.
-  void on_readable() override {}
+  void on_read_allowed() override {}
   void on_failed(Refusal refusal) override {
-    next_expiry_ms_ = 0;
+    next_expiry_at_ms_ = 0;
     // If the log is full, retry at once. Otherwise client writes would take all the log space that
     // becomes free.
     if (refusal == Refusal::kLogFull) next_round_at_ms_ = 0;
-    if (--entries_in_flight_ == 0) end_scan();
+    if (--removal_entries_in_flight_ == 0) end_scan();
   }
 
  private:
   // The minimum time between the starts of two rounds of removing expired keys.
-  static constexpr std::uint64_t kRoundIntervalMs = 200;
+  static constexpr std::uint64_t kMinRoundIntervalMs = 200;
   // The phase of key expiry. kHasMore means that another scan should follow at once.
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
@@ -161,24 +164,24 @@ class ExpiryScheduler final : public Waiter {
   // the expired keys has failed, or has stopped early because it was slow, a later scan reads the
   // same rows again.
   void end_scan() {
-    if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_ms_ = next_round_at_ms_ = 0;
-    if (next_expiry_ms_ != 0) scan_.from = scan_end_;
-    const bool continues = next_expiry_ms_ != 0 && next_expiry_ms_ <= scan_.until_ms;
+    if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
+    if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
+    const bool continues = next_expiry_at_ms_ != 0 && next_expiry_at_ms_ <= scan_request_.until_ms;
     state_ = continues ? State::kHasMore : State::kIdle;
   }
 
   State state_ = State::kIdle;
-  ExpiryScan scan_;
+  ExpiryScanRequest scan_request_;
   std::uint64_t next_round_at_ms_ = 0;
   std::uint64_t earliest_added_expiry_ms_ = Keyspace::kNeverExpires;  // since the round began
-  std::uint64_t added_index_rows_ = 0;  // index rows added since the scan began
+  std::uint64_t index_rows_added_since_scan_ = 0;  // index rows added since the scan began
   std::uint64_t removed_key_count_ = 0;
 
   // The members below describe the last scan for expired keys, and how far the removal of those
   // keys has progressed.
-  std::uint64_t next_expiry_ms_ = 0;
-  ExpiryCursor scan_end_;
-  std::size_t entries_in_flight_ = 0;
+  std::uint64_t next_expiry_at_ms_ = 0;
+  ExpiryCursor scan_end_cursor_;
+  std::size_t removal_entries_in_flight_ = 0;
   std::size_t keys_left_to_remove_ = 0;
   bool was_removal_slow_ = false;
 };
@@ -188,66 +191,70 @@ namespace expiry_detail {
 // The maximum number of obsolete index rows that one scan skips. Tombstones and the rows of flushed
 // databases stay in the index until a compaction. A scan that hits the limit reports the expiry
 // time that it has reached, so the next scan may come too early, but never too late.
-inline constexpr std::size_t kMaxSkippedRows = 1024;
+inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
 // the internal number 0, and part 1 covers all others. Skips the slots and databases in `absent`,
 // which this shard does not own.
-inline Lookup scan_index_part(std::size_t part, const OrderedMap& map, const ExpiryScan& scan,
-                              const MachineState& state, const KeySet& absent, ExpiredKeys& found) {
-  const char prefix = part == 0 ? kExpiryPrefix : kExpiryWithDatabasePrefix;
+inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map,
+                                         const ExpiryScanRequest& scan, const MachineState& state,
+                                         const KeySet& absent, ExpiredKeys& found) {
+  const char prefix = part == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
   const std::size_t keys_before = found.keys.size();
   std::size_t dead_rows = 0;
   std::size_t size_bytes = 0;
   found.end[part] = expiry_index_position(scan.until_ms + 1);
   const auto end_at = [&](std::string_view row) {
-    found.next_expiry_ms =
-        std::min(found.next_expiry_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row), 1));
+    found.next_expiry_at_ms =
+        std::min(found.next_expiry_at_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row), 1));
     if (parse_expiry_time_ms(row) <= scan.until_ms) found.end[part] = row.substr(1);
     return false;
   };
   const auto visit = [&](std::string_view row, std::string_view, std::string&) {
-    if (row.size() < kExpiryKeyHeaderBytes) return true;
-    const std::string value_row = value_row_key_of(row);
+    if (row.size() < kExpiryRowKeyHeaderBytes) return true;
+    const std::string value_row = expiry_to_value_row_key(row);
     const std::optional<ValueRowKeyParts> place = parse_value_row_key(value_row);
     if (!place) return true;
-    const auto database = state.databases.find_by_storage_number(place->database_number);
+    const auto database = state.databases.find_by_storage_number(place->storage_number);
     if (!database || state.is_importing_database(*database) ||
         absent.contains(key_unit_of(*database, static_cast<Slot>(place->slot_and_hash >> 48))))
-      return ++dead_rows <= kMaxSkippedRows || end_at(row);
+      return ++dead_rows <= kMaxObsoleteRowsPerScan || end_at(row);
     const std::size_t keys = found.keys.size() - keys_before;
     if (parse_expiry_time_ms(row) > scan.until_ms || keys == scan.max_keys ||
-        size_bytes >= ExpiryScan::kMaxKeyBytesPerPart)
+        size_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
       return end_at(row);
     if (keys == 0) found.begin[part] = row.substr(1);
     size_bytes += place->key.size();
     found.keys.emplace_back(place->key);
-    found.database_numbers.push_back(place->database_number);
+    found.database_numbers.push_back(place->storage_number);
     return true;
   };
-  const Lookup lookup = map.scan_with_tombstone_limit(
-      prefix + scan.from[part], std::string(1, static_cast<char>(prefix + 1)), visit, end_at);
+  const Lookup lookup =
+      map.scan_with_tombstone_limit(prefix + scan.start_cursor[part],
+                                    std::string(1, static_cast<char>(prefix + 1)), visit, end_at);
   if (found.keys.size() == keys_before) found.begin[part] = found.end[part];
   return lookup;
 }
 
 }  // namespace expiry_detail
 
-[[nodiscard]] inline ExpiredKeys find_expired_keys(const OrderedMap& map, const ExpiryScan& scan) {
+[[nodiscard]] inline ExpiredKeys find_expired_keys(const OrderedMap& map,
+                                                   const ExpiryScanRequest& scan) {
   ExpiredKeys found;
-  found.next_expiry_ms = Keyspace::kNeverExpires;
+  found.next_expiry_at_ms = Keyspace::kNeverExpires;
   std::string storage;
   MachineState state;
   Lookup lookup = read_machine_state(map, storage, state);
   if (lookup == Lookup::kAbsent) lookup = Lookup::kFound;
   Ownership ownership;
   if (!read_ownership(map, ownership)) lookup = Lookup::kFailed;
-  for (std::size_t part = 0; part < scan.from.size(); ++part) {
+  for (std::size_t part = 0; part < scan.start_cursor.size(); ++part) {
     if (lookup == Lookup::kFound) {
-      lookup = expiry_detail::scan_index_part(part, map, scan, state, ownership.absent, found);
+      lookup = expiry_detail::find_expired_in_index_part(part, map, scan, state, ownership.absent,
+                                                         found);
     }
   }
-  if (lookup != Lookup::kFound) found.next_expiry_ms = 0;
+  if (lookup != Lookup::kFound) found.next_expiry_at_ms = 0;
   return found;
 }
 
@@ -260,9 +267,10 @@ inline Lookup scan_index_part(std::size_t part, const OrderedMap& map, const Exp
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
   numbers.clear();
-  numbers.reserve(ExpiryScan::kKeysPerLogEntry);
-  const std::size_t end = std::min(found.keys.size(), (entry + 1) * ExpiryScan::kKeysPerLogEntry);
-  for (std::size_t i = entry * ExpiryScan::kKeysPerLogEntry; i < end; ++i) {
+  numbers.reserve(ExpiryScanRequest::kKeysPerLogEntry);
+  const std::size_t end =
+      std::min(found.keys.size(), (entry + 1) * ExpiryScanRequest::kKeysPerLogEntry);
+  for (std::size_t i = entry * ExpiryScanRequest::kKeysPerLogEntry; i < end; ++i) {
     operation.arguments.push_back(numbers.emplace_back(std::to_string(found.database_numbers[i])));
     operation.arguments.push_back(found.keys[i]);
   }

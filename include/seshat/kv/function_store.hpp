@@ -192,7 +192,7 @@ class FunctionStore {
   // Adds a library. Its name and the names of its functions must not be in use.
   void add_library(FunctionLibrary library, std::string_view code) {
     std::erase(obsolete_code_sha1s_, library.sha1);
-    added_code_.emplace_back(library.sha1, code);
+    added_code_by_sha1_.emplace_back(library.sha1, code);
     const auto next =
         std::ranges::upper_bound(libraries_, library.name, {}, &FunctionLibrary::name);
     libraries_.insert(next, std::move(library));
@@ -219,7 +219,7 @@ class FunctionStore {
   bool has_read_failed_ = false;
   std::vector<FunctionLibrary> libraries_;
   std::vector<std::string> obsolete_code_sha1s_;
-  std::vector<std::pair<std::string, std::string>> added_code_;  // (SHA-1, code)
+  std::vector<std::pair<std::string, std::string>> added_code_by_sha1_;  // (SHA-1, code)
 };
 
 inline bool FunctionStore::save() {
@@ -230,7 +230,7 @@ inline bool FunctionStore::save() {
   if (list.size() > kMaxLibraryListBytes) return false;
   for (const std::string& sha1 : obsolete_code_sha1s_)
     batch_.erase(function_store_detail::library_code_key(sha1));
-  for (const auto& [sha1, code] : added_code_)
+  for (const auto& [sha1, code] : added_code_by_sha1_)
     batch_.put(function_store_detail::library_code_key(sha1), code);
   if (list.empty()) {
     batch_.erase(function_store_detail::kLibraryListKey);

@@ -50,35 +50,35 @@ class KeyAccessTimes {
   [[nodiscard]] std::uint32_t idle_seconds(std::uint32_t number, std::string_view key) {
     std::call_once(start_recording_once_, [this] { start_recording(); });
     const std::uint32_t last_s = std::max(
-        recording_start_s_, access_time_bucket(number, key).load(std::memory_order_relaxed));
+        recording_started_at_s_, access_time_bucket(number, key).load(std::memory_order_relaxed));
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     constexpr std::uint32_t kClockSlackSeconds = 2;
     return now_s > last_s + kClockSlackSeconds ? now_s - last_s - kClockSlackSeconds : 0;
   }
 
  private:
-  static constexpr std::size_t kBuckets = std::size_t{1} << 20;
+  static constexpr std::size_t kBucketCount = std::size_t{1} << 20;
   // The last access time of each hash bucket, in seconds; 0 if no access was recorded.
-  using AccessTimes = std::array<std::atomic<std::uint32_t>, kBuckets>;
+  using AccessTimes = std::array<std::atomic<std::uint32_t>, kBucketCount>;
 
   // Returns the last access time, in seconds, of the hash bucket of `key`. `number` is the internal
   // number of the key's database.
   [[nodiscard]] std::atomic<std::uint32_t>& access_time_bucket(std::uint32_t number,
                                                                std::string_view key) {
-    return (*last_access_times_)[(fnv1a(key) + number * kSplitmix64Step) % kBuckets];
+    return (*last_access_times_)[(fnv1a(key) + number * kSplitmix64Step) % kBucketCount];
   }
   void start_recording() {
     last_access_times_ = std::make_unique<AccessTimes>();
-    recording_start_s_ = now_s_.load(std::memory_order_relaxed);
+    recording_started_at_s_ = now_s_.load(std::memory_order_relaxed);
     is_recording_.store(true, std::memory_order_release);
   }
 
   std::atomic<std::uint32_t> now_s_{0};
   std::atomic<bool> is_recording_{false};
   std::once_flag start_recording_once_;
-  // `last_access_times_` and `recording_start_s_` do not change once `is_recording_` is set.
+  // `last_access_times_` and `recording_started_at_s_` do not change once `is_recording_` is set.
   std::unique_ptr<AccessTimes> last_access_times_;
-  std::uint32_t recording_start_s_ = 0;
+  std::uint32_t recording_started_at_s_ = 0;
 };
 
 }  // namespace seshat

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/key_events.hpp - collects keyspace notifications and the messages that scripts publish.
 //
-//   SET k v EX 10 ──> Keyspace::put() ──> KeyEvents: "set" k, "expire" k
+//   SET k v EX 10 ──> Keyspace::put() ──> KeyEventCollector: "set" k, "expire" k
 //   take_all() ──> visit_notifications() ──> __keyspace@0__:k    "set"
 //                                            __keyevent@0__:set  "k"
 //
@@ -9,7 +9,7 @@
 // subscribers. A script's message therefore reaches them without being forwarded between nodes.
 //
 // Cost:    one comparison for each change while notify-keyspace-events is empty.
-// Threads: the thread that applies entries. set_enabled_classes() may be called on any thread.
+// Threads: the thread that applies entries. set_enabled_event_classes() may be called on any thread.
 #ifndef SESHAT_KV_KEY_EVENTS_HPP
 #define SESHAT_KV_KEY_EVENTS_HPP
 
@@ -42,7 +42,8 @@ struct KeyEvent {
   std::string key;
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
-  MessageId preceding_message = {};  // the pub/sub message that must be delivered before this event
+  PubSubMessageId preceding_message =
+      {};  // the pub/sub message that must be delivered before this event
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
 };
@@ -51,39 +52,40 @@ namespace key_event_detail {
 
 // The names of the keyspace events that a command causes. An empty name means that no event is
 // sent.
-struct EventNames {
+struct CommandEventNames {
   std::string_view command;
   KeyEventClass event_class;
   std::string_view write_event;
   std::string_view expire_event = {};  // extra event if a write gives the key a new expiry time
   std::string_view removal_event = "del";
-  std::string_view persist_event = {};  // extra event if a write leaves the key without expiry
-  std::string_view second_event = {};   // extra event that always follows the write event
+  std::string_view persist_event = {};       // extra event if a write leaves the key without expiry
+  std::string_view second_write_event = {};  // extra event that always follows the write event
   // Whether the command removes elements of a collection. If the command removes the last element,
   // the write event (such as "lpop") is sent before the removal event ("del").
   bool removes_elements = false;
 };
 
 // Returns the event names of a command that removes elements from a collection.
-constexpr EventNames element_removal_events(std::string_view name, KeyEventClass event_class,
-                                            std::string_view write_event) {
+constexpr CommandEventNames element_removal_event_names(std::string_view name,
+                                                        KeyEventClass event_class,
+                                                        std::string_view write_event) {
   return {name, event_class, write_event, {}, "del", {}, {}, true};
 }
 
 // The event names of each command. Names that depend on the arguments are empty here. The last row
 // is the fallback for all other commands.
-inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
+inline constexpr auto kEventNamesByCommand = std::to_array<CommandEventNames>({
     {"append", kStringEvents, "append"},
     {"bitfield", kStringEvents, "setbit"},
     {"bitop", kStringEvents, "set"},
-    element_removal_events("blmove", kListEvents, {}),
-    element_removal_events("blmpop", kListEvents, {}),
-    element_removal_events("blpop", kListEvents, "lpop"),
-    element_removal_events("brpop", kListEvents, "rpop"),
-    element_removal_events("brpoplpush", kListEvents, {}),
-    element_removal_events("bzmpop", kSortedSetEvents, {}),
-    element_removal_events("bzpopmax", kSortedSetEvents, "zpopmax"),
-    element_removal_events("bzpopmin", kSortedSetEvents, "zpopmin"),
+    element_removal_event_names("blmove", kListEvents, {}),
+    element_removal_event_names("blmpop", kListEvents, {}),
+    element_removal_event_names("blpop", kListEvents, "lpop"),
+    element_removal_event_names("brpop", kListEvents, "rpop"),
+    element_removal_event_names("brpoplpush", kListEvents, {}),
+    element_removal_event_names("bzmpop", kSortedSetEvents, {}),
+    element_removal_event_names("bzpopmax", kSortedSetEvents, "zpopmax"),
+    element_removal_event_names("bzpopmin", kSortedSetEvents, "zpopmin"),
     {"copy", kGenericEvents, "copy_to"},
     {"decr", kStringEvents, "incrby"},
     {"decrby", kStringEvents, "incrby"},
@@ -95,32 +97,32 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"geosearchstore", kSortedSetEvents, "geosearchstore"},
     {"getex", kGenericEvents, {}, "expire", "del", "persist"},
     {"getset", kStringEvents, "set"},
-    element_removal_events("hdel", kHashEvents, "hdel"),
-    element_removal_events("hexpire", kHashEvents, {}),
-    element_removal_events("hexpireat", kHashEvents, {}),
-    element_removal_events("hgetdel", kHashEvents, {}),
-    element_removal_events("hgetex", kHashEvents, {}),
+    element_removal_event_names("hdel", kHashEvents, "hdel"),
+    element_removal_event_names("hexpire", kHashEvents, {}),
+    element_removal_event_names("hexpireat", kHashEvents, {}),
+    element_removal_event_names("hgetdel", kHashEvents, {}),
+    element_removal_event_names("hgetex", kHashEvents, {}),
     {"hincrby", kHashEvents, "hincrby"},
     {"hincrbyfloat", kHashEvents, "hincrbyfloat"},
     {"hmset", kHashEvents, "hset"},
-    element_removal_events("hpersist", kHashEvents, {}),
-    element_removal_events("hpexpire", kHashEvents, {}),
-    element_removal_events("hpexpireat", kHashEvents, {}),
+    element_removal_event_names("hpersist", kHashEvents, {}),
+    element_removal_event_names("hpexpire", kHashEvents, {}),
+    element_removal_event_names("hpexpireat", kHashEvents, {}),
     {"hset", kHashEvents, "hset"},
-    element_removal_events("hsetex", kHashEvents, {}),
+    element_removal_event_names("hsetex", kHashEvents, {}),
     {"hsetnx", kHashEvents, "hset"},
     {"incr", kStringEvents, "incrby"},
     {"incrby", kStringEvents, "incrby"},
     {"incrbyfloat", kStringEvents, "incrbyfloat"},
     {"linsert", kListEvents, "linsert"},
-    element_removal_events("lmove", kListEvents, {}),
-    element_removal_events("lmpop", kListEvents, {}),
-    element_removal_events("lpop", kListEvents, "lpop"),
+    element_removal_event_names("lmove", kListEvents, {}),
+    element_removal_event_names("lmpop", kListEvents, {}),
+    element_removal_event_names("lpop", kListEvents, "lpop"),
     {"lpush", kListEvents, "lpush"},
     {"lpushx", kListEvents, "lpush"},
-    element_removal_events("lrem", kListEvents, "lrem"),
+    element_removal_event_names("lrem", kListEvents, "lrem"),
     {"lset", kListEvents, "lset"},
-    element_removal_events("ltrim", kListEvents, "ltrim"),
+    element_removal_event_names("ltrim", kListEvents, "ltrim"),
     {"move", kGenericEvents, "move_to", {}, "move_from"},
     {"mset", kStringEvents, "set"},
     {"msetex", kStringEvents, "set", "expire"},
@@ -135,8 +137,8 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"rename", kGenericEvents, "rename_to", {}, "rename_from"},
     {"renamenx", kGenericEvents, "rename_to", {}, "rename_from"},
     {"restore", kGenericEvents, "restore"},
-    element_removal_events("rpop", kListEvents, "rpop"),
-    element_removal_events("rpoplpush", kListEvents, {}),
+    element_removal_event_names("rpop", kListEvents, "rpop"),
+    element_removal_event_names("rpoplpush", kListEvents, {}),
     {"rpush", kListEvents, "rpush"},
     {"rpushx", kListEvents, "rpush"},
     {"sadd", kSetEvents, "sadd"},
@@ -148,10 +150,10 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"setnx", kStringEvents, "set"},
     {"setrange", kStringEvents, "setrange"},
     {"sinterstore", kSetEvents, "sinterstore"},
-    element_removal_events("smove", kSetEvents, {}),
+    element_removal_event_names("smove", kSetEvents, {}),
     {"sort", kListEvents, "sortstore"},
-    element_removal_events("spop", kSetEvents, "spop"),
-    element_removal_events("srem", kSetEvents, "srem"),
+    element_removal_event_names("spop", kSetEvents, "spop"),
+    element_removal_event_names("srem", kSetEvents, "srem"),
     {"sunionstore", kSetEvents, "sunionstore"},
     {"xack", kStreamEvents, {}},
     {"xackdel", kStreamEvents, {}},
@@ -168,14 +170,14 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
     {"zdiffstore", kSortedSetEvents, "zdiffstore"},
     {"zincrby", kSortedSetEvents, "zincr"},
     {"zinterstore", kSortedSetEvents, "zinterstore"},
-    element_removal_events("zmpop", kSortedSetEvents, {}),
-    element_removal_events("zpopmax", kSortedSetEvents, "zpopmax"),
-    element_removal_events("zpopmin", kSortedSetEvents, "zpopmin"),
+    element_removal_event_names("zmpop", kSortedSetEvents, {}),
+    element_removal_event_names("zpopmax", kSortedSetEvents, "zpopmax"),
+    element_removal_event_names("zpopmin", kSortedSetEvents, "zpopmin"),
     {"zrangestore", kSortedSetEvents, "zrangestore"},
-    element_removal_events("zrem", kSortedSetEvents, "zrem"),
-    element_removal_events("zremrangebylex", kSortedSetEvents, "zremrangebylex"),
-    element_removal_events("zremrangebyrank", kSortedSetEvents, "zremrangebyrank"),
-    element_removal_events("zremrangebyscore", kSortedSetEvents, "zremrangebyscore"),
+    element_removal_event_names("zrem", kSortedSetEvents, "zrem"),
+    element_removal_event_names("zremrangebylex", kSortedSetEvents, "zremrangebylex"),
+    element_removal_event_names("zremrangebyrank", kSortedSetEvents, "zremrangebyrank"),
+    element_removal_event_names("zremrangebyscore", kSortedSetEvents, "zremrangebyscore"),
     {"zunionstore", kSortedSetEvents, "zunionstore"},
     {{}, kGenericEvents, {}},
 });
@@ -183,40 +185,40 @@ inline constexpr auto kEventNamesByCommand = std::to_array<EventNames>({
 }  // namespace key_event_detail
 
 // Collects the keyspace notifications of log entries, and the messages that their scripts publish.
-class KeyEvents {
+class KeyEventCollector {
  public:
-  void set_enabled_classes(KeyEventClasses classes) { enabled_classes_ = classes; }
-  [[nodiscard]] KeyEventClasses enabled_classes() const { return enabled_classes_; }
+  void set_enabled_event_classes(KeyEventClasses classes) { enabled_event_classes_ = classes; }
+  [[nodiscard]] KeyEventClasses enabled_event_classes() const { return enabled_event_classes_; }
 
   // Returns whether the table kEventNamesByCommand lists the keyspace events of this command.
-  [[nodiscard]] static bool has_event_names(std::string_view command) {
+  [[nodiscard]] static bool is_in_event_name_table(std::string_view command) {
     return !event_names_of(command).command.empty();
   }
 
   // ---- While entries are applied
   // Starts collecting the events of the log entry `index`. An entry is applied again if its batch
   // was discarded, so this first drops any events of this entry and of later ones.
-  void begin_entry(raft::Index index, MessageId after = {}) {
-    drop_events_from(index);
+  void begin_log_entry(raft::Index index, PubSubMessageId after = {}) {
+    drop_events_from_index(index);
     entry_index_ = index;
-    preceding_message_ = after;
+    preceding_message_id_ = after;
     has_published_message_ = false;
-    are_notifications_on_ = (enabled_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
+    are_notifications_on_ = (enabled_event_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
     if (are_notifications_on_) event_names_ = source_key_event_names_ = {};
   }
   // Returns whether keyspace notifications are on for this entry, so that changes must be reported.
   [[nodiscard]] bool are_notifications_on() const { return are_notifications_on_; }
   // Discards the events of the entry `index` and of later entries, which were undone.
-  void drop_events_from(raft::Index index) {
+  void drop_events_from_index(raft::Index index) {
     while (!events_.empty() && events_.back().index >= index) events_.pop_back();
   }
   // Chooses the event names for the command that is about to run. `args` begin with the command's
   // name and must stay valid until the next command begins.
   void begin_command(std::span<const std::string_view> args);
 
-  void set_event_names(std::string_view first, std::string_view second) {
+  void set_write_event_names(std::string_view first, std::string_view second) {
     event_names_.write_event = first;
-    event_names_.second_event = second;
+    event_names_.second_write_event = second;
   }
   // How a write affects a key's expiry time: the key has none, keeps its old one, or gets a new
   // one.
@@ -226,21 +228,21 @@ class KeyEvents {
                       ExpiryChange expiry);
   void on_key_removed(std::uint32_t database, std::string_view key);
   void on_key_expired(std::uint32_t database, std::string_view key) {
-    add(kExpiredEvents, "expired", database, key);
+    add_if_enabled(kExpiredEvents, "expired", database, key);
   }
   // Records one keyspace event if its class is enabled in notify-keyspace-events. Use this function
   // for events that the table kEventNamesByCommand does not cover.
-  void add(KeyEventClass event_class, std::string_view name, std::uint32_t database,
-           std::string_view key) {
-    if ((enabled_classes_ & event_class) == 0 || name.empty()) return;
+  void add_if_enabled(KeyEventClass event_class, std::string_view name, std::uint32_t database,
+                      std::string_view key) {
+    if ((enabled_event_classes_ & event_class) == 0 || name.empty()) return;
     events_.push_back({entry_index_, std::string(name), std::string(key), database,
-                       KeyEvent::Kind::kChange, preceding_message_});
+                       KeyEvent::Kind::kChange, preceding_message_id_});
   }
   // Records a message that a script has published.
   void on_message_published(bool is_sharded, std::string_view channel, std::string_view text) {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
     events_.push_back(
-        {entry_index_, std::string(channel), std::string(text), 0, kind, preceding_message_});
+        {entry_index_, std::string(channel), std::string(text), 0, kind, preceding_message_id_});
     has_published_message_ = true;
   }
   // Returns whether the current log entry has published a message.
@@ -252,29 +254,29 @@ class KeyEvents {
   [[nodiscard]] std::vector<KeyEvent> take_all() { return std::exchange(events_, {}); }
 
  private:
-  using EventNames = key_event_detail::EventNames;
-  static const EventNames& event_names_of(std::string_view command) {
-    const auto found =
-        std::ranges::find_if(key_event_detail::kEventNamesByCommand, [&](const EventNames& names) {
+  using CommandEventNames = key_event_detail::CommandEventNames;
+  static const CommandEventNames& event_names_of(std::string_view command) {
+    const auto found = std::ranges::find_if(
+        key_event_detail::kEventNamesByCommand, [&](const CommandEventNames& names) {
           return names.command.empty() || equals_ignoring_case(names.command, command);
         });
     return *found;
   }
   using Args = std::span<const std::string_view>;
-  void set_names_from_arguments(Args args);
-  void set_element_move_events(Args args, std::string_view taken, std::string_view added);
+  void set_event_names_from_args(Args args);
+  void set_element_move_event_names(Args args, std::string_view taken, std::string_view added);
 
-  std::atomic<KeyEventClasses> enabled_classes_{0};
+  std::atomic<KeyEventClasses> enabled_event_classes_{0};
   bool are_notifications_on_ = false;
   raft::Index entry_index_;
   // The Pub/Sub message that subscribers must get before the current entry's messages.
-  MessageId preceding_message_;
+  PubSubMessageId preceding_message_id_;
   // Whether a script in the current log entry has published a Pub/Sub message.
   bool has_published_message_ = false;
   // The event names of the running command
-  EventNames event_names_{};
-  std::string unlisted_command_name_;    // lower case; for commands not in kEventNamesByCommand
-  EventNames source_key_event_names_{};  // for LMOVE, SMOVE and the like
+  CommandEventNames event_names_{};
+  std::string fallback_event_name_;  // lower case; for commands not in kEventNamesByCommand
+  CommandEventNames source_key_event_names_{};  // for LMOVE, SMOVE and the like
   std::string_view source_key_;
   std::vector<KeyEvent> events_;
 };
@@ -294,16 +296,16 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
 
 // Chooses the event names for a command from the table kEventNamesByCommand. A command that the
 // table does not list uses its own name as the event name.
-inline void KeyEvents::begin_command(std::span<const std::string_view> args) {
+inline void KeyEventCollector::begin_command(std::span<const std::string_view> args) {
   if (!are_notifications_on_) return;
   event_names_ = event_names_of(args[0]);
   source_key_event_names_ = {};
   if (event_names_.command.empty()) {
-    unlisted_command_name_ = args[0];
-    for (char& c : unlisted_command_name_) c = to_lower(c);
-    event_names_.write_event = unlisted_command_name_;
+    fallback_event_name_ = args[0];
+    for (char& c : fallback_event_name_) c = to_lower(c);
+    event_names_.write_event = fallback_event_name_;
   } else if (event_names_.write_event.empty()) {
-    set_names_from_arguments(args);
+    set_event_names_from_args(args);
   }
 }
 
@@ -351,11 +353,11 @@ inline std::string_view xgroup_event_name(std::string_view subcommand) {
 }  // namespace key_event_detail
 
 // Sets the event names for a command that moves an element from the key args[1] to args[2].
-inline void KeyEvents::set_element_move_events(Args args, std::string_view taken,
-                                               std::string_view added) {
+inline void KeyEventCollector::set_element_move_event_names(Args args, std::string_view taken,
+                                                            std::string_view added) {
   event_names_.write_event = added;
   if (args[1] == args[2]) {
-    event_names_.second_event = taken;
+    event_names_.second_write_event = taken;
   } else {
     source_key_event_names_ = event_names_;
     source_key_event_names_.write_event = taken;
@@ -366,16 +368,16 @@ inline void KeyEvents::set_element_move_events(Args args, std::string_view taken
 // Sets the event names that depend on the command's arguments. Only the argument count has been
 // checked, so the arguments may be invalid. That is harmless, because an invalid command causes no
 // events.
-inline void KeyEvents::set_names_from_arguments(Args args) {
+inline void KeyEventCollector::set_event_names_from_args(Args args) {
   const auto is = [&](std::string_view name) { return event_names_.command == name; };
   const auto is_left = [](std::string_view arg) { return equals_ignoring_case(arg, "left"); };
   if (is("lmove") || is("blmove")) {
-    set_element_move_events(args, is_left(args[3]) ? "lpop" : "rpop",
-                            is_left(args[4]) ? "lpush" : "rpush");
+    set_element_move_event_names(args, is_left(args[3]) ? "lpop" : "rpop",
+                                 is_left(args[4]) ? "lpush" : "rpush");
   } else if (is("rpoplpush") || is("brpoplpush")) {
-    set_element_move_events(args, "rpop", "lpush");
+    set_element_move_event_names(args, "rpop", "lpush");
   } else if (is("smove")) {
-    set_element_move_events(args, "srem", "sadd");
+    set_element_move_event_names(args, "srem", "sadd");
   } else if (is("lmpop") || is("blmpop")) {
     const std::string_view end = key_event_detail::argument_after_keys(args, is("lmpop") ? 1 : 2);
     event_names_.write_event = is_left(end) ? "lpop" : "rpop";
@@ -391,29 +393,31 @@ inline void KeyEvents::set_names_from_arguments(Args args) {
 
 // ---- Events -------------------------------------------------------------------------------------
 
-inline void KeyEvents::on_key_written(std::uint32_t database, std::string_view key, bool is_new,
-                                      ExpiryChange expiry) {
+inline void KeyEventCollector::on_key_written(std::uint32_t database, std::string_view key,
+                                              bool is_new, ExpiryChange expiry) {
   const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
-  const EventNames& names = is_source ? source_key_event_names_ : event_names_;
+  const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;
   if (is_new || key_event_detail::is_key_replacing_event(names.write_event)) {
-    add(kNewKeyEvents, "new", database, key);
+    add_if_enabled(kNewKeyEvents, "new", database, key);
   }
-  add(names.event_class, names.write_event, database, key);
-  add(names.event_class, names.second_event, database, key);
-  if (expiry == ExpiryChange::kNewTime) add(kGenericEvents, names.expire_event, database, key);
-  if (expiry == ExpiryChange::kNoExpiry) add(kGenericEvents, names.persist_event, database, key);
+  add_if_enabled(names.event_class, names.write_event, database, key);
+  add_if_enabled(names.event_class, names.second_write_event, database, key);
+  if (expiry == ExpiryChange::kNewTime)
+    add_if_enabled(kGenericEvents, names.expire_event, database, key);
+  if (expiry == ExpiryChange::kNoExpiry)
+    add_if_enabled(kGenericEvents, names.persist_event, database, key);
 }
 
 // Records the events for the removal of `key`. Our MOVE writes the new key first, but Redis reports
 // "move_from" before "move_to", so these two events are swapped.
-inline void KeyEvents::on_key_removed(std::uint32_t database, std::string_view key) {
+inline void KeyEventCollector::on_key_removed(std::uint32_t database, std::string_view key) {
   const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
-  const EventNames& names = is_source ? source_key_event_names_ : event_names_;
+  const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;
   if (names.removes_elements) {
-    add(names.event_class, names.write_event, database, key);
-    add(names.event_class, names.second_event, database, key);
+    add_if_enabled(names.event_class, names.write_event, database, key);
+    add_if_enabled(names.event_class, names.second_write_event, database, key);
   }
-  add(kGenericEvents, names.removal_event, database, key);
+  add_if_enabled(kGenericEvents, names.removal_event, database, key);
   const std::size_t count = events_.size();
   const bool is_out_of_order = count > 1 && events_[count - 1].name == "move_from" &&
                                events_[count - 2].name == "move_to" &&

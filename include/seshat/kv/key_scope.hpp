@@ -70,8 +70,8 @@ inline constexpr std::string_view kSortPatternsError =
 
 // Returns the error text if the command needs data outside one shard, or "" if it does not. The
 // keys that the command names are not checked here.
-[[nodiscard]] inline std::string_view cross_shard_error(const Command& command, Args args,
-                                                        bool is_single_shard) {
+[[nodiscard]] inline std::string_view find_cross_shard_error(const Command& command, Args args,
+                                                             bool is_single_shard) {
   switch (command.access_scope) {
     case AccessScope::kKeys:
     case AccessScope::kEachKey:
@@ -93,11 +93,11 @@ inline constexpr std::string_view kSortPatternsError =
 }
 
 // Returns the error text if a script that is limited to `scope` may not call the command, else "".
-[[nodiscard]] inline std::string_view script_scope_error(KeyScope scope, const Command& command,
-                                                         Args args) {
+[[nodiscard]] inline std::string_view find_script_scope_error(KeyScope scope,
+                                                              const Command& command, Args args) {
   using Kind = KeyScope::Kind;
   if (scope.kind == Kind::kAll || !command.accesses_keys()) return {};
-  const std::string_view why = cross_shard_error(command, args, scope.kind == Kind::kDatabase);
+  const std::string_view why = find_cross_shard_error(command, args, scope.kind == Kind::kDatabase);
   if (!why.empty() || scope.kind == Kind::kDatabase) return why;
   return scope.kind == Kind::kSlot && are_keys_in_slot(command, args, scope.slot)
              ? ""

@@ -60,7 +60,7 @@ class ScriptCompileTracker {
   }
 
   // The cost of this replica's script compilations that the log entry's budget did not pay for.
-  std::uint64_t uncounted_work_units = 0;
+  std::uint64_t uncharged_work_units = 0;
 
  private:
   // A ring buffer with the ids of the scripts that were compiled last.
@@ -74,7 +74,7 @@ inline constexpr std::string_view kImportInProgressReply =
     "--finish`\r\n";
 
 // An observer of the keys that a log entry uses (kv/shards/moved_rows.hpp).
-class KeyObserver {
+class KeyAccessObserver {
  public:
   // Called when a key is accessed, before its value or its pages change.
   virtual void on_key_access(std::uint32_t database, std::string_view key) = 0;
@@ -82,7 +82,7 @@ class KeyObserver {
   virtual void on_rename(const StoredValue& value) = 0;
 
  protected:
-  ~KeyObserver() = default;
+  ~KeyAccessObserver() = default;
 };
 
 // Reads and writes Redis keys while a log entry is applied. It also keeps the key counts and the
@@ -91,7 +91,7 @@ class Keyspace {
  public:
   static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
   // Copying this many bytes costs as much as writing one byte; see charged_memory_bytes().
-  static constexpr std::uint64_t kCopyCostDivisor = 32;
+  static constexpr std::uint64_t kWriteToCopyCostRatio = 32;
   // Buffers that are reused for every log entry, to avoid allocations.
   struct ScratchBuffers {
     std::string key;
@@ -100,10 +100,10 @@ class Keyspace {
     std::string expiry_key;
     std::string value_buffer;
 
-    static constexpr std::size_t kMaxRetainedBytes = 65'536;
+    static constexpr std::size_t kMaxRetainedCapacityBytes = 65'536;
     void free_large_buffers() {
       for (std::string* text : {&key, &row_key, &encoded_row, &expiry_key, &value_buffer}) {
-        if (text->capacity() > kMaxRetainedBytes) std::string().swap(*text);
+        if (text->capacity() > kMaxRetainedCapacityBytes) std::string().swap(*text);
       }
     }
   };
@@ -112,48 +112,49 @@ class Keyspace {
   // must already include the entry's timestamp.
   Keyspace(Batch& batch, MachineState& state, Index index, ScratchBuffers& scratch,
            const Budget& budget = {Budget::kUnlimited})
-      : unlimited_rows_(batch),
-        rows_(unlimited_rows_, budget),
-        state_(state),
+      : unbudgeted_rows_(batch),
+        rows_(unbudgeted_rows_, budget),
+        machine_state_(state),
         entry_index_(index),
         loaded_key_(scratch.key),
         loaded_row_key_(scratch.row_key),
         loaded_row_(scratch.encoded_row),
         expiry_key_buffer_(scratch.expiry_key),
         value_buffer_(scratch.value_buffer),
-        database_number_(state.databases[0].number) {}
+        database_storage_number_(state.databases[0].number) {}
   Keyspace(const Keyspace&) = delete;
   Keyspace& operator=(const Keyspace&) = delete;
 
   [[nodiscard]] Index entry_index() const { return entry_index_; }
-  [[nodiscard]] std::uint64_t now_ms() const { return state_.time_ms; }
-  [[nodiscard]] ClusterVersion cluster_version() const { return state_.cluster_version; }
+  [[nodiscard]] std::uint64_t now_ms() const { return machine_state_.time_ms; }
+  [[nodiscard]] ClusterVersion cluster_version() const { return machine_state_.cluster_version; }
   // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded.
-  [[nodiscard]] bool count_work_from_version(ClusterVersion version, std::uint64_t bytes) {
-    return cluster_version() < version || rows_.count_work(bytes);
+  [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version, std::uint64_t bytes) {
+    return cluster_version() < version || rows_.try_charge_work(bytes);
   }
   // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
-    return is_import_batch_ ? 0 : state_.time_ms;
+    return is_import_batch_ ? 0 : machine_state_.time_ms;
   }
   // Marks this entry as a batch of an import (kv/commands/import.hpp), in which nothing expires.
   // `database` is the only database that the import changes, or nullopt if it may change any.
   void begin_import_batch(bool is_last, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
-    state_.is_importing = !is_last;
-    state_.imported_database = database && !is_last ? *database + 1 : 0;
+    machine_state_.is_importing = !is_last;
+    machine_state_.imported_database = database && !is_last ? *database + 1 : 0;
     if (is_last) schedule_expiry_scan(0);  // find expired keys that were skipped during the import
   }
   // Returns the database to which the running import is limited, if there is one.
-  [[nodiscard]] std::optional<std::uint32_t> imported_database() const {
-    return state_.imported_database != 0 ? std::optional(state_.imported_database - 1)
-                                         : std::nullopt;
+  [[nodiscard]] std::optional<std::uint32_t> database_being_imported() const {
+    return machine_state_.imported_database != 0
+               ? std::optional(machine_state_.imported_database - 1)
+               : std::nullopt;
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
   // Returns whether the selected database is reserved for an import that this entry is not part of.
   [[nodiscard]] bool is_locked_by_import() const {
-    return state_.is_importing_database(selected_database_) && !is_import_batch_;
+    return machine_state_.is_importing_database(selected_database_) && !is_import_batch_;
   }
   // Returns read-only access to the stored rows. Lookups fail once the entry exceeds its budget.
   [[nodiscard]] const Batch& read_only_rows() const { return rows_; }
@@ -161,7 +162,7 @@ class Keyspace {
   [[nodiscard]] BudgetedBatch& rows() { return rows_; }
   // Returns whether the entry has exceeded its budget for work or memory. All its changes must then
   // be undone (Outcome::Kind::kTooLarge).
-  [[nodiscard]] bool is_row_budget_exceeded() const { return rows_.is_over_budget(); }
+  [[nodiscard]] bool is_over_budget() const { return rows_.is_over_budget(); }
   // Records that a command has exceeded a limit. Its whole transaction or script will be undone.
   void mark_limit_exceeded(Outcome::Limit limit = Outcome::kOutOfMemory) {
     if (!exceeded_limit_) exceeded_limit_ = limit;
@@ -177,13 +178,13 @@ class Keyspace {
   void select(std::uint32_t database);
   // Selects a database by its internal number, which is part of its row keys and changes with each
   // flush. Returns false if no database has this number any more.
-  [[nodiscard]] bool select_by_number(std::uint32_t number);
+  [[nodiscard]] bool select_by_storage_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t selected_database() const { return selected_database_; }
   // Returns the selected database's internal number, which its row keys contain.
-  [[nodiscard]] std::uint32_t database_number() const { return database_number_; }
+  [[nodiscard]] std::uint32_t database_storage_number() const { return database_storage_number_; }
   // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const {
-    return database_state_of(state_, selected_database_).key_count;
+    return database_state_of(machine_state_, selected_database_).key_count;
   }
   // flush() empties the selected database, and flush_all() all databases. Both take constant time.
   void flush();
@@ -226,13 +227,13 @@ class Keyspace {
   [[nodiscard]] std::uint64_t new_expiry_count() const { return new_expiry_count_; }
   // Returns the size of the values and pages that the entry has written.
   [[nodiscard]] std::uint64_t written_bytes() const {
-    return written_value_bytes_ + rows_.changed_bytes();
+    return written_value_bytes_ + rows_.changed_value_bytes();
   }
   // Returns how many bytes count towards the log entry's memory limit. All written bytes count. In
   // cluster version 1.0, a fraction of the bytes that were read and copied counts too.
   [[nodiscard]] std::uint64_t charged_memory_bytes() const {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
-    return written_bytes() + (counts_copies ? copied_bytes_ / kCopyCostDivisor : 0);
+    return written_bytes() + (counts_copies ? copied_bytes_ / kWriteToCopyCostRatio : 0);
   }
   // Returns the entry's memory limit, given the operation's limits for reply size and memory.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
@@ -241,35 +242,35 @@ class Keyspace {
       return reply_bytes;
     return std::max(reply_bytes, memory_bytes);
   }
-  void count_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
+  void add_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
   // Adds `bytes` to the size of the values that this entry has written.
-  void count_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
+  void add_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
   void raise_written_bytes_to(std::uint64_t total) {
-    count_written_bytes(total - std::min(total, written_bytes()));
+    add_written_bytes(total - std::min(total, written_bytes()));
   }
   // Returns a hash of everything that the entry has written.
-  [[nodiscard]] std::uint64_t changes_hash() const { return unlimited_rows_.changes_hash(); }
+  [[nodiscard]] std::uint64_t changes_hash() const { return unbudgeted_rows_.changes_hash(); }
 
   // ---- For collections
   // Returns a collection id that was never used before. It contains the index of this entry.
   [[nodiscard]] collections::CollectionId new_collection_id(std::string_view key);
   // Sets where to report keys that gain elements, so that blocked clients can be woken.
   void attach_observer(ReadyKeyReports& reports) {
-    if (reports.is_reporting_batch()) ready_key_reports_ = &reports;
+    if (reports.should_report_batch()) ready_key_reports_ = &reports;
   }
   // Declares that the next put() of a stream adds no stream entry, so it wakes no blocked client.
-  void skip_stream_wakeup() { skips_stream_wakeup_ = true; }
+  void skip_next_stream_wakeup() { skips_next_stream_wakeup_ = true; }
   // Returns the next pseudo-random number. Every replica gets the same sequence.
   [[nodiscard]] std::uint64_t next_random();
 
   // ---- For moves and transactions over several shards (kv/shards/)
   // Returns access to the rows that is not charged to the entry's budget.
-  [[nodiscard]] Batch& unlimited_rows() { return unlimited_rows_; }
-  void attach_observer(KeyObserver& observer) { key_observer_ = &observer; }
+  [[nodiscard]] Batch& unbudgeted_rows() { return unbudgeted_rows_; }
+  void attach_observer(KeyAccessObserver& observer) { key_access_observer_ = &observer; }
   // Sets the tag that new collection ids contain. A collection keeps its id when it moves to
   // another shard, so the id could clash with one created there. A shard that has received keys
   // avoids this by using its group id as the tag.
-  void set_collection_id_tag(std::uint64_t tag) { collection_id_tag_ = tag; }
+  void set_collection_id_prefix(std::uint64_t tag) { collection_id_prefix_ = tag; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
   // Makes the next scan for expired keys start no later than the expiry time `at_ms`.
@@ -278,7 +279,7 @@ class Keyspace {
     ++new_expiry_count_;
   }
   // Leaves the removal of an expired key to a later scan. The key's expiry time does not change.
-  void postpone_expiry(std::string_view key) {
+  void postpone_expired_key_removal(std::string_view key) {
     load_key(key);
     if (loaded_row_exists_ && has_expiry(loaded_value_))
       schedule_expiry_scan(expiry_index_time_ms(loaded_value_));
@@ -289,33 +290,36 @@ class Keyspace {
   }
   // Gives the selected database a new internal number. Row keys contain that number, so all its
   // rows become unreachable. The caller must have subtracted its keys from the total counts.
-  void renumber_database() {
-    state_.creation_before_flush = state_.last_creation;
-    state_.databases[selected_database_] = {state_.next_database_number++, 0, 0};
+  void assign_new_storage_number() {
+    machine_state_.creation_before_flush = machine_state_.last_creation;
+    machine_state_.databases[selected_database_] = {machine_state_.next_database_number++, 0, 0};
     select(selected_database_);
   }
   // Adds `change` to the total key count and to that of the selected database. Database 0 stores no
   // count; database_state_of() derives it from the others.
   void adjust_key_count(std::int64_t change) {
-    state_.key_count += static_cast<std::uint64_t>(change);
+    machine_state_.key_count += static_cast<std::uint64_t>(change);
     if (selected_database_ == 0) return;
-    state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(change);
+    machine_state_.databases[selected_database_].key_count += static_cast<std::uint64_t>(change);
   }
   void adjust_expiring_key_count(std::int64_t change) {
-    state_.expiring_count += static_cast<std::uint64_t>(change);
+    machine_state_.expiring_count += static_cast<std::uint64_t>(change);
     if (selected_database_ == 0) return;
-    state_.databases[selected_database_].expiring_count += static_cast<std::uint64_t>(change);
+    machine_state_.databases[selected_database_].expiring_count +=
+        static_cast<std::uint64_t>(change);
   }
 
   // ---- For scripts
-  [[nodiscard]] ScriptCompileTracker& compile_tracker() { return compile_tracker_; }
-  void attach_observer(ScriptCallRecorder& called_commands) { called_commands_ = &called_commands; }
+  [[nodiscard]] ScriptCompileTracker& script_compile_tracker() { return script_compile_tracker_; }
+  void attach_observer(ScriptCallRecorder& called_commands) {
+    script_call_recorder_ = &called_commands;
+  }
   // Returns the record of commands that scripts call, or null if no client waits for this entry.
-  [[nodiscard]] ScriptCallRecorder* called_commands() const { return called_commands_; }
+  [[nodiscard]] ScriptCallRecorder* script_call_recorder() const { return script_call_recorder_; }
 
   // ---- For clients that cache values (kv/applied_reports.hpp)
-  void attach_observer(ChangeReports& reports) {
-    if (reports.is_reporting_batch()) changed_keys_ = &reports.batch_report();
+  void attach_observer(ChangedKeyReports& reports) {
+    if (reports.should_report_batch()) changed_keys_ = &reports.batch_report();
   }
 
   // ---- For OBJECT IDLETIME
@@ -327,22 +331,23 @@ class Keyspace {
 
   // ---- For subscribers (kv/key_events.hpp)
   // Sets where to report keyspace events and the messages that scripts publish.
-  void attach_observer(KeyEvents& events) { key_events_ = &events; }
+  void attach_observer(KeyEventCollector& events) { key_event_collector_ = &events; }
   [[nodiscard]] bool are_key_events_on() const {
-    return key_events_ != nullptr && key_events_->are_notifications_on();
+    return key_event_collector_ != nullptr && key_event_collector_->are_notifications_on();
   }
-  // Chooses the event names for the command that is about to run; see KeyEvents::begin_command().
-  void begin_command_events(std::span<const std::string_view> args) {
-    if (are_key_events_on()) key_events_->begin_command(args);
+  // Chooses the event names for the command that is about to run; see KeyEventCollector::begin_command().
+  void set_event_names_for_command(std::span<const std::string_view> args) {
+    if (are_key_events_on()) key_event_collector_->begin_command(args);
   }
   // Sets the event names of a command whose events depend on the data. Call it before put() or
   // erase().
-  void set_event_names(std::string_view first, std::string_view second = {}) {
-    if (are_key_events_on()) key_events_->set_event_names(first, second);
+  void set_write_event_names(std::string_view first, std::string_view second = {}) {
+    if (are_key_events_on()) key_event_collector_->set_write_event_names(first, second);
   }
   // Reports an extra keyspace event. Call it after put() or erase(), which report their own events.
   void add_key_event(KeyEventClass event_class, std::string_view name, std::string_view key) {
-    if (are_key_events_on()) key_events_->add(event_class, name, selected_database_, key);
+    if (are_key_events_on())
+      key_event_collector_->add_if_enabled(event_class, name, selected_database_, key);
   }
   // Publishes a message for a script. Each node delivers it to its own subscribers after it has
   // applied this entry.
@@ -365,15 +370,15 @@ class Keyspace {
   // changes. `next` is the key's new value, or null if the key is being removed.
   void update_expiry_index(const StoredValue* next);
   // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
-  void report_expiry();
+  void add_expiry_events();
   // Records the keyspace notifications for a write to the loaded key.
-  void report_write(std::optional<std::uint64_t> expires_at_ms);
+  void add_write_events(std::optional<std::uint64_t> expires_at_ms);
   // Whether erase() also deletes the pages of the key's value. A rename keeps them.
   enum class PageHandling : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, PageHandling pages);
   // Schedules the pages of the loaded key's old value for deletion, unless the new value `next`
   // still uses them.
-  void drop_pages(const StoredValue& next);
+  void mark_old_pages_as_garbage(const StoredValue& next);
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
@@ -389,14 +394,14 @@ class Keyspace {
   void record_key_removal(Index index);
   // Records that the current log entry has created a key, for WATCH of absent keys.
   void record_key_creation() {
-    if (state_.removals_since != Index{}) state_.last_creation = entry_index_;
+    if (machine_state_.removals_since != Index{}) machine_state_.last_creation = entry_index_;
   }
 
-  HashingBatch unlimited_rows_;
+  HashingBatch unbudgeted_rows_;
   BudgetedBatch rows_;
-  MachineState& state_;
+  MachineState& machine_state_;
   const Index entry_index_;
-  KeyEvents* key_events_ = nullptr;  // receives keyspace events; may be null
+  KeyEventCollector* key_event_collector_ = nullptr;  // receives keyspace events; may be null
   std::uint64_t written_value_bytes_ = 0;
   std::uint64_t copied_bytes_ = 0;
   bool has_read_failed_ = false;
@@ -414,25 +419,26 @@ class Keyspace {
   // Whether the key that was loaded last exists in storage, even if it has expired.
   bool loaded_row_exists_ = false;
   StoredValue loaded_value_;
-  std::optional<StoredValue> assembled_string_;  // get_string()'s result for a multi-page string
+  std::optional<StoredValue>
+      assembled_paged_string_;  // get_string()'s result for a multi-page string
   std::uint64_t new_collection_count_ = 0;
   std::uint64_t random_call_count_ = 0;
   std::uint64_t random_seed_ = entry_index_.value;
   // The high bits of new collection ids, which keep the ids unique across shards.
-  std::uint64_t collection_id_tag_ = 0;
-  KeyObserver* key_observer_ = nullptr;
+  std::uint64_t collection_id_prefix_ = 0;
+  KeyAccessObserver* key_access_observer_ = nullptr;
   // The selected database's index for SELECT, and its internal number for row keys.
   std::uint32_t selected_database_ = 0;
-  std::uint32_t database_number_;
+  std::uint32_t database_storage_number_;
   ReadyKeyReports* ready_key_reports_ = nullptr;  // null until a client blocks on a key
   ChangedKeys* changed_keys_ = nullptr;
   KeyAccessTimes* key_access_times_ = nullptr;  // null until the first OBJECT IDLETIME
-  ScriptCallRecorder* called_commands_ = nullptr;
+  ScriptCallRecorder* script_call_recorder_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
   // Whether the next put() of a stream should wake no blocked client.
-  bool skips_stream_wakeup_ = false;
-  ScriptCompileTracker compile_tracker_;
+  bool skips_next_stream_wakeup_ = false;
+  ScriptCompileTracker script_compile_tracker_;
 };
 
 // What WATCH remembers about a key. When EXEC is applied, the key is compared with this token.
@@ -451,15 +457,16 @@ struct WatchToken {
 // Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `number`
 // is the database's internal number. The caller must set `token.database`.
 [[nodiscard]] Lookup read_watch_token(const OrderedMap& map, std::string_view key,
-                                      const ReadTimes& times, WatchToken& token,
+                                      const ExpiryCheckTimes& times, WatchToken& token,
                                       std::uint32_t number = 0);
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, const ReadTimes& times,
-                               WatchToken& token, std::uint32_t number) {
+inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
+                               const ExpiryCheckTimes& times, WatchToken& token,
+                               std::uint32_t number) {
   std::string storage;
   StoredValue value;
   token = {};
@@ -485,24 +492,24 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key, cons
 // ---- Keyspace -----------------------------------------------------------------------------------
 
 inline void Keyspace::load_key(std::string_view key) {
-  if (key_observer_ != nullptr) key_observer_->on_key_access(selected_database_, key);
+  if (key_access_observer_ != nullptr) key_access_observer_->on_key_access(selected_database_, key);
   if (is_key_loaded_ && loaded_key_ == key) return;
-  if (key_access_times_ != nullptr) key_access_times_->record_access(database_number_, key);
+  if (key_access_times_ != nullptr) key_access_times_->record_access(database_storage_number_, key);
   loaded_key_.assign(key);
-  build_value_row_key(database_number_, slot_of(key), key, loaded_row_key_);
-  const Lookup lookup = is_row_budget_exceeded()
+  build_value_row_key(database_storage_number_, slot_of(key), key, loaded_row_key_);
+  const Lookup lookup = is_over_budget()
                             ? Lookup::kNotInMemory
-                            : keyspace_detail::read_and_decode_row(unlimited_rows_, loaded_row_key_,
-                                                                   loaded_row_, loaded_value_);
+                            : keyspace_detail::read_and_decode_row(
+                                  unbudgeted_rows_, loaded_row_key_, loaded_row_, loaded_value_);
   loaded_row_exists_ = lookup == Lookup::kFound;
   if (!loaded_row_exists_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
   const bool is_changed = loaded_row_exists_ && loaded_value_.mod_index == entry_index_;
-  (void)rows_.count_work((is_changed ? kWorkPerLookup : unchanged_row_read_cost(lookup)) +
-                         kWorkPerKeyByte * key.size());
+  (void)rows_.try_charge_work((is_changed ? kWorkPerLookup : unchanged_row_read_cost(lookup)) +
+                              kWorkPerKeyByte * key.size());
   if (loaded_row_exists_) {
-    count_copied_bytes(loaded_value_.data.size());
+    add_copied_bytes(loaded_value_.data.size());
     // Charge only half the value's size, because a read copies the value less often than put().
-    (void)rows_.count_work(loaded_value_.data.size() / 2);
+    (void)rows_.try_charge_work(loaded_value_.data.size() / 2);
   }
   is_key_loaded_ = true;
 }
@@ -516,11 +523,11 @@ inline const StoredValue* Keyspace::get_string(std::string_view key, std::uint64
   const StoredValue* value = get(key);
   if (value == nullptr || value->type != ValueType::kPagedString) return value;
   collections::String text(rows_, value->data, true);
-  assembled_string_ = *value;
-  assembled_string_->type = ValueType::kString;
-  assembled_string_->data = value_buffer_ = text.read_prefix(needed_bytes);
+  assembled_paged_string_ = *value;
+  assembled_paged_string_->type = ValueType::kString;
+  assembled_paged_string_->data = value_buffer_ = text.read_prefix(needed_bytes);
   has_read_failed_ = has_read_failed_ || text.read_status() != Lookup::kFound;
-  return &*assembled_string_;
+  return &*assembled_paged_string_;
 }
 
 inline void Keyspace::update_expiry_index(const StoredValue* next) {
@@ -531,19 +538,19 @@ inline void Keyspace::update_expiry_index(const StoredValue* next) {
   if (before_ms == next_ms) return;
   if (before_ms != 0) {
     build_expiry_row_key(before_ms, loaded_row_key_, expiry_key_buffer_);
-    unlimited_rows_.erase(expiry_key_buffer_);
+    unbudgeted_rows_.erase(expiry_key_buffer_);
   }
   if (next_ms == 0) return;
   build_expiry_row_key(next_ms, loaded_row_key_, expiry_key_buffer_);
-  unlimited_rows_.put(expiry_key_buffer_, {});
+  unbudgeted_rows_.put(expiry_key_buffer_, {});
   rows_.charge_row_overhead(expiry_key_buffer_);
-  (void)rows_.count_work(kWorkPerChangedRow);
+  (void)rows_.try_charge_work(kWorkPerChangedRow);
   schedule_expiry_scan(next_ms);
 }
 
-inline void Keyspace::report_expiry() {
+inline void Keyspace::add_expiry_events() {
   if (loaded_value_.expires_at_ms.value_or(kNeverExpires) <= expiry_cutoff_ms())
-    return key_events_->on_key_expired(selected_database_, loaded_key_);
+    return key_event_collector_->on_key_expired(selected_database_, loaded_key_);
   add_key_event(kHashEvents, "hexpired", loaded_key_);
   add_key_event(kGenericEvents, "del", loaded_key_);
 }
@@ -558,46 +565,47 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   }
   load_key(key);
   if (!loaded_row_exists_ || is_loaded_key_expired()) record_key_creation();
-  if (are_key_events_on()) report_write(expires_at_ms);
+  if (are_key_events_on()) add_write_events(expires_at_ms);
   if (changed_keys_ != nullptr) changed_keys_->add(key, entry_index_);
   if (ready_key_reports_ != nullptr) report_to_blocked_clients(type, data);
   StoredValue next;
   next.type = type;
   next.data = data;
-  next.created_at_ms = state_.time_ms;
+  next.created_at_ms = machine_state_.time_ms;
   next.expires_at_ms = expires_at_ms;
   next.mod_index = entry_index_;
-  drop_pages(next);
+  mark_old_pages_as_garbage(next);
   codec::encode(next, value_buffer_);
   if (!loaded_row_exists_) adjust_key_count(1);
   if (has_expiry(next) || (loaded_row_exists_ && has_expiry(loaded_value_)))
     update_expiry_index(&next);
-  unlimited_rows_.put(loaded_row_key_, value_buffer_);
+  unbudgeted_rows_.put(loaded_row_key_, value_buffer_);
   rows_.charge_row_overhead(key);
-  (void)rows_.count_work(kWorkPerChangedRow);
-  count_copied_bytes(data.size());
-  (void)rows_.count_work(2 * data.size());
+  (void)rows_.try_charge_work(kWorkPerChangedRow);
+  add_copied_bytes(data.size());
+  (void)rows_.try_charge_work(2 * data.size());
   written_value_bytes_ += data.size();
   subtract_overwritten_bytes();
   is_key_loaded_ = false;
 }
 
 // Records the keyspace events for a write to the loaded key. Call it before the value changes.
-inline void Keyspace::report_write(std::optional<std::uint64_t> expires_at_ms) {
-  using Expiry = KeyEvents::ExpiryChange;
+inline void Keyspace::add_write_events(std::optional<std::uint64_t> expires_at_ms) {
+  using Expiry = KeyEventCollector::ExpiryChange;
   const bool existed = loaded_row_exists_ && !is_loaded_key_expired();
-  if (loaded_row_exists_ && !existed) report_expiry();
+  if (loaded_row_exists_ && !existed) add_expiry_events();
   const bool has_same_expiry = existed && loaded_value_.expires_at_ms == expires_at_ms;
   const Expiry expiry = has_same_expiry ? Expiry::kSameTime : Expiry::kNewTime;
-  key_events_->on_key_written(selected_database_, loaded_key_, !existed,
-                              expires_at_ms ? expiry : Expiry::kNoExpiry);
+  key_event_collector_->on_key_written(selected_database_, loaded_key_, !existed,
+                                       expires_at_ms ? expiry : Expiry::kNoExpiry);
 }
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view text) {
-  count_written_bytes(channel.size() + text.size());
+  add_written_bytes(channel.size() + text.size());
   rows_.charge_row_overhead({});
-  (void)rows_.count_work(kWorkPerChangedRow);
-  if (key_events_ != nullptr) key_events_->on_message_published(is_sharded, channel, text);
+  (void)rows_.try_charge_work(kWorkPerChangedRow);
+  if (key_event_collector_ != nullptr)
+    key_event_collector_->on_message_published(is_sharded, channel, text);
 }
 
 inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
@@ -605,15 +613,15 @@ inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
   if (!loaded_row_exists_) return false;
   if (changed_keys_ != nullptr) changed_keys_->add(key, entry_index_);
   if (ready_key_reports_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
-  if (pages == PageHandling::kDrop) drop_pages({});
+  if (pages == PageHandling::kDrop) mark_old_pages_as_garbage({});
   const bool existed = !is_loaded_key_expired();
   if (are_key_events_on()) {
-    existed ? key_events_->on_key_removed(selected_database_, key) : report_expiry();
+    existed ? key_event_collector_->on_key_removed(selected_database_, key) : add_expiry_events();
   }
   update_expiry_index(nullptr);
-  unlimited_rows_.erase(loaded_row_key_);
+  unbudgeted_rows_.erase(loaded_row_key_);
   rows_.charge_row_overhead(key);
-  (void)rows_.count_work(kWorkPerChangedRow);
+  (void)rows_.try_charge_work(kWorkPerChangedRow);
   subtract_overwritten_bytes();
   adjust_key_count(-1);
   // Record the removal for WATCH. Removing an expired key is no visible change, so in that case
@@ -640,7 +648,7 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
   if (is_locked_by_import()) return true;
   collections::Hash hash(rows_, value->data, expiry_cutoff_ms(),
                          [&] { return new_collection_id(key); });
-  hash.remove_expired();
+  hash.remove_some_expired_fields();
   const std::string data = hash.encoded();
   has_read_failed_ = has_read_failed_ || hash.failed();
   if (has_read_failed_) return false;
@@ -649,14 +657,14 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
   return true;
 }
 
-inline void Keyspace::drop_pages(const StoredValue& next) {
+inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& next) {
   if (!loaded_row_exists_ || loaded_value_.type == ValueType::kString) return;
   const auto drop = [this](std::string_view before, std::string_view after) {
     const auto header = collections::decode_tree_header(before);
     if (!header) return;
     const auto next_header = collections::decode_tree_header(after);
     if (!next_header || next_header->id != header->id)
-      collections::mark_pages_as_garbage(unlimited_rows_, header->id);
+      collections::mark_pages_as_garbage(unbudgeted_rows_, header->id);
   };
   drop(loaded_value_.data, next.type == ValueType::kString ? "" : next.data);
   if (has_field_expiry_times(loaded_value_))
@@ -667,39 +675,40 @@ inline void Keyspace::drop_pages(const StoredValue& next) {
 // a stream wakes all its blocked clients, because clients that wait in its consumer groups must get
 // an error.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
-  const bool skips_wakeup = std::exchange(skips_stream_wakeup_, false);
+  const bool skips_wakeup = std::exchange(skips_next_stream_wakeup_, false);
   if (type == ValueType::kStream) {
     if (!skips_wakeup)
       ready_key_reports_->add_ready_key(selected_database_, loaded_key_, {1, true});
   } else if (loaded_row_exists_ && loaded_value_.type == ValueType::kStream) {
-    ready_key_reports_->add_ready_key(selected_database_, loaded_key_, {KeyReadiness::kAllWaiters});
+    ready_key_reports_->add_ready_key(selected_database_, loaded_key_,
+                                      {KeyReadiness::kWakeAllWaiters});
   } else if (type == ValueType::kList || type == ValueType::kSortedSet) {
     ready_key_reports_->add_ready_key(selected_database_, loaded_key_,
-                                      {collections::element_count_in(data)});
+                                      {collections::decode_element_count(data)});
   } else if (loaded_row_exists_ && !is_string(loaded_value_.type)) {
     ready_key_reports_->add_ready_key(selected_database_, loaded_key_, {0});
   }
 }
 
-// Returns a new collection id, built from collection_id_tag_, the log entry's index and a 16-bit
+// Returns a new collection id, built from collection_id_prefix_, the log entry's index and a 16-bit
 // counter. In cluster version 1.0, each id counts as 16 KB of written data, so a transaction
 // reaches its size limit (at most 544 MB) before the counter overflows.
 inline collections::CollectionId Keyspace::new_collection_id(std::string_view key) {
   constexpr int kCounterBits = 16;
-  constexpr int kTagShift = 58;
+  constexpr int kIdPrefixShift = 58;
   // In cluster version 1.0, each new collection counts as this many written bytes.
-  constexpr std::uint64_t kBytesPerCollection = 16 << 10;
-  if (cluster_version() == ClusterVersion::k1_0) count_written_bytes(kBytesPerCollection);
+  constexpr std::uint64_t kChargedBytesPerCollection = 16 << 10;
+  if (cluster_version() == ClusterVersion::k1_0) add_written_bytes(kChargedBytesPerCollection);
   if (new_collection_count_ >> kCounterBits != 0) rows_.mark_over_budget();
-  if (key_observer_ != nullptr) key_observer_->on_key_access(selected_database_, key);
-  return {slot_of(key), database_number_,
-          collection_id_tag_ << kTagShift | entry_index_.value << kCounterBits |
+  if (key_access_observer_ != nullptr) key_access_observer_->on_key_access(selected_database_, key);
+  return {slot_of(key), database_storage_number_,
+          collection_id_prefix_ << kIdPrefixShift | entry_index_.value << kCounterBits |
               new_collection_count_++};
 }
 
 // Returns a pseudo-random number derived from the log entry's index and time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
-  std::uint64_t state = random_seed_ * kSplitmix64Step ^ state_.time_ms;
+  std::uint64_t state = random_seed_ * kSplitmix64Step ^ machine_state_.time_ms;
   state += random_call_count_++ * kSplitmix64Step;
   return splitmix64(state);
 }
@@ -709,7 +718,7 @@ inline std::uint64_t Keyspace::next_random() {
 inline bool Keyspace::rename(std::string_view from, std::string_view to) {
   const StoredValue* value = get(from);
   if (value == nullptr) return false;
-  if (key_observer_ != nullptr) key_observer_->on_rename(*value);
+  if (key_access_observer_ != nullptr) key_access_observer_->on_rename(*value);
   const std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   const ValueType type = value->type;
@@ -722,12 +731,13 @@ inline bool Keyspace::rename(std::string_view from, std::string_view to) {
 
 inline void Keyspace::select(std::uint32_t database) {
   selected_database_ = database;
-  const std::uint32_t number = state_.databases.storage_number(database);
-  if (std::exchange(database_number_, number) != number) is_key_loaded_ = false;
+  const std::uint32_t number = machine_state_.databases.storage_number(database);
+  if (std::exchange(database_storage_number_, number) != number) is_key_loaded_ = false;
 }
 
-inline bool Keyspace::select_by_number(std::uint32_t number) {
-  const std::optional<std::uint32_t> database = state_.databases.find_by_storage_number(number);
+inline bool Keyspace::select_by_storage_number(std::uint32_t number) {
+  const std::optional<std::uint32_t> database =
+      machine_state_.databases.find_by_storage_number(number);
   if (database) select(*database);
   return database.has_value();
 }
@@ -736,42 +746,43 @@ inline bool Keyspace::select_by_number(std::uint32_t number) {
 inline void Keyspace::flush() {
   // Invalidate all client-side caches. Redis does so even if the database is empty.
   if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
-  const DatabaseState counts = database_state_of(state_, selected_database_);
+  const DatabaseState counts = database_state_of(machine_state_, selected_database_);
   if (counts.key_count == 0) return;
-  state_.key_count -= counts.key_count;
-  state_.expiring_count -= counts.expiring_count;
+  machine_state_.key_count -= counts.key_count;
+  machine_state_.expiring_count -= counts.expiring_count;
   if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
-  renumber_database();
+  assign_new_storage_number();
 }
 
 inline void Keyspace::flush_all() {
   const std::uint32_t selected = selected_database_;
-  DatabaseStates(state_.databases).for_each([this](std::uint32_t database, const DatabaseState&) {
-    select(database);
-    flush();
-  });
+  DatabaseStates(machine_state_.databases)
+      .for_each([this](std::uint32_t database, const DatabaseState&) {
+        select(database);
+        flush();
+      });
   select(selected);
 }
 
 inline void Keyspace::swap_databases(std::uint32_t first, std::uint32_t second) {
-  DatabaseState first_counts = database_state_of(state_, first);
-  DatabaseState second_counts = database_state_of(state_, second);
+  DatabaseState first_counts = database_state_of(machine_state_, first);
+  DatabaseState second_counts = database_state_of(machine_state_, second);
   // Database 0 stores no key counts, because database_state_of() derives them from the totals.
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
   report_all_keys_changed();
   record_key_creation();  // WATCH must treat the swapped keys as newly created
-  state_.creation_before_flush = state_.last_creation;
-  state_.databases[first] = second_counts;
-  state_.databases[second] = first_counts;
+  machine_state_.creation_before_flush = machine_state_.last_creation;
+  machine_state_.databases[first] = second_counts;
+  machine_state_.databases[second] = first_counts;
   select(selected_database_);
 }
 
 // ---- Watched keys
 
 inline Index Keyspace::last_removal_index() {
-  const Lookup lookup =
-      unlimited_rows_.get(last_removal_row_key(database_number_, loaded_row_key_), value_buffer_);
+  const Lookup lookup = unbudgeted_rows_.get(
+      last_removal_row_key(database_storage_number_, loaded_row_key_), value_buffer_);
   if (lookup == Lookup::kAbsent) return {};
   has_read_failed_ =
       has_read_failed_ || lookup != Lookup::kFound || value_buffer_.size() != sizeof(std::uint64_t);
@@ -781,11 +792,12 @@ inline Index Keyspace::last_removal_index() {
 // Records the removal of the currently loaded key, so that WATCH can detect it. `index` is a log
 // entry at which the key still existed.
 inline void Keyspace::record_key_removal(Index index) {
-  if (state_.removals_since == Index{}) return;
+  if (machine_state_.removals_since == Index{}) return;
   if (index != entry_index_ && last_removal_index() >= index) return;
   value_buffer_.clear();
   append_big_endian(value_buffer_, index.value, 8);
-  unlimited_rows_.put(last_removal_row_key(database_number_, loaded_row_key_), value_buffer_);
+  unbudgeted_rows_.put(last_removal_row_key(database_storage_number_, loaded_row_key_),
+                       value_buffer_);
 }
 
 // Returns whether a watched key is unchanged since WATCH created `token`. The old rows of a flushed
@@ -793,8 +805,8 @@ inline void Keyspace::record_key_removal(Index index) {
 // was created between WATCH and the flush.
 inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
-  const bool was_emptied = database_number_ != token.database_number;
-  if (was_emptied && (token.is_present || state_.creation_before_flush > token.watch_index))
+  const bool was_emptied = database_storage_number_ != token.database_number;
+  if (was_emptied && (token.is_present || machine_state_.creation_before_flush > token.watch_index))
     return false;
   const bool is_present = get(key) != nullptr;
   const Index mod_index = loaded_row_exists_ ? loaded_value_.mod_index : Index{};
@@ -803,7 +815,7 @@ inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const Watch
   // removed here, so that the client's retry can succeed.
   if (is_present) return mod_index == token.mod_index && !remove_expired_fields(key);
   const bool is_recorded =
-      token.watch_index != Index{} && state_.removals_since <= token.watch_index;
+      token.watch_index != Index{} && machine_state_.removals_since <= token.watch_index;
   return is_recorded && mod_index <= token.watch_index && last_removal_index() <= token.watch_index;
 }
 

@@ -34,10 +34,10 @@ class LeaderClock {
   // clock, and `applied_ms` is the highest timestamp that was applied.
   [[nodiscard]] std::uint64_t next_timestamp_ms(raft::Term term, std::uint64_t monotonic_ms,
                                                 std::uint64_t applied_ms) {
-    const bool new_term = term != term_ || last_timestamp_ms_ == 0;
+    const bool new_term = term != last_timestamp_term_ || last_timestamp_ms_ == 0;
     if (new_term) last_timestamp_ms_ = std::max(last_timestamp_ms_, wall_clock_());
     if (!new_term) last_timestamp_ms_ += monotonic_ms - last_monotonic_ms_;
-    term_ = term;
+    last_timestamp_term_ = term;
     last_monotonic_ms_ = monotonic_ms;
     // Entries of an earlier leader may have been applied since the last timestamp was issued. The
     // new timestamp must not be lower than the timestamps of those entries.
@@ -49,7 +49,7 @@ class LeaderClock {
 
  private:
   WallClock wall_clock_;
-  raft::Term term_;
+  raft::Term last_timestamp_term_;
   std::uint64_t last_timestamp_ms_ = 0;
   std::uint64_t last_monotonic_ms_ = 0;
 };

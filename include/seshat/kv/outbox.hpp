@@ -60,15 +60,15 @@ inline constexpr char kProgressKeyPrefix = '\x78';
 
 // Returns the key of a progress row. That row records which commands of the outbox table `source`
 // were already executed in `unit`, a slot or database.
-[[nodiscard]] inline std::string progress_key(KeyUnit unit, std::string_view source) {
+[[nodiscard]] inline std::string delivery_progress_key(KeyUnit unit, std::string_view source) {
   std::string key(1, kProgressKeyPrefix);
   append_big_endian(key, unit, 2);
   return key.append(source);
 }
 
 // Returns the slot or database whose outbox progress the row `key` stores. `key` must come from
-// progress_key().
-[[nodiscard]] inline KeyUnit unit_of_progress_key(std::string_view key) {
+// delivery_progress_key().
+[[nodiscard]] inline KeyUnit key_unit_of_progress_key(std::string_view key) {
   return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
 }
 
@@ -108,26 +108,26 @@ class DeliveryProgress {
   // Decodes the result of serialize(). An empty `row` means that nothing was executed yet.
   explicit DeliveryProgress(std::string_view row = {}) {
     if (row.size() < 16) return;
-    last_batch_ = read_big_endian(row.substr(0, 8));
-    last_row_id_ = read_big_endian(row.substr(8, 8));
+    last_batch_number_ = read_big_endian(row.substr(0, 8));
+    last_executed_row_id_ = read_big_endian(row.substr(8, 8));
     last_batch_errors_ = row.substr(16);
   }
 
   // Records the outbox row `id` of `batch` as the last one executed. Returns false if that row was
   // executed before.
-  [[nodiscard]] bool try_advance_to(std::uint64_t batch, std::uint64_t id) {
-    if (std::pair(batch, id) <= std::pair(last_batch_, last_row_id_)) return false;
-    if (batch != last_batch_) last_batch_errors_.clear();
-    last_batch_ = batch;
-    last_row_id_ = id;
+  [[nodiscard]] bool try_mark_executed(std::uint64_t batch, std::uint64_t id) {
+    if (std::pair(batch, id) <= std::pair(last_batch_number_, last_executed_row_id_)) return false;
+    if (batch != last_batch_number_) last_batch_errors_.clear();
+    last_batch_number_ = batch;
+    last_executed_row_id_ = id;
     return true;
   }
-  // If the RESP `reply` is an error, stores it for the row that try_advance_to() last accepted.
+  // If the RESP `reply` is an error, stores it for the row that try_mark_executed() last accepted.
   void record_if_error(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;
     const std::size_t size = std::min(reply.find('\r') - 1, kMaxErrorBytes);
-    last_batch_errors_.append(std::to_string(last_row_id_))
+    last_batch_errors_.append(std::to_string(last_executed_row_id_))
         .append(" ")
         .append(reply.substr(1, size))
         .append("\n");
@@ -135,21 +135,21 @@ class DeliveryProgress {
 
   // Returns the encoded errors of `batch`, or "" if `batch` is not the last executed batch.
   [[nodiscard]] std::string errors_of_batch(std::uint64_t batch) const {
-    return batch == last_batch_ ? last_batch_errors_ : std::string();
+    return batch == last_batch_number_ ? last_batch_errors_ : std::string();
   }
   // Serializes the last batch number, the last row id and the errors for storage.
   [[nodiscard]] std::string serialize() const {
     std::string row;
-    append_big_endian(row, last_batch_, 8);
-    append_big_endian(row, last_row_id_, 8);
+    append_big_endian(row, last_batch_number_, 8);
+    append_big_endian(row, last_executed_row_id_, 8);
     return row + last_batch_errors_;
   }
 
  private:
   // The batch number of the last executed outbox row.
-  std::uint64_t last_batch_ = 0;
-  std::uint64_t last_row_id_ = 0;
-  // The encoded row ids and errors of the commands that failed in `last_batch_`.
+  std::uint64_t last_batch_number_ = 0;
+  std::uint64_t last_executed_row_id_ = 0;
+  // The encoded row ids and errors of the commands that failed in `last_batch_number_`.
   std::string last_batch_errors_;
 };
 

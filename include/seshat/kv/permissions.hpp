@@ -58,12 +58,12 @@ bool is_one_of(const Command& command, const std::array<std::string_view, kCount
 
 inline constexpr auto kSortCommands = std::to_array<std::string_view>({"sort", "sort_ro"});
 // Commands on whole databases, which also belong to the ACL category @keyspace.
-inline constexpr auto kKeyspaceCommands =
+inline constexpr auto kWholeDatabaseCommands =
     std::to_array<std::string_view>({"dbsize", "flushall", "flushdb", "swapdb"});
 inline constexpr auto kFunctionWriteCommands = std::to_array<std::string_view>(
     {"function|delete", "function|flush", "function|load", "function|restore"});
 // Commands that are in the ACL category @admin even without the flag kAdmin.
-inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsave", "role"});
+inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"lastsave", "role"});
 
 }  // namespace categories_detail
 
@@ -79,12 +79,12 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
   const bool reads_or_writes =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
       detail::is_one_of(command, detail::kFunctionWriteCommands);
-  const bool is_for_admins = has(kAdmin) || detail::is_one_of(command, detail::kAdminCommands);
+  const bool is_for_admins = has(kAdmin) || detail::is_one_of(command, detail::kExtraAdminCommands);
   std::vector<std::string_view> names;
   const auto add_if = [&](bool holds, std::string_view name) {
     if (holds) names.push_back(name);
   };
-  add_if(is_generic || detail::is_one_of(command, detail::kKeyspaceCommands), "@keyspace");
+  add_if(is_generic || detail::is_one_of(command, detail::kWholeDatabaseCommands), "@keyspace");
   add_if(has(kReadOnly) && reads_or_writes, "@read");
   add_if(has(kWrite) && reads_or_writes, "@write");
   add_if(group == "set" || sorts, "@set");
@@ -108,7 +108,7 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
 }
 
 // Returns whether the command is in `category`, a lower-case name that begins with '@'.
-[[nodiscard]] inline bool is_in_category(const Command& command, std::string_view category) {
+[[nodiscard]] inline bool is_in_acl_category(const Command& command, std::string_view category) {
   const std::vector<std::string_view> names = acl_categories_of(command);
   return std::ranges::find(names, category) != names.end();
 }
@@ -119,10 +119,10 @@ inline constexpr auto kAdminCommands = std::to_array<std::string_view>({"lastsav
 enum class DenialReason : std::uint8_t { kNone, kCommand, kKey, kChannel };
 
 struct AclCheckResult {
-  DenialReason denial = DenialReason::kNone;
+  DenialReason denial_reason = DenialReason::kNone;
   std::size_t argument_index = 0;  // position of the denied key or channel in the request
 
-  [[nodiscard]] bool is_allowed() const { return denial == DenialReason::kNone; }
+  [[nodiscard]] bool is_allowed() const { return denial_reason == DenialReason::kNone; }
 };
 
 // What a command does with a key.
@@ -189,9 +189,9 @@ class Permissions {
     for (const CompiledSelector& selector : selectors_) {
       const AclCheckResult verdict = selector.check(command, args, glob);
       if (verdict.is_allowed()) return verdict;
-      const bool is_closer =
-          verdict.denial > closest.denial ||
-          (verdict.denial == closest.denial && verdict.argument_index > closest.argument_index);
+      const bool is_closer = verdict.denial_reason > closest.denial_reason ||
+                             (verdict.denial_reason == closest.denial_reason &&
+                              verdict.argument_index > closest.argument_index);
       if (is_closer) closest = verdict;
     }
     return closest;
@@ -205,7 +205,7 @@ class Permissions {
     [[nodiscard]] bool may_use_channel(std::string_view channel, bool is_pattern,
                                        GlobMatcher& glob) const;
     [[nodiscard]] bool allows_everything() const {
-      return selector_.has_all_keys && selector_.has_all_channels && allows_all_commands();
+      return selector_.allows_all_keys && selector_.allows_all_channels && allows_all_commands();
     }
 
    private:
@@ -243,7 +243,7 @@ inline KeyAccess key_access_of(std::string_view words) {
 // per command, so access that depends on the key or on options is decided here.
 inline KeyAccess key_access_of(const Command& command, Args args, std::size_t position) {
   const KeyPositions& keys = command.keys;
-  if (position == store_key_position(keys, args)) return {false, true};
+  if (position == store_option_key_position(keys, args)) return {false, true};
   const bool is_after_first_key =
       keys.first != 0 && keys.step == 1 && position != static_cast<std::size_t>(keys.first);
   // In ZUNIONSTORE, SDIFFSTORE or PFMERGE, the keys after the first are sources and are only read.
@@ -327,9 +327,9 @@ namespace permissions_detail {
 
 // Returns whether Redis 7.4 has this command, but our table does not. The ACL rules of restricted
 // users often name such commands.
-inline bool is_redis_only_command(std::string_view name, CommandTable commands) {
+inline bool is_unsupported_redis_command(std::string_view name, CommandTable commands) {
   // clang-format off
-  constexpr auto kRedisOnlyCommands = std::to_array<std::string_view>({
+  constexpr auto kUnsupportedRedisCommands = std::to_array<std::string_view>({
       "bgrewriteaof", "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch",
       "cluster|count-failure-reports", "cluster|delslots", "cluster|delslotsrange",
       "cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet",
@@ -342,21 +342,24 @@ inline bool is_redis_only_command(std::string_view name, CommandTable commands) 
   const Command* parent = find_command(commands, name.substr(0, name.find('|')));
   const bool is_help =
       parent != nullptr && !parent->subcommands.empty() && strip_parent_command(name) == "help";
-  return is_help || std::ranges::count(kRedisOnlyCommands, name) != 0 || name.starts_with("debug|");
+  return is_help || std::ranges::count(kUnsupportedRedisCommands, name) != 0 ||
+         name.starts_with("debug|");
 }
 
 // Validates the command or category name in an ACL rule. `allows` is true for a "+" rule. Returns
 // an error text, or "" if the name is valid.
-inline std::string_view rule_name_error(std::string_view name, bool allows, CommandTable commands) {
+inline std::string_view validate_name_in_acl_rule(std::string_view name, bool allows,
+                                                  CommandTable commands) {
   if (name.starts_with('@')) {
     const bool exists = std::ranges::find(kAclCategories, name) != kAclCategories.end();
     return exists || name == "@all" ? std::string_view() : acl::kUnknownCommandError;
   }
   const std::size_t bar = name.rfind('|');
-  if (find_by_full_name(commands, name) != nullptr || is_redis_only_command(name, commands))
+  if (find_command_by_full_name(commands, name) != nullptr ||
+      is_unsupported_redis_command(name, commands))
     return {};
   if (!allows || bar == name.npos) return acl::kUnknownCommandError;
-  const Command* command = find_by_full_name(commands, name.substr(0, bar));
+  const Command* command = find_command_by_full_name(commands, name.substr(0, bar));
   if (command == nullptr) return acl::kUnknownCommandError;
   if (name.find('|') != bar) return "Allowing first-arg of a subcommand is not supported";
   if (bar + 1 == name.size()) return "Syntax error";
@@ -367,9 +370,9 @@ inline std::string_view rule_name_error(std::string_view name, bool allows, Comm
 
 // Returns a check for ACL rules that accepts the names of `commands` and of all categories. For a
 // command without subcommands, it also accepts a first argument, as in "+select|0".
-[[nodiscard]] inline acl::NameCheck make_acl_name_check(CommandTable commands) {
+[[nodiscard]] inline acl::CommandNameValidator make_command_name_validator(CommandTable commands) {
   return [commands](std::string_view name, bool allows) {
-    return permissions_detail::rule_name_error(name, allows, commands);
+    return permissions_detail::validate_name_in_acl_rule(name, allows, commands);
   };
 }
 
@@ -401,10 +404,10 @@ inline void Permissions::CompiledSelector::apply_rule(std::string_view rule,
   const std::string_view name = rule.substr(1);
   if (name.starts_with('@')) {
     return permissions_detail::for_each_command(commands, [&](const Command& command) {
-      if (is_in_category(command, name)) set_allowed(command, allows);
+      if (is_in_acl_category(command, name)) set_allowed(command, allows);
     });
   }
-  if (const Command* command = find_by_full_name(commands, name)) {
+  if (const Command* command = find_command_by_full_name(commands, name)) {
     set_allowed(*command, allows);
     for (const Command& subcommand : command->subcommands) set_allowed(subcommand, allows);
     return;
@@ -443,7 +446,7 @@ inline bool Permissions::CompiledSelector::may_use_key(std::string_view key,
 inline bool Permissions::CompiledSelector::may_use_channel(std::string_view channel,
                                                            bool is_pattern,
                                                            GlobMatcher& glob) const {
-  if (selector_.has_all_channels) return true;
+  if (selector_.allows_all_channels) return true;
   return std::ranges::any_of(selector_.channel_patterns, [&](const std::string& allowed) {
     return is_pattern ? allowed == channel : glob.matches(allowed, channel);
   });
@@ -453,14 +456,14 @@ inline AclCheckResult Permissions::CompiledSelector::check(const Command& comman
                                                            GlobMatcher& glob) const {
   if (!may_run(command, args)) return {DenialReason::kCommand, 0};
   AclCheckResult verdict;
-  if (!selector_.has_all_keys) {
+  if (!selector_.allows_all_keys) {
     for_each_key_access(command, args, [&](std::size_t position, const KeyAccess& access) {
       if (may_use_key(args[position], access, glob)) return true;
       verdict = {DenialReason::kKey, position};
       return false;
     });
   }
-  if (selector_.has_all_channels || !verdict.is_allowed()) return verdict;
+  if (selector_.allows_all_channels || !verdict.is_allowed()) return verdict;
   const permissions_detail::ChannelArguments channels =
       permissions_detail::channel_arguments_of(command, args);
   for (std::size_t i = channels.first; i < std::min(channels.end, args.size()); ++i) {
@@ -482,15 +485,17 @@ class ScriptPermissions {
       : permissions_(parse_or_deny_all(permissions, commands)), commands_(commands) {}
 
   // Returns the error text if the user may not run the command with these arguments, else "".
-  [[nodiscard]] std::string_view permission_error(const Command& command, Args args) const {
-    return denial_error_text(permissions_.check(command, args, work_units_).denial);
+  [[nodiscard]] std::string_view find_permission_error(const Command& command, Args args) const {
+    return denial_error_text(permissions_.check(command, args, spent_work_units_).denial_reason);
   }
   // Returns the work spent on permission checks, and resets that counter.
-  [[nodiscard]] std::uint64_t take_work_units() const { return std::exchange(work_units_, 0); }
+  [[nodiscard]] std::uint64_t take_spent_work_units() const {
+    return std::exchange(spent_work_units_, 0);
+  }
   // Returns the error text if the user may not run `args`, else "". args[0] must be a known
   // command.
-  [[nodiscard]] std::string_view permission_error(Args args) const {
-    return permission_error(*find_command(commands_, args[0]), args);
+  [[nodiscard]] std::string_view find_permission_error(Args args) const {
+    return find_permission_error(*find_command(commands_, args[0]), args);
   }
 
   // Returns the error text for `denial`, or "" if nothing was denied. The texts match those of
@@ -517,12 +522,12 @@ class ScriptPermissions {
   }
   Permissions permissions_;
   CommandTable commands_;
-  // The cost of the permission checks since the last take_work_units().
-  mutable std::uint64_t work_units_ = 0;
+  // The cost of the permission checks since the last take_spent_work_units().
+  mutable std::uint64_t spent_work_units_ = 0;
 };
 
 // Returns the ACL denial that a script's error text reports, or kNone for any other error.
-[[nodiscard]] inline DenialReason denial_from_error(std::string_view error) {
+[[nodiscard]] inline DenialReason denial_reason_from_error(std::string_view error) {
   for (const DenialReason denial :
        {DenialReason::kCommand, DenialReason::kKey, DenialReason::kChannel}) {
     if (error.starts_with(ScriptPermissions::denial_error_text(denial))) return denial;

@@ -2,7 +2,7 @@
 // seshat/kv/replicated_store.hpp - the interface between commands and the replicated keys.
 //
 //   propose() ──> log entry ──> applied by every replica    ──> Waiter::on_done(outcome)
-//   notify_when_readable() ──> this node may serve the read ──> Waiter::on_readable()
+//   notify_when_readable() ──> this node may serve the read ──> Waiter::on_read_allowed()
 //                                                               └─> the caller reads cached_rows()
 //
 // node/client_store.hpp implements the interface over Raft and RocksDB; tests do so in memory.
@@ -34,9 +34,9 @@ namespace seshat {
 // forwarding id instead. A refused write has neither.
 struct WriteTicket {
   Index index;
-  std::uint64_t forwarded_id = 0;
+  std::uint64_t forwarded_request_id = 0;
 
-  [[nodiscard]] bool was_refused() const { return index == Index{} && forwarded_id == 0; }
+  [[nodiscard]] bool was_refused() const { return index == Index{} && forwarded_request_id == 0; }
   friend bool operator==(const WriteTicket&, const WriteTicket&) = default;
 };
 
@@ -47,7 +47,7 @@ struct StartedBackup {
 };
 
 // The status of BGSAVE, which writes an RDB file on this node.
-struct SaveStatus {
+struct BgsaveStatus {
   bool is_running = false;
   std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save; initially the start time
   std::string last_error = {};           // why the last save failed; empty if it succeeded
@@ -56,14 +56,14 @@ struct SaveStatus {
 };
 
 // Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).
-class RemoteReader {
+class RemoteReadHandler {
  public:
   // Executes the read in `body` and passes the result to `waiter` as Outcome::reply. The caller has
   // already waited until the group's state is recent enough.
   virtual void execute_read(GroupId group, const std::string& body, Waiter& waiter) = 0;
 
  protected:
-  ~RemoteReader() = default;
+  ~RemoteReadHandler() = default;
 };
 
 // Returns a process-wide, default-constructed T, for use where a reference needs a fallback.
@@ -74,9 +74,9 @@ T& default_instance() {
 }
 
 // Reports of the keys that applied entries have changed (node/shard_reports.hpp).
-class KeyChangeReports {
+class KeyChangeTracker {
  public:
-  virtual ~KeyChangeReports() = default;
+  virtual ~KeyChangeTracker() = default;
   // Starts collecting the keys that gain elements, which wake blocked clients. Returns false if the
   // entries that are being applied right now will be missed.
   [[nodiscard]] virtual bool start_tracking_ready_keys(GroupId group) = 0;
@@ -102,7 +102,7 @@ class BackupSource {
   virtual void read_next_records(std::uint64_t id,
                                  const std::function<void(Result<std::string>)>& done) = 0;
   // Adds the ACL users to the backup. Must be called before the first read_next_records().
-  virtual void include_users(std::uint64_t id) = 0;
+  virtual void include_acl_users(std::uint64_t id) = 0;
   // Ends the backup `id`, and releases its snapshots.
   virtual void end_backup(std::uint64_t id) = 0;
 };
@@ -113,25 +113,25 @@ class ReplicatedStore {
   virtual ~ReplicatedStore() = default;
   // Returns the routing table. The reference stays valid: a new shard map updates the table in
   // place.
-  [[nodiscard]] virtual const RoutingTable& routing() const = 0;
-  [[nodiscard]] virtual KeyChangeReports& key_change_reports() = 0;
-  [[nodiscard]] virtual BackupSource& backups() = 0;
+  [[nodiscard]] virtual const RoutingTable& routing_table() const = 0;
+  [[nodiscard]] virtual KeyChangeTracker& key_change_tracker() = 0;
+  [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
   // Returns whether a Redis Cluster client whose slot map is `ms` old may believe that this node is
   // the master of the shard, although another node leads it.
-  [[nodiscard]] virtual bool was_master_within(GroupId group, std::uint64_t ms) const = 0;
+  [[nodiscard]] virtual bool was_announced_master_within(GroupId group, std::uint64_t ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group, or 0 while it
   // has no replica. Without a replica, cached_rows() and read_from_disk() find no keys, and reads
   // must use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
-  // Runs a read on the group's leader. `body` is the encoded request for the leader's RemoteReader,
+  // Runs a read on the group's leader. `body` is the encoded request for the leader's RemoteReadHandler,
   // and waiter.on_done() gets the reply.
   virtual void read_remotely(GroupId group, WriteTicket after, std::string body,
                              Waiter& waiter) = 0;
   // Returns whether requests wait for this group to elect a leader
-  // (LocalNode::check_pending_elections).
-  [[nodiscard]] virtual bool awaits_leader(GroupId group) const = 0;
+  // (LocalNode::update_pending_elections).
+  [[nodiscard]] virtual bool should_wait_for_election(GroupId group) const = 0;
   // Proposes the operation with the leader's timestamp, or forwards it to the leader; see
   // Replica::propose.
   virtual WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) = 0;
@@ -139,15 +139,15 @@ class ReplicatedStore {
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;
   // Returns the two-phase commit entry that reads must wait for after propose_multi_shard().
-  [[nodiscard]] virtual WriteTicket last_commit_step(GroupId group) const = 0;
+  [[nodiscard]] virtual WriteTicket last_two_phase_commit_ticket(GroupId group) const = 0;
   // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
   // Runs `work` after the next change to the shard map, or to the group's leader, key locks or key
   // ownership. If nothing changes, `work` runs at the next tick.
-  virtual void run_on_shard_change(GroupId group, std::function<void()> work) = 0;
+  virtual void run_on_shard_change_or_tick(GroupId group, std::function<void()> work) = 0;
   // Returns the slots that have recently moved to another shard. Redis Cluster clients may still
   // believe that this node is their master.
-  [[nodiscard]] virtual KeyUnits recently_moved_slots() const = 0;
+  [[nodiscard]] virtual KeyUnitBitset recently_moved_slots() const = 0;
 
   // Returns whether this node may serve a read now (see Replica). `read_only` means that the client
   // sent READONLY, so a follower may serve the read.
@@ -157,19 +157,20 @@ class ReplicatedStore {
                                     Waiter& waiter) = 0;
   // Returns whether this node forwards requests to the leader instead of redirecting the client.
   // `follows_moved` means that the client understands MOVED.
-  [[nodiscard]] virtual bool forwards_to_leader(bool follows_moved) const = 0;
+  [[nodiscard]] virtual bool should_forward_to_leader(bool follows_moved) const = 0;
   // Returns whether a client's write to `group` would be redirected to another node.
   [[nodiscard]] virtual bool would_redirect_write(GroupId group, bool follows_moved) const = 0;
   // Returns the ACL users that applied entries have changed since the last call.
   [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
   // caught up with the log for the first time.
-  [[nodiscard]] virtual bool has_cluster_users() = 0;
+  [[nodiscard]] virtual bool has_loaded_acl_users() = 0;
   // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
   [[nodiscard]] virtual const OrderedMap& cached_rows(GroupId group) const = 0;
   // Returns the internal number of each database, which is part of its row keys. Any thread may use
   // the result.
-  [[nodiscard]] virtual const DatabaseStorageNumbers& database_numbers(GroupId group) const = 0;
+  [[nodiscard]] virtual const DatabaseStorageNumbers& database_storage_numbers(
+      GroupId group) const = 0;
   // Returns the access times of keys for OBJECT IDLETIME, or null if they are not recorded. Any
   // thread may use the result.
   [[nodiscard]] virtual KeyAccessTimes* key_access_times(GroupId group) = 0;
@@ -178,7 +179,8 @@ class ReplicatedStore {
                               std::function<void(const OrderedMap&)> work) = 0;
   // Returns the times by which a read of this group decides whether a key has expired. `read_only`
   // means that the client sent READONLY.
-  [[nodiscard]] virtual ReadTimes read_times(GroupId group, bool read_only) const = 0;
+  [[nodiscard]] virtual ExpiryCheckTimes expiry_check_times(GroupId group,
+                                                            bool read_only) const = 0;
   // Returns the cluster's version, as far as this node knows it. It never decreases.
   [[nodiscard]] virtual ClusterVersion cluster_version() const = 0;
   // Returns whether every node of the cluster can run scripts.
@@ -187,8 +189,8 @@ class ReplicatedStore {
   virtual void post(std::function<void()> work) = 0;
   // Returns the error text for a refused request to `group`. The text redirects the client only if
   // `slot` is given. With `by_tls`, the redirection names a TLS port.
-  [[nodiscard]] virtual std::string refusal_text(GroupId group, std::optional<Slot> slot,
-                                                 Refusal refusal, bool by_tls) const = 0;
+  [[nodiscard]] virtual std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
+                                                         Refusal refusal, bool by_tls) const = 0;
   // Returns whether the group lacks disk space: fewer than a majority of its replicas have room for
   // more data.
   [[nodiscard]] virtual bool is_disk_full(GroupId group) const = 0;
@@ -198,7 +200,7 @@ class ReplicatedStore {
   [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
   // Returns true if a request that depends on the cluster's version must pause, because the cluster
   // is new and its version is about to rise.
-  [[nodiscard]] virtual bool pause_if_version_pending() = 0;
+  [[nodiscard]] virtual bool pause_if_version_bump_pending() = 0;
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.
   virtual void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) = 0;

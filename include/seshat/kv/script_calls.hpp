@@ -31,10 +31,10 @@ inline constexpr std::uint32_t kConnectionCommandFlags = kLoading | kStale | kCo
 inline constexpr std::uint32_t kPublishFlags = kPubSub | kLoading | kStale | kFast;
 
 // clang-format off
-inline constexpr auto kClusterCommands = with_default_group("cluster", std::to_array<Command>({
+inline constexpr auto kClusterSubcommands = with_default_docs_group("cluster", std::to_array<Command>({
     {.name = "cluster|keyslot", .arity = 3, .flags = kStale},
 }));
-inline constexpr auto kCommandSubcommands = with_default_group("server", std::to_array<Command>({
+inline constexpr auto kCommandSubcommands = with_default_docs_group("server", std::to_array<Command>({
     {.name = "command|count", .arity = 2, .flags = kConnectionCommandFlags},
     {.name = "command|getkeys", .arity = -3, .flags = kConnectionCommandFlags},
     {.name = "command|getkeysandflags", .arity = -3, .flags = kConnectionCommandFlags},
@@ -42,7 +42,7 @@ inline constexpr auto kCommandSubcommands = with_default_group("server", std::to
     {.name = "command|list", .arity = -2, .flags = kConnectionCommandFlags},
 }));
 inline constexpr auto kKeylessCommands = std::to_array<Command>({
-    {.name = "cluster", .arity = -2, .group = "cluster", .subcommands = kClusterCommands},
+    {.name = "cluster", .arity = -2, .group = "cluster", .subcommands = kClusterSubcommands},
     {.name = "command", .arity = -1, .flags = kConnectionCommandFlags, .group = "server",
      .kind = CommandKind::kLocal, .subcommands = kCommandSubcommands},
     {.name = "echo", .arity = 2, .flags = kConnectionCommandFlags | kFast, .group = "connection"},
@@ -53,9 +53,9 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
      .group = "pubsub"},
     {.name = "time", .arity = 1, .flags = kLoading | kStale | kFast, .group = "server"},
     {.name = "wait", .arity = 3, .flags = kConnectionCategory, .group = "generic",
-     .first_version = ClusterVersion::k1_1},
+     .min_cluster_version = ClusterVersion::k1_1},
     {.name = "waitaof", .arity = 4, .flags = kConnectionCategory, .group = "generic",
-     .first_version = ClusterVersion::k1_1},
+     .min_cluster_version = ClusterVersion::k1_1},
 });
 // clang-format on
 
@@ -90,27 +90,27 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
                                                              const ScriptPermissions* user) {
   const Command* const command = known.find(args);
   if (command == nullptr) return std::nullopt;
-  return user == nullptr || user->permission_error(*command, args).empty();
+  return user == nullptr || user->find_permission_error(*command, args).empty();
 }
 
 // Returns the extra cost of a script's call of COMMAND, in steps (Lua instructions). The cost grows
 // with the number of commands that COMMAND inspects. Returns 0 for any other command.
-[[nodiscard]] inline std::uint64_t command_info_cost_steps(const CommandIndex& known, Args args) {
-  constexpr std::uint64_t kStepsPerCommand = 400;
+[[nodiscard]] inline std::uint64_t introspection_cost_steps(const CommandIndex& known, Args args) {
+  constexpr std::uint64_t kStepsPerInspectedCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
   if (!equals_ignoring_case(args[0], "command")) return 0;
-  const std::uint64_t all = known.all().size();
+  const std::uint64_t all = known.all_commands().size();
   if (args.size() > 1 && equals_ignoring_case(args[1], "list")) {
-    return all * (kStepsPerCommand + kStepsPerByteOfPattern * args.back().size());
+    return all * (kStepsPerInspectedCommand + kStepsPerByteOfPattern * args.back().size());
   }
-  return (args.size() > 2 ? args.size() - 2 : all) * kStepsPerCommand;
+  return (args.size() > 2 ? args.size() - 2 : all) * kStepsPerInspectedCommand;
 }
 
 // Answers a script's call of a command that uses no keys, such as PING. TIME replies `now_ms`. The
 // caller must handle SELECT, PUBLISH and SPUBLISH itself.
 inline void run_keyless_command(const CommandIndex& known, const Command& command, Args args,
                                 std::uint64_t now_ms, resp::Writer& reply) {
-  const CommandTable all = known.all();
+  const CommandTable all = known.all_commands();
   const std::string_view name = command.short_name;
   if (name == "time") {
     reply.array(2);
@@ -131,7 +131,7 @@ inline void run_keyless_command(const CommandIndex& known, const Command& comman
   if (name == "getkeysandflags") return command_info::get_keys_and_flags(all, args, reply);
   if (name == "info") return command_info::info(all, args, reply);
   if (name == "list") return command_info::list(all, args, reply);
-  command_info::describe_all_commands(all, args, reply);
+  command_info::write_all_command_info(all, args, reply);
 }
 
 }  // namespace seshat::script_commands

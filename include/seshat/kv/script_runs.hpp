@@ -6,8 +6,8 @@
 //                       ├─> kNotInMemory: needs the disk or more time; retry on another thread
 //                       └─> kAbsent:      the script wants to write; propose a log entry
 //
-//   log entry ──> run_script_for_entry() ──> script::Interpreter ──> redis.call()
-//                         kv::apply_command() <── LogEntryCallHandler <──┘
+//   log entry ──> run_script_for_log_entry() ──> script::Interpreter ──> redis.run_command()
+//                         kv::apply_command() <── LogEntryScriptHost <──┘
 //
 // A script that runs as a read is stopped at its first write command. The interpreter remembers
 // this, so that later runs of the script can go straight to the log.
@@ -56,18 +56,18 @@ inline constexpr std::string_view kUnknownScriptError =
 
 // The parsed shebang line of a script, such as "#!lua flags=no-writes".
 struct ParsedShebang {
-  std::string_view source;   // the script after the shebang, starting with its newline
-  std::uint32_t flags = 0;   // bits for the shebang's flags; see script::kFunctionFlagNames
-  std::string problem = {};  // error text if the script is invalid, else empty
+  std::string_view source;  // the script after the shebang, starting with its newline
+  std::uint32_t flags = 0;  // bits for the shebang's flags; see script::kFunctionFlagNames
+  std::string error = {};   // error text if the script is invalid, else empty
 };
 
 inline void parse_shebang_flags(std::string_view flags, ParsedShebang& header) {
-  while (!flags.empty() && header.problem.empty()) {
+  while (!flags.empty() && header.error.empty()) {
     const std::string_view flag = flags.substr(0, flags.find(','));
     flags.remove_prefix(std::min(flag.size() + 1, flags.size()));
     header.flags |= script::parse_function_flag(flag);
     if (script::parse_function_flag(flag) == 0) {
-      header.problem = "ERR Unexpected flag in script shebang: " + std::string(flag);
+      header.error = "ERR Unexpected flag in script shebang: " + std::string(flag);
     }
   }
 }
@@ -93,14 +93,14 @@ inline ParsedShebang parse_shebang(std::string_view body) {
   };
   const std::string_view engine = take_word();
   if (engine != "lua") {
-    header.problem = "ERR Unexpected engine in script shebang: " + std::string(engine);
+    header.error = "ERR Unexpected engine in script shebang: " + std::string(engine);
   }
-  while (!rest.empty() && header.problem.empty()) {
+  while (!rest.empty() && header.error.empty()) {
     const std::string_view option = take_word();
     if (option.starts_with("flags=")) {
       parse_shebang_flags(option.substr(6), header);
     } else if (!option.empty()) {
-      header.problem = "ERR Unknown lua shebang option: " + std::string(option);
+      header.error = "ERR Unknown lua shebang option: " + std::string(option);
     }
   }
   return header;
@@ -110,7 +110,7 @@ inline ParsedShebang parse_shebang(std::string_view body) {
 inline constexpr std::size_t kFirstKeyPosition = 3;
 
 // Returns the error text if the numkeys argument is invalid, else "".
-inline std::string_view numkeys_error(Args args) {
+inline std::string_view validate_numkeys(Args args) {
   const auto count = resp::parse_integer(args[kFirstKeyPosition - 1]);
   if (!count) return "ERR value is not an integer or out of range";
   if (*count > static_cast<std::int64_t>(args.size() - kFirstKeyPosition)) {
@@ -147,7 +147,8 @@ inline Lookup reply_with_error(resp::Writer& reply, std::string_view text) {
 inline constexpr std::int64_t kMaxEventLoopSteps = 500'000;
 
 // Returns this thread's interpreter, set to follow the rules of `version`.
-inline script::Interpreter& thread_interpreter(ClusterVersion version = ClusterVersion::kNewest) {
+inline script::Interpreter& thread_local_interpreter(
+    ClusterVersion version = ClusterVersion::kNewest) {
   thread_local script::Interpreter lua;
   lua.set_cluster_version(version);
   return lua;
@@ -155,15 +156,15 @@ inline script::Interpreter& thread_interpreter(ClusterVersion version = ClusterV
 
 // Returns the RESP error reply if the script can't run, else "". Does not compile the script,
 // because that can take too long for the event loop.
-inline std::string precheck_error_reply(std::string_view body) {
+inline std::string validate_without_compiling(std::string_view body) {
   std::string error;
   resp::Writer reply(error, resp::Protocol::kResp3);
   const ParsedShebang header = parse_shebang(body);
-  script::Interpreter& lua = thread_interpreter();
+  script::Interpreter& lua = thread_local_interpreter();
   if (!lua.init_error().empty()) {
     reply.error("ERR scripts can't run here: " + std::string(lua.init_error()));
-  } else if (!header.problem.empty()) {
-    reply.error(header.problem);
+  } else if (!header.error.empty()) {
+    reply.error(header.error);
   }
   return error;
 }
@@ -177,11 +178,11 @@ inline std::string precheck_error_reply(std::string_view body) {
 }
 
 // Returns the error text if a script may not run this PUBLISH or SPUBLISH, else "".
-[[nodiscard]] inline std::string_view publish_error(Args args, bool is_read_only,
-                                                    const ScriptPermissions* user) {
+[[nodiscard]] inline std::string_view validate_script_publish(Args args, bool is_read_only,
+                                                              const ScriptPermissions* user) {
   if (args.size() != 3) return "ERR Wrong number of args calling Redis command from script";
-  if (args[1].size() > kMaxChannelBytes) return kChannelTooLargeError;
-  const std::string_view denial = user == nullptr ? "" : user->permission_error(args);
+  if (args[1].size() > kMaxChannelNameBytes) return kChannelTooLargeError;
+  const std::string_view denial = user == nullptr ? "" : user->find_permission_error(args);
   if (!denial.empty()) return denial;
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
@@ -194,11 +195,11 @@ inline std::string precheck_error_reply(std::string_view body) {
                                                              KeyScope scope, std::uint32_t current,
                                                              resp::Writer& reply) {
   const auto database = arguments::parse_database_index(args[1]);
-  const std::string_view denial = user == nullptr ? "" : user->permission_error(args);
+  const std::string_view denial = user == nullptr ? "" : user->find_permission_error(args);
   if (!denial.empty()) {
     reply.error(denial);
   } else if (!database) {
-    reply.error(arguments::database_index_error(args[1]));
+    reply.error(arguments::format_database_index_error(args[1]));
   } else if (scope.kind != KeyScope::Kind::kAll && *database != current) {
     reply.error(key_scope::kCrossDatabaseError);
   } else if (*database < 0 ||
@@ -212,7 +213,7 @@ inline std::string precheck_error_reply(std::string_view body) {
 }
 
 // Returns the error text if a script may not call the command with these arguments, else "".
-[[nodiscard]] inline std::string forbidden_call_error(const Command* command, Args args,
+[[nodiscard]] inline std::string validate_script_call(const Command* command, Args args,
                                                       bool is_read_only,
                                                       const ScriptPermissions* user,
                                                       KeyScope scope) {
@@ -223,26 +224,27 @@ inline std::string precheck_error_reply(std::string_view body) {
   if ((command->flags & (kNoScript | kNoMulti)) != 0) {
     return "ERR This Redis command is not allowed from script";
   }
-  const std::string_view denial = user == nullptr ? "" : user->permission_error(*command, args);
+  const std::string_view denial =
+      user == nullptr ? "" : user->find_permission_error(*command, args);
   if (!denial.empty()) return std::string(denial);
-  const std::string_view scope_error = key_scope::script_scope_error(scope, *command, args);
+  const std::string_view scope_error = key_scope::find_script_scope_error(scope, *command, args);
   if (!scope_error.empty()) return std::string(scope_error);
   const bool may_write = !is_read_only || !command->is_write();
   return may_write ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
 
 // Builds a Script whose KEYS and ARGV come from the request `args`, which must be valid.
-[[nodiscard]] inline script::Script make_script(Args args, std::string_view sha1,
-                                                std::string_view source) {
+[[nodiscard]] inline script::ScriptCall make_script(Args args, std::string_view sha1,
+                                                    std::string_view source) {
   const auto keys = static_cast<std::size_t>(*resp::parse_integer(args[kFirstKeyPosition - 1]));
   return {sha1, source, args.subspan(kFirstKeyPosition, keys),
           args.subspan(kFirstKeyPosition + keys)};
 }
 
-// The base class for handlers of redis.call(). It charges the script's Lua instructions to the same
+// The base class for handlers of redis.run_command(). It charges the script's Lua instructions to the same
 // work budget as its data accesses, so that the script and its commands share one limit.
 template <class Rows>
-class BudgetedCallHandler : public script::ScriptHost {
+class BudgetedScriptHost : public script::ScriptHost {
  public:
   // Returns how many steps (Lua instructions) the script may still run, or -1 if it is over its
   // limit.
@@ -255,39 +257,40 @@ class BudgetedCallHandler : public script::ScriptHost {
   // number of granted steps that the script has not used. Returns how many steps it may still run.
   std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes =
-        user_permissions_ != nullptr ? user_permissions_->take_work_units() : 0;
-    (void)rows_.count_work(
+        user_permissions_ != nullptr ? user_permissions_->take_spent_work_units() : 0;
+    (void)rows_.try_charge_work(
         static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerLuaInstruction + checks_bytes);
     return granted_steps_ = steps_left();
   }
 
-  bool call(Args args, resp::Protocol protocol, std::string& reply) final {
+  bool run_command(Args args, resp::Protocol protocol, std::string& reply) final {
     const Command* const command = known_commands_.find(args);
     const bool may_continue = handle_command(command, args, protocol, reply);
-    if (called_commands_ != nullptr && command != nullptr)
-      called_commands_->record_call(command->name, selected_database(), args,
-                                    reply.starts_with('-'));
+    if (script_call_recorder_ != nullptr && command != nullptr)
+      script_call_recorder_->record_call(command->name, selected_database(), args,
+                                         reply.starts_with('-'));
     const bool is_tracked =
-        called_commands_ != nullptr && called_commands_->tracks_keys() && command != nullptr &&
-        command->has_flag(kReadOnly) && has_valid_arity(*command, args.size()) &&
-        denial_from_error(std::string_view(reply).substr(reply.empty() ? 0 : 1)) ==
+        script_call_recorder_ != nullptr && script_call_recorder_->is_tracking_keys() &&
+        command != nullptr && command->has_flag(kReadOnly) &&
+        has_valid_arity(*command, args.size()) &&
+        denial_reason_from_error(std::string_view(reply).substr(reply.empty() ? 0 : 1)) ==
             DenialReason::kNone;
     if (is_tracked)
       for_each_key(*command, args,
-                   [this](std::string_view key) { called_commands_->record_key_read(key); });
+                   [this](std::string_view key) { script_call_recorder_->record_key_read(key); });
     return may_continue;
   }
 
  protected:
-  BudgetedCallHandler(const BudgetedRows<Rows>& rows, std::string_view permissions,
-                      ScriptCallRecorder* called, ClusterVersion version,
-                      std::uint64_t max_steps_at_once = Budget::kUnlimited)
+  BudgetedScriptHost(const BudgetedRows<Rows>& rows, std::string_view permissions,
+                     ScriptCallRecorder* called, ClusterVersion version,
+                     std::uint64_t max_steps_at_once = Budget::kUnlimited)
       : known_commands_(commands_for_scripts(version)),
-        user_permissions_(cached_script_permissions(permissions, known_commands_.all())),
+        user_permissions_(cached_script_permissions(permissions, known_commands_.all_commands())),
         rows_(rows),
         max_steps_between_commands_(max_steps_at_once),
         granted_steps_(steps_left()),
-        called_commands_(called) {}
+        script_call_recorder_(called) {}
 
   // Executes one command that the script has called. Returns whether the script may continue.
   // `command` is null if the command is unknown.
@@ -297,20 +300,21 @@ class BudgetedCallHandler : public script::ScriptHost {
 
   // Records whether the command uses a database or slot that the script has not declared, so that
   // `seshat reshard` can warn about the script. `script` holds the arguments of EVAL or FCALL.
-  void record_if_out_of_scope(const Command* command, Args args, Args script) {
-    if (called_commands_ == nullptr || command == nullptr ||
+  void record_if_undeclared_access(const Command* command, Args args, Args script) {
+    if (script_call_recorder_ == nullptr || command == nullptr ||
         !has_valid_arity(*command, args.size()))
       return;
     const bool selects = is_select(args) && resp::parse_integer(args[1]) != selected_database();
-    if (selects || !key_scope::cross_shard_error(*command, args, true).empty())
-      return called_commands_->record_marker(ScriptCallRecorder::kCrossDatabaseMarker);
+    if (selects || !key_scope::find_cross_shard_error(*command, args, true).empty())
+      return script_call_recorder_->record_cross_shard_marker(
+          ScriptCallRecorder::kCrossDatabaseMarker);
     if (selected_database() != 0) return;
     const KeyScope scope =
         script.size() <= kFirstKeyPosition || script[kFirstKeyPosition - 1] == "0"
             ? KeyScope{KeyScope::Kind::kNone}
             : KeyScope{KeyScope::Kind::kSlot, slot_of(script[kFirstKeyPosition])};
-    if (!key_scope::script_scope_error(scope, *command, args).empty())
-      called_commands_->record_marker(ScriptCallRecorder::kCrossSlotMarker);
+    if (!key_scope::find_script_scope_error(scope, *command, args).empty())
+      script_call_recorder_->record_cross_shard_marker(ScriptCallRecorder::kCrossSlotMarker);
   }
 
   const CommandIndex& known_commands_;
@@ -320,7 +324,7 @@ class BudgetedCallHandler : public script::ScriptHost {
   const BudgetedRows<Rows>& rows_;
   const std::uint64_t max_steps_between_commands_;
   std::int64_t granted_steps_;  // the Lua instructions that the script was last allowed to run
-  ScriptCallRecorder* const called_commands_;
+  ScriptCallRecorder* const script_call_recorder_;
 };
 
 // ---- Log entries --------------------------------------------------------------------------------
@@ -331,20 +335,20 @@ class BudgetedCallHandler : public script::ScriptHost {
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,
-                  keys.rows().budget().work_units / kWorkPerLuaInstruction / 4);
+                  keys.rows().budget().max_work_units / kWorkPerLuaInstruction / 4);
 }
 
-// Executes redis.call() for a script whose log entry is being applied.
-class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
+// Executes redis.run_command() for a script whose log entry is being applied.
+class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
  public:
-  LogEntryCallHandler(const CommandToApply& to_apply, std::uint32_t flags)
-      : BudgetedCallHandler(to_apply.keys.rows(), to_apply.permissions,
-                            to_apply.keys.called_commands(), to_apply.keys.cluster_version(),
-                            max_steps_between_commands(to_apply.keys)),
-        script_command_(to_apply),
-        budget_{to_apply.keys.memory_limit_bytes(to_apply.budget->memory_bytes,
-                                                 to_apply.max_memory_bytes),
-                to_apply.budget->work_units},
+  LogEntryScriptHost(const CommandToApply& to_apply, std::uint32_t flags)
+      : BudgetedScriptHost(to_apply.keys.rows(), to_apply.permissions,
+                           to_apply.keys.script_call_recorder(), to_apply.keys.cluster_version(),
+                           max_steps_between_commands(to_apply.keys)),
+        script_invocation_(to_apply),
+        per_command_budget_{to_apply.keys.memory_limit_bytes(to_apply.budget->max_memory_bytes,
+                                                             to_apply.max_memory_bytes),
+                            to_apply.budget->max_work_units},
         is_read_only_((flags & script::kNoWritesFlag) != 0),
         may_use_disk_reserve_((flags & script::kAllowOomFlag) != 0) {}
 
@@ -352,13 +356,13 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
   bool handle_command(const Command* command, Args args, resp::Protocol protocol,
                       std::string& reply) override {
     const bool may_continue = execute_command(command, args, protocol, reply);
-    kv::undo_if_limit_error(script_command_, reply);
-    return may_continue && !script_command_.keys.has_exceeded_limit();
+    kv::undo_if_limit_error(script_invocation_, reply);
+    return may_continue && !script_invocation_.keys.has_exceeded_limit();
   }
   // Returns what the command in `args` costs beyond a usual call, in steps (simple Lua
   // instructions).
-  [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return command_info_cost_steps(known_commands_, args);
+  [[nodiscard]] std::uint64_t extra_steps_for_command(Args args) const override {
+    return introspection_cost_steps(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
     return is_permitted_by_acl(known_commands_, args, user_permissions_);
@@ -369,65 +373,68 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
   bool execute_command(const Command* command, Args args, resp::Protocol protocol,
                        std::string& reply) {
     resp::Writer writer(reply, protocol);
-    record_if_out_of_scope(command, args, script_command_.args);
+    record_if_undeclared_access(command, args, script_invocation_.args);
     if (is_select(args)) {
-      const auto database = run_select(args, user_permissions_, script_command_.scope,
-                                       script_command_.keys.selected_database(), writer);
-      if (database) script_command_.keys.select(*database);
+      const auto database = run_select(args, user_permissions_, script_invocation_.scope,
+                                       script_invocation_.keys.selected_database(), writer);
+      if (database) script_invocation_.keys.select(*database);
       return true;
     }
     if (is_publish(args)) {
       publish(args, writer);
       return is_within_memory_limit();
     }
-    std::string refusal = forbidden_call_error(command, args, is_read_only_, user_permissions_,
-                                               script_command_.scope);
-    if (refusal.empty()) refusal = kv::size_error(*command, args, script_command_);
+    std::string refusal = validate_script_call(command, args, is_read_only_, user_permissions_,
+                                               script_invocation_.scope);
+    if (refusal.empty()) refusal = kv::size_error(*command, args, script_invocation_);
     if (!refusal.empty()) {
       writer.error(refusal);
       return true;
     }
     if (!command->accesses_keys()) {
-      run_keyless_command(known_commands_, *command, args, script_command_.keys.now_ms(), writer);
+      run_keyless_command(known_commands_, *command, args, script_invocation_.keys.now_ms(),
+                          writer);
       return true;
     }
     if (command->is_write()) {
       WriteCall check{nullptr, command->name,
-                      args,    script_command_.max_value_size_bytes,
-                      writer,  script_command_.keys.selected_database()};
-      check.entry = &script_command_;
+                      args,    script_invocation_.max_value_size_bytes,
+                      writer,  script_invocation_.keys.selected_database()};
+      check.entry = &script_invocation_;
       command->write(check);
       if (!reply.empty()) return true;
     }
     if (command->has_flag(kDenyOom) &&
-        script_command_.disk_state >=
-            (may_use_disk_reserve_ ? DiskState::kFull : DiskState::kLow)) {
-      script_command_.keys.mark_limit_exceeded(Outcome::kOutOfDisk);
+        script_invocation_.disk_state >=
+            (may_use_disk_reserve_ ? DiskSpaceState::kFull : DiskSpaceState::kLow)) {
+      script_invocation_.keys.mark_limit_exceeded(Outcome::kOutOfDisk);
       return false;
     }
     may_use_disk_reserve_ = may_use_disk_reserve_ || command->is_write();
-    const Keyspace& keys = script_command_.keys;
-    (void)kv::apply_command({script_command_.keys, args, script_command_.max_value_size_bytes,
-                             reply, &budget_, true, script_command_.max_key_size_bytes, protocol});
-    return !keys.failed() && !keys.is_row_budget_exceeded() && is_within_memory_limit();
+    const Keyspace& keys = script_invocation_.keys;
+    (void)kv::apply_command({script_invocation_.keys, args, script_invocation_.max_value_size_bytes,
+                             reply, &per_command_budget_, true,
+                             script_invocation_.max_key_size_bytes, protocol});
+    return !keys.failed() && !keys.is_over_budget() && is_within_memory_limit();
   }
   [[nodiscard]] std::uint32_t selected_database() const override {
-    return script_command_.keys.selected_database();
+    return script_invocation_.keys.selected_database();
   }
   [[nodiscard]] bool is_within_memory_limit() const {
-    return script_command_.keys.charged_memory_bytes() <= budget_.memory_bytes;
+    return script_invocation_.keys.charged_memory_bytes() <= per_command_budget_.max_memory_bytes;
   }
   // Publishes a message and always replies 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.
   void publish(Args args, resp::Writer& reply) {
-    const std::string_view refusal = publish_error(args, is_read_only_, user_permissions_);
+    const std::string_view refusal =
+        validate_script_publish(args, is_read_only_, user_permissions_);
     if (!refusal.empty()) return reply.error(refusal);
-    script_command_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
+    script_invocation_.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
     reply.integer(0);
   }
 
-  const CommandToApply& script_command_;
-  const Budget budget_;  // the limits for each command
+  const CommandToApply& script_invocation_;
+  const Budget per_command_budget_;  // the limits for each command
   const bool is_read_only_;
   // Whether the script may add data while disk space is low. It may if it has the flag allow-oom,
   // or has already run a write command.
@@ -436,80 +443,81 @@ class LogEntryCallHandler final : public BudgetedCallHandler<Batch> {
 
 // Charges the cost of compiling `script` to the log entry's work limit. The entry's first script is
 // free, and so are repeats of its recent scripts (see ScriptCompileTracker).
-inline void count_compilation_work(Keyspace& keys, const script::Script& script) {
+inline void charge_compilation_work(Keyspace& keys, const script::ScriptCall& script) {
   const script::Interpreter::CompileResult& compilation =
-      thread_interpreter().last_compile_result();
+      thread_local_interpreter().last_compile_result();
   const std::uint64_t work_units = compilation.steps * kWorkPerLuaInstruction;
   const std::uint64_t id = compilation.is_cached ? fnv1a(script.sha1) : keys.next_random();
-  if (keys.compile_tracker().record_script_run(id)) {
-    (void)keys.rows().count_work(work_units);
+  if (keys.script_compile_tracker().record_script_run(id)) {
+    (void)keys.rows().try_charge_work(work_units);
   } else if (compilation.was_cache_miss) {
-    keys.compile_tracker().uncounted_work_units += work_units;
+    keys.script_compile_tracker().uncharged_work_units += work_units;
   }
 }
 
 // Runs a script or function and appends its reply. Returns false if it could not be compiled.
-inline bool run_script_for_entry(const CommandToApply& to_apply, const script::Script& script,
-                                 std::uint32_t flags) {
+inline bool run_script_for_log_entry(const CommandToApply& to_apply,
+                                     const script::ScriptCall& script, std::uint32_t flags) {
   Keyspace& keys = to_apply.keys;
-  if (!thread_interpreter().init_error().empty() || to_apply.budget == nullptr) {
+  if (!thread_local_interpreter().init_error().empty() || to_apply.budget == nullptr) {
     keys.mark_read_failed();
     return false;
   }
-  LogEntryCallHandler entry_commands(to_apply, flags);
+  LogEntryScriptHost entry_commands(to_apply, flags);
   script::Limits limits;
-  limits.steps = entry_commands.steps_left();
+  limits.max_steps = entry_commands.steps_left();
   limits.must_finish_quickly = keys.rows().budget().must_finish_quickly;
   const bool is_version_1_0 = keys.cluster_version() == ClusterVersion::k1_0;
-  if (!is_version_1_0 || to_apply.budget->memory_bytes < limits.max_reply_bytes)
-    limits.max_reply_bytes = to_apply.budget->memory_bytes;
-  if (to_apply.max_memory_bytes != 0) limits.memory_bytes = to_apply.max_memory_bytes;
+  if (!is_version_1_0 || to_apply.budget->max_memory_bytes < limits.max_reply_bytes)
+    limits.max_reply_bytes = to_apply.budget->max_memory_bytes;
+  if (to_apply.max_memory_bytes != 0) limits.max_memory_bytes = to_apply.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
   const script::StopReason stopped =
-      thread_interpreter(keys.cluster_version()).run(script, limits, entry_commands, reply);
+      thread_local_interpreter(keys.cluster_version()).run(script, limits, entry_commands, reply);
   if (stopped == script::StopReason::kStepLimit && !is_version_1_0)
     keys.mark_limit_exceeded(Outcome::kOutOfSteps);
   if (stopped == script::StopReason::kReplyTooLarge && !is_version_1_0)
     keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
   if (stopped != script::StopReason::kNone) keys.mark_limit_exceeded();
-  count_compilation_work(keys, script);
-  return thread_interpreter().last_compile_result().succeeded;
+  charge_compilation_work(keys, script);
+  return thread_local_interpreter().last_compile_result().succeeded;
 }
 
 // Returns whether a command may compile Lua code on this thread. Compiling is too slow for the
 // event loop. There, this function marks the budget as exceeded and returns false, so that another
 // thread retries the log entry.
-[[nodiscard]] inline bool allow_or_defer_compile(Keyspace& keys) {
+[[nodiscard]] inline bool try_begin_compile(Keyspace& keys) {
   if (keys.rows().budget().must_finish_quickly) keys.rows().mark_over_budget();
-  return !keys.is_row_budget_exceeded();
+  return !keys.is_over_budget();
 }
 
 // ---- Reads --------------------------------------------------------------------------------------
 
 // A map with repeatable reads. It keeps a copy of each row that was read, unless the underlying map
-// is a snapshot. Once the copies exceed kMaxRecordedBytes, lookups return kNotInMemory, and the
+// is a snapshot. Once the copies exceed kMaxReadSetBytes, lookups return kNotInMemory, and the
 // script runs again on a snapshot.
 class RepeatableReadMap final : public OrderedMap {
  public:
   explicit RepeatableReadMap(const ReadCall& call)
-      : base_map_(call.map), is_snapshot_(call.reads_snapshot) {}
+      : base_map_(call.map), is_base_map_snapshot_(call.reads_snapshot) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    if (is_snapshot_) return base_map_.get(key, value);
-    auto row = rows_.find(key);
-    if (row != rows_.end()) {
-      constexpr std::size_t kRereadCostDivisor = 16;  // a repeated read is charged 1/16 of its size
+    if (is_base_map_snapshot_) return base_map_.get(key, value);
+    auto row = read_set_.find(key);
+    if (row != read_set_.end()) {
+      constexpr std::size_t kRereadBytesPerWorkUnit =
+          16;  // a repeated read is charged 1/16 of its size
       const std::size_t size_bytes = row->second ? row->second->size() : 0;
-      if (!count_work(size_bytes / kRereadCostDivisor)) return Lookup::kNotInMemory;
+      if (!try_charge_work(size_bytes / kRereadBytesPerWorkUnit)) return Lookup::kNotInMemory;
     } else {
       const Lookup lookup = base_map_.get(key, value);
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
       std::optional<std::string> seen;
       if (lookup == Lookup::kFound) seen = value;
-      recorded_bytes_ += key.size() + value.size();
-      if (recorded_bytes_ > kMaxRecordedBytes) return Lookup::kNotInMemory;
-      row = rows_.emplace(std::string(key), std::move(seen)).first;
+      read_set_bytes_ += key.size() + value.size();
+      if (read_set_bytes_ > kMaxReadSetBytes) return Lookup::kNotInMemory;
+      row = read_set_.emplace(std::string(key), std::move(seen)).first;
     }
     if (!row->second) return Lookup::kAbsent;
     value = *row->second;
@@ -517,19 +525,20 @@ class RepeatableReadMap final : public OrderedMap {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return is_snapshot_ ? base_map_.scan_with_skips(from, to, visit) : Lookup::kNotInMemory;
+    return is_base_map_snapshot_ ? base_map_.scan_with_skips(from, to, visit)
+                                 : Lookup::kNotInMemory;
   }
-  [[nodiscard]] bool count_work(std::uint64_t bytes) const override {
-    return base_map_.count_work(bytes);
+  [[nodiscard]] bool try_charge_work(std::uint64_t bytes) const override {
+    return base_map_.try_charge_work(bytes);
   }
 
   // Returns whether no row has changed since it was read.
-  [[nodiscard]] bool are_rows_unchanged() const {
-    if (rows_.size() < 2) return true;
+  [[nodiscard]] bool is_read_set_unchanged() const {
+    if (read_set_.size() < 2) return true;
     std::vector<std::string> keys;
-    keys.reserve(rows_.size());
-    for (const auto& [key, value] : rows_) keys.push_back(key);
-    auto row = rows_.begin();
+    keys.reserve(read_set_.size());
+    for (const auto& [key, value] : read_set_) keys.push_back(key);
+    auto row = read_set_.begin();
     bool is_same = true;
     const Lookup lookup = base_map_.get_many(keys, [&](Lookup found, std::string_view value) {
       const std::optional<std::string>& seen = (row++)->second;
@@ -541,29 +550,29 @@ class RepeatableReadMap final : public OrderedMap {
 
  private:
   // The limit on the total size of the rows that are copied to make reads repeatable.
-  static constexpr std::size_t kMaxRecordedBytes = 16 << 20;
+  static constexpr std::size_t kMaxReadSetBytes = 16 << 20;
 
   const OrderedMap& base_map_;
-  const bool is_snapshot_;
+  const bool is_base_map_snapshot_;
   // The rows read so far, by key. nullopt means that the row was absent.
-  mutable std::map<std::string, std::optional<std::string>, std::less<>> rows_;
-  mutable std::size_t recorded_bytes_ = 0;
+  mutable std::map<std::string, std::optional<std::string>, std::less<>> read_set_;
+  mutable std::size_t read_set_bytes_ = 0;
 };
 
-// Executes redis.call() for a script that runs as a read.
-class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
+// Executes redis.run_command() for a script that runs as a read.
+class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
  public:
-  ReadCallHandler(const ReadCall& read, const BudgetedMap& map, bool is_read_only)
-      : BudgetedCallHandler(map, read.permissions, read.call_recorder, read.cluster_version),
+  ReadPathScriptHost(const ReadCall& read, const BudgetedMap& map, bool is_read_only)
+      : BudgetedScriptHost(map, read.permissions, read.call_recorder, read.cluster_version),
         read_call_(read),
-        map_(map),
+        budgeted_map_(map),
         is_read_only_(is_read_only),
         selected_database_(read.database) {}
 
   bool handle_command(const Command* command, Args args, resp::Protocol protocol,
                       std::string& reply) override {
     resp::Writer writer(reply, protocol);
-    record_if_out_of_scope(command, args, read_call_.args);
+    record_if_undeclared_access(command, args, read_call_.args);
     if (is_select(args)) {
       selected_database_ =
           run_select(args, user_permissions_, read_call_.scope, selected_database_, writer)
@@ -572,8 +581,8 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
     }
     const bool publishes = is_publish(args);
     const std::string refusal =
-        publishes ? std::string(publish_error(args, is_read_only_, user_permissions_))
-                  : forbidden_call_error(command, args, is_read_only_, user_permissions_,
+        publishes ? std::string(validate_script_publish(args, is_read_only_, user_permissions_))
+                  : validate_script_call(command, args, is_read_only_, user_permissions_,
                                          read_call_.scope);
     if (!refusal.empty()) {
       writer.error(refusal);
@@ -581,29 +590,31 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
     }
     if (publishes || command->is_write()) return stop_script(Lookup::kAbsent);
     if (!command->accesses_keys()) {
-      run_keyless_command(known_commands_, *command, args, read_times_.latest_ms(), writer);
+      run_keyless_command(known_commands_, *command, args, expiry_check_times_.latest_time_ms(),
+                          writer);
       return true;
     }
-    const std::uint32_t number = read_call_.database_numbers->storage_number(selected_database_);
+    const std::uint32_t number =
+        read_call_.database_storage_numbers->storage_number(selected_database_);
     record_key_accesses(read_call_.key_access_times, *command, args, number);
     ReadScratch scratch;
-    ReadCall call{map_, args, 0, scratch, read_times_};
-    call.first_key = kNoKeyPosition;
+    ReadCall call{budgeted_map_, args, 0, scratch, expiry_check_times_};
+    call.first_key_position = kNoKeyPosition;
     call.database = selected_database_;
-    call.database_number = number;
-    call.is_nested = true;
-    call.budget = {read_call_.budget.memory_bytes, Budget::kUnlimited,
+    call.database_storage_number = number;
+    call.is_in_transaction_or_script = true;
+    call.budget = {read_call_.budget.max_memory_bytes, Budget::kUnlimited,
                    read_call_.budget.must_finish_quickly};
     const Lookup lookup = command->read(call, writer);
-    if (map_.is_over_budget()) return false;
+    if (budgeted_map_.is_over_budget()) return false;
     if (lookup != Lookup::kFound) return stop_script(lookup);
     // Stop the script if the command has exceeded its budget. A script that ran on the event loop
     // is then retried on another thread.
     return !scratch.is_budget_exceeded ||
            (read_call_.budget.must_finish_quickly && stop_script(Lookup::kNotInMemory));
   }
-  [[nodiscard]] std::uint64_t extra_steps(Args args) const override {
-    return command_info_cost_steps(known_commands_, args);
+  [[nodiscard]] std::uint64_t extra_steps_for_command(Args args) const override {
+    return introspection_cost_steps(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
     return is_permitted_by_acl(known_commands_, args, user_permissions_);
@@ -621,8 +632,8 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
   }
 
   const ReadCall& read_call_;
-  const ReadTimes read_times_ = read_call_.times();
-  const BudgetedMap& map_;
+  const ExpiryCheckTimes expiry_check_times_ = read_call_.times();
+  const BudgetedMap& budgeted_map_;
   const bool is_read_only_;
   std::uint32_t selected_database_;
   Lookup stop_reason_ = Lookup::kFound;
@@ -631,24 +642,25 @@ class ReadCallHandler final : public BudgetedCallHandler<const OrderedMap> {
 // Runs a script without a log entry and appends its reply. Returns kAbsent if the script wants to
 // write, and kNotInMemory if it must run on another thread. `map` may already have been read from.
 inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& map,
-                                 const script::Script& script, bool is_read_only,
+                                 const script::ScriptCall& script, bool is_read_only,
                                  resp::Writer& reply) {
-  script::Interpreter& lua = thread_interpreter();
+  script::Interpreter& lua = thread_local_interpreter();
   if (!lua.init_error().empty()) {
     return reply_with_error(reply, "ERR scripts can't run here: " + std::string(lua.init_error()));
   }
   if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
   script::Limits limits;
   limits.must_finish_quickly = call.budget.must_finish_quickly;
-  limits.steps =
+  limits.max_steps =
       limits.must_finish_quickly ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
-  const BudgetedMap limited(map, static_cast<std::uint64_t>(limits.steps) * kWorkPerLuaInstruction);
-  ReadCallHandler read_commands(call, limited, is_read_only);
-  limits.max_reply_bytes = call.budget.memory_bytes;
-  if (call.max_memory_bytes != 0) limits.memory_bytes = call.max_memory_bytes;
-  limits.seed = static_cast<std::uint32_t>(call.times().latest_ms());
+  const BudgetedMap limited(map,
+                            static_cast<std::uint64_t>(limits.max_steps) * kWorkPerLuaInstruction);
+  ReadPathScriptHost read_commands(call, limited, is_read_only);
+  limits.max_reply_bytes = call.budget.max_memory_bytes;
+  if (call.max_memory_bytes != 0) limits.max_memory_bytes = call.max_memory_bytes;
+  limits.seed = static_cast<std::uint32_t>(call.times().latest_time_ms());
   const std::size_t begin = reply.size();
-  const std::uint64_t version = call.database_numbers->seqlock_version();
+  const std::uint64_t version = call.database_storage_numbers->seqlock_version();
   const script::StopReason stopped = lua.run(script, limits, read_commands, reply);
   if (read_commands.stop_reason() == Lookup::kAbsent) lua.record_script_write(script);
   if (read_commands.stop_reason() != Lookup::kFound) return read_commands.stop_reason();
@@ -656,12 +668,12 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
     if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
     if (stopped == script::StopReason::kReplyTooLarge)
       return reply_with_error(reply,
-                              std::string(kScriptStoppedPrefix).append(kReplySizeLimitReason));
+                              std::string(kScriptStoppedErrorPrefix).append(kReplySizeLimitReason));
     return reply_with_error(
-        reply, std::string(kScriptStoppedPrefix)
+        reply, std::string(kScriptStoppedErrorPrefix)
                    .append(limited.is_over_budget() ? kStepLimitReason : kMemoryLimitReason));
   }
-  if (map.are_rows_unchanged() && call.database_numbers->is_unchanged_since(version))
+  if (map.is_read_set_unchanged() && call.database_storage_numbers->is_unchanged_since(version))
     return Lookup::kFound;
   reply.cut_back(begin);
   return Lookup::kNotInMemory;
@@ -669,7 +681,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
 
 #else
 
-inline std::string precheck_error_reply(std::string_view /*body*/) {
+inline std::string validate_without_compiling(std::string_view /*body*/) {
   return "-" + std::string(script::kLuaUnavailableError) + "\r\n";
 }
 

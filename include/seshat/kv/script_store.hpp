@@ -60,7 +60,7 @@ class ScriptStore {
 
   // Reads the body of a script. If the read fails or needs the disk, failed() becomes true.
   [[nodiscard]] Lookup find(std::string_view sha1, std::string& body) {
-    return record_if_failed(read_script(batch_, sha1, body));
+    return record_if_read_failed(read_script(batch_, sha1, body));
   }
   // Stores a script. Returns false if SCRIPT LOAD has already stored kMaxLoadedScripts scripts.
   bool add(std::string_view sha1, std::string_view body, Origin source);
@@ -84,13 +84,13 @@ class ScriptStore {
   [[nodiscard]] static std::string sha1_list_key(Origin source) {
     return {kScriptPrefix, static_cast<char>(source)};
   }
-  [[nodiscard]] Lookup record_if_failed(Lookup lookup) {
+  [[nodiscard]] Lookup record_if_read_failed(Lookup lookup) {
     has_read_failed_ = has_read_failed_ || (lookup != Lookup::kFound && lookup != Lookup::kAbsent);
     return lookup;
   }
   [[nodiscard]] std::string read_sha1_list(Origin source) {
     std::string list;
-    const Lookup lookup = record_if_failed(batch_.get(sha1_list_key(source), list));
+    const Lookup lookup = record_if_read_failed(batch_.get(sha1_list_key(source), list));
     if (lookup != Lookup::kFound) list.clear();
     return list;
   }

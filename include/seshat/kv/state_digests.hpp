@@ -30,37 +30,37 @@ namespace seshat {
 
 // Hashes what the applied log entries have written, so that a replica with different data can be
 // detected.
-class StateDigests {
+class StateDigestTracker {
  public:
   // The period of log entry timestamps that one digest covers.
-  static constexpr std::uint64_t kIntervalMs = 5'000;
-  static constexpr std::size_t kKeptIntervals = 12;  // keeps the digests of the last minute
+  static constexpr std::uint64_t kDigestIntervalMs = 5'000;
+  static constexpr std::size_t kMaxRetainedDigests = 12;  // keeps the digests of the last minute
 
   // Resets the digests to start at `state`, after the data was read from disk or replaced by a
   // snapshot.
   void reset_to_state(const MachineState& state) {
     const Index applied = state.applied_index;
-    committed_interval_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
+    interval_before_batch_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};
     begin_batch();
     const std::lock_guard lock(mutex_);
-    published_digests_.clear();
-    published_current_digest_ = committed_interval_.digest;
+    published_finished_digests_.clear();
+    published_unfinished_digest_ = interval_before_batch_.digest;
   }
   // Starts a batch of log entries. Discards the digests of entries applied after the last
   // publish_batch().
   void begin_batch() {
-    current_interval_ = committed_interval_;
-    finished_intervals_.clear();
+    current_interval_ = interval_before_batch_;
+    digests_finished_in_batch_.clear();
     entry_changes_hash_ = 0;
   }
   // Sets the hash of what the current entry has written.
   void set_entry_changes_hash(std::uint64_t changes_hash) { entry_changes_hash_ = changes_hash; }
   // Adds the current entry to the digest. `state` is the state after the entry. The key counts are
   // included, because a key that is missing on one replica may change nothing else.
-  void end_entry(const MachineState& state) {
+  void add_entry_to_digest(const MachineState& state) {
     StateDigest& digest = current_interval_.digest;
     if (state.time_ms >= current_interval_.end_ms) {
-      if (!is_empty(digest)) finished_intervals_.push_back(digest);
+      if (!is_empty(digest)) digests_finished_in_batch_.push_back(digest);
       digest = {state.applied_index, {}, 0};
       current_interval_.end_ms = end_of_interval_ms(state.time_ms);
     }
@@ -73,49 +73,52 @@ class StateDigests {
   // Makes the digests of the batch visible to recent_digests(). Call it when the batch is
   // committed.
   void publish_batch() {
-    committed_interval_ = current_interval_;
+    interval_before_batch_ = current_interval_;
     const std::lock_guard lock(mutex_);
-    published_current_digest_ = current_interval_.digest;
-    if (finished_intervals_.empty()) return;
-    published_digests_.insert(published_digests_.end(), finished_intervals_.begin(),
-                              finished_intervals_.end());
-    while (published_digests_.size() > kKeptIntervals) published_digests_.pop_front();
-    finished_intervals_.clear();
+    published_unfinished_digest_ = current_interval_.digest;
+    if (digests_finished_in_batch_.empty()) return;
+    published_finished_digests_.insert(published_finished_digests_.end(),
+                                       digests_finished_in_batch_.begin(),
+                                       digests_finished_in_batch_.end());
+    while (published_finished_digests_.size() > kMaxRetainedDigests)
+      published_finished_digests_.pop_front();
+    digests_finished_in_batch_.clear();
   }
 
   // Returns the digests of the most recent intervals, oldest first.
   [[nodiscard]] std::vector<StateDigest> recent_digests() const {
     const std::lock_guard lock(mutex_);
-    std::vector<StateDigest> digests(published_digests_.begin(), published_digests_.end());
-    if (!is_empty(published_current_digest_)) digests.push_back(published_current_digest_);
+    std::vector<StateDigest> digests(published_finished_digests_.begin(),
+                                     published_finished_digests_.end());
+    if (!is_empty(published_unfinished_digest_)) digests.push_back(published_unfinished_digest_);
     return digests;
   }
 
  private:
   // The digest of the writes in one time interval, and the time at which the interval ends.
-  struct Interval {
+  struct DigestInterval {
     StateDigest digest;
     std::uint64_t end_ms = 0;
   };
 
   [[nodiscard]] static std::uint64_t end_of_interval_ms(std::uint64_t time_ms) {
-    return (time_ms / kIntervalMs + 1) * kIntervalMs;
+    return (time_ms / kDigestIntervalMs + 1) * kDigestIntervalMs;
   }
   [[nodiscard]] static bool is_empty(const StateDigest& digest) {
     return digest.last < digest.first;
   }
 
   // The unfinished digest interval as of the last committed batch.
-  Interval committed_interval_{{Index{1}, Index{}, 0}};
+  DigestInterval interval_before_batch_{{Index{1}, Index{}, 0}};
   // The next three members describe the batch of log entries that is being applied.
-  Interval current_interval_;
-  std::vector<StateDigest> finished_intervals_;
+  DigestInterval current_interval_;
+  std::vector<StateDigest> digests_finished_in_batch_;
   // The hash of what the current log entry has written.
   std::uint64_t entry_changes_hash_ = 0;
 
   mutable std::mutex mutex_;  // guards the members below
-  std::deque<StateDigest> published_digests_;
-  StateDigest published_current_digest_{Index{1}, Index{}, 0};
+  std::deque<StateDigest> published_finished_digests_;
+  StateDigest published_unfinished_digest_{Index{1}, Index{}, 0};
 };
 
 }  // namespace seshat

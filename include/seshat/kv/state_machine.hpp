@@ -57,7 +57,7 @@ struct BatchCost {
   std::uint64_t size_bytes = 0;  // total size of the replies and the written rows
   // The total CPU cost of the batch's entries, in the unit of base/budget.hpp.
   std::uint64_t work_units = 0;
-  bool is_full = false;  // the batch must end after the current entry
+  bool must_end_batch = false;  // the batch must end after the current entry
 };
 
 // The state machine of a data group, which holds keys and values.
@@ -71,30 +71,31 @@ class KeyValueStateMachine final : public StateMachine {
   // Makes the results of the applied batch visible to other threads, and reports its key events.
   void on_batch_visible() override {
     publish_applied_state();
-    change_recorder_.publish_batch_changes();
-    access_state_.publish();
-    digests_.publish_batch();
+    move_change_recorder_.publish_batch_changes();
+    access_state_writer_.publish();
+    digest_tracker_.publish_batch();
     ready_key_reports_.publish_batch_report(state_.applied_index);
-    change_reports_.publish_batch_report(state_.applied_index);
-    user_changes_.publish();
-    if (!key_events_.empty() && key_event_handler_) key_event_handler_(key_events_.take_all());
+    changed_key_reports_.publish_batch_report(state_.applied_index);
+    user_change_queue_.publish();
+    if (!key_event_collector_.empty() && key_event_handler_)
+      key_event_handler_(key_event_collector_.take_all());
   }
   // Returns the keys of the rows to prefetch before `entries` are applied.
   [[nodiscard]] std::vector<std::string> rows_to_prefetch(
       const std::vector<raft::Entry>& entries) const override;
   // Returns digests of the applied writes, to compare replicas. Any thread may call it.
-  [[nodiscard]] const StateDigests& digests() const { return digests_; }
+  [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
   // Returns the shard's key locks and key ownership.
   [[nodiscard]] const PublishedAccessState& access_state() const {
-    return access_state_.published_state();
+    return access_state_writer_.published_state();
   }
   // Returns the recorder of rows that change while their keys move to another shard.
-  [[nodiscard]] ChangeRecorder& change_recorder() { return change_recorder_; }
+  [[nodiscard]] MoveChangeRecorder& move_change_recorder() { return move_change_recorder_; }
   // Returns the reports of keys that have gained elements, which wake blocked clients.
   [[nodiscard]] ReadyKeyReports& ready_key_reports() { return ready_key_reports_; }
   // Returns the reports of changed keys, which invalidate client-side caches.
-  [[nodiscard]] ChangeReports& change_reports() { return change_reports_; }
-  [[nodiscard]] UserChangeQueue& user_changes() { return user_changes_; }
+  [[nodiscard]] ChangedKeyReports& changed_key_reports() { return changed_key_reports_; }
+  [[nodiscard]] UserChangeQueue& user_change_queue() { return user_change_queue_; }
   // Returns the access times of keys, for OBJECT IDLETIME. Any thread may call it.
   [[nodiscard]] KeyAccessTimes& key_access_times() { return key_access_times_; }
   // Sets the callback for keyspace notifications. It runs on the thread that applies entries, once
@@ -103,17 +104,23 @@ class KeyValueStateMachine final : public StateMachine {
     key_event_handler_ = std::move(on_events);
   }
   // Sets the enabled classes of keyspace notifications. Any thread may call it.
-  void set_event_classes(KeyEventClasses classes) { key_events_.set_enabled_classes(classes); }
-  [[nodiscard]] KeyEventClasses event_classes() const { return key_events_.enabled_classes(); }
-  // applied_time_ms() returns the timestamp of the last committed state. can_keys_expire() returns
+  void set_enabled_event_classes(KeyEventClasses classes) {
+    key_event_collector_.set_enabled_event_classes(classes);
+  }
+  [[nodiscard]] KeyEventClasses enabled_event_classes() const {
+    return key_event_collector_.enabled_event_classes();
+  }
+  // applied_time_ms() returns the timestamp of the last committed state. may_have_expiring_keys() returns
   // whether that state has keys that may expire. Both values are updated after the rows, so that no
   // reader sees a live key as expired. Any thread may call these functions.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
-  [[nodiscard]] bool can_keys_expire() const { return can_keys_expire_; }
+  [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
   // Returns whether the replica was moved to another node. Call it only before entries are applied.
   [[nodiscard]] bool is_replica_dropped() const { return state_.is_dropped; }
   // Returns the internal number of each database, as last committed. Any thread may call it.
-  [[nodiscard]] const DatabaseStorageNumbers& database_numbers() const { return database_numbers_; }
+  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
+    return database_storage_numbers_;
+  }
   // Returns the earliest expiry time that entries have set since this function was last called.
   [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNeverExpires);
@@ -121,8 +128,8 @@ class KeyValueStateMachine final : public StateMachine {
   // Returns how many expiry times were set since the last call.
   [[nodiscard]] std::uint64_t take_new_expiry_count() { return new_expiry_count_.exchange(0); }
   // Returns and resets the largest number of bytes that one entry wrote. Any thread may call it.
-  [[nodiscard]] std::uint64_t take_largest_change_bytes() {
-    return largest_change_bytes_.exchange(0);
+  [[nodiscard]] std::uint64_t take_peak_entry_written_bytes() {
+    return peak_entry_written_bytes_.exchange(0);
   }
   // Returns the work of all entries since startup, including undone entries, in steps (the cost of
   // a Lua instruction). Any thread may call it.
@@ -136,15 +143,16 @@ class KeyValueStateMachine final : public StateMachine {
     const Operation& operation;
     Keyspace& keys;
     const ApplyOptions& options;
-    bool is_awaited;                // a client waits for the entry's reply
+    bool is_reply_awaited;          // a client waits for the entry's reply
     bool is_first_in_batch = true;  // the entry is the first of its batch
   };
   // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
                                             const ApplyOptions& options, BatchCost& cost);
   // Returns the limits of an operation for memory and work.
-  [[nodiscard]] static Budget budget_of(const Operation& operation, std::size_t entry_bytes,
-                                        bool is_urgent, bool is_first);
+  [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
+                                                   std::size_t entry_bytes, bool is_urgent,
+                                                   bool is_first);
   // Adds an applied entry's memory use and work to `cost`, and decides whether the batch is full.
   // Also sets `outcome.was_slow`.
   static void add_entry_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
@@ -160,17 +168,17 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> run_single_command(const EntryContext& work);
   [[nodiscard]] Result<Outcome> run_transaction(const EntryContext& work);
   [[nodiscard]] Result<Outcome> run_transaction_commands(const EntryContext& work,
-                                                         const TransactionRecord& transaction);
+                                                         const DecodedTransaction& transaction);
   // Runs the Redis commands that committed SQL transactions have queued (kv/outbox.hpp).
-  [[nodiscard]] Result<Outcome> run_outbox(const EntryContext& work);
+  [[nodiscard]] Result<Outcome> run_outbox_commands(const EntryContext& work);
   // Applies one step of the two-phase commit of a transaction over several shards.
   [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& work);
-  [[nodiscard]] Result<Outcome> remove_expired(const Operation& operation, Keyspace& keys);
-  [[nodiscard]] Result<Outcome> change_users(const Operation& operation, Keyspace& keys);
+  [[nodiscard]] Result<Outcome> remove_expired_keys(const Operation& operation, Keyspace& keys);
+  [[nodiscard]] Result<Outcome> apply_acl_user_change(const Operation& operation, Keyspace& keys);
   // Rolls back the changes to key locks and key ownership, and the rows recorded for a key move.
-  void undo_sharding_state() {
-    access_state_.undo_batch();
-    change_recorder_.roll_back();
+  void roll_back_lock_and_move_state() {
+    access_state_writer_.undo_batch();
+    move_change_recorder_.roll_back();
   }
   // Makes the internal database numbers, the current time and the expiry state visible to other
   // threads.
@@ -178,17 +186,17 @@ class KeyValueStateMachine final : public StateMachine {
   void free_large_buffers();
 
   // free_large_buffers() frees the argument vector if its capacity exceeds this.
-  static constexpr std::size_t kMaxRetainedArguments = 1024;
+  static constexpr std::size_t kMaxRetainedArgumentCapacity = 1024;
   // The memory that an entry may use while it is applied, in addition to a few copies of its
   // arguments. The limit must be the same on every replica.
-  static constexpr std::uint64_t kBaseEntryMemoryBytes = 64ULL << 20;
-  static constexpr std::uint64_t kChangeOverheadBytes = 100;
+  static constexpr std::uint64_t kBaseEntryMemoryLimitBytes = 64ULL << 20;
+  static constexpr std::uint64_t kOverheadPerChangedRowBytes = 100;
   // The memory limit for an entry that is applied on the event loop.
-  static constexpr std::uint64_t kEventLoopMemoryBytes = 4ULL << 20;
+  static constexpr std::uint64_t kEventLoopMemoryLimitBytes = 4ULL << 20;
   // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. So only the first
-  // entry may exceed kSlowEntryWork, and an entry above kBatchEndingEntryWork ends the batch.
-  static constexpr std::uint64_t kSlowEntryWork = 8ULL << 20;
-  static constexpr std::uint64_t kBatchEndingEntryWork = 2ULL << 20;
+  // entry may exceed kSlowEntryWorkThreshold, and an entry above kEntryWorkThatEndsBatch ends the batch.
+  static constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
+  static constexpr std::uint64_t kEntryWorkThatEndsBatch = 2ULL << 20;
   static constexpr std::uint64_t kMaxBatchWork = 32ULL << 20;
   // The work limit for one entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
@@ -204,35 +212,35 @@ class KeyValueStateMachine final : public StateMachine {
   static constexpr std::size_t kMaxErrorBytes = 256;  // longest error reply, except from scripts
   MachineState state_;
   // Buffers that are kept between entries to reuse their memory
-  Operation operation_;
+  Operation decoded_operation_;
   std::string discarded_reply_buffer_;
-  Keyspace::ScratchBuffers scratch_;
-  KeyEvents key_events_;
+  Keyspace::ScratchBuffers scratch_buffers_;
+  KeyEventCollector key_event_collector_;
   std::function<void(std::vector<KeyEvent>)> key_event_handler_;
   // The cost of all entries applied since startup, in the unit of Budget::work_units.
   std::atomic<std::uint64_t> total_work_units_{0};
   // A copy of `state_.time_ms` for other threads.
   std::atomic<std::uint64_t> applied_time_ms_{0};
-  std::atomic<bool> can_keys_expire_{false};
-  DatabaseStorageNumbers database_numbers_;
+  std::atomic<bool> may_have_expiring_keys_{false};
+  DatabaseStorageNumbers database_storage_numbers_;
   // Digests of the applied writes, used to compare replicas.
-  StateDigests digests_;
+  StateDigestTracker digest_tracker_;
   // Reports the keys that have gained elements, so that blocked clients (BLPOP) can be woken.
   ReadyKeyReports ready_key_reports_;
   // The reports of changed keys, which invalidate client-side caches.
-  ChangeReports change_reports_;
+  ChangedKeyReports changed_key_reports_;
   KeyAccessTimes key_access_times_;
-  UserChangeQueue user_changes_;
+  UserChangeQueue user_change_queue_;
   // Maintains the shard's key locks and key ownership.
-  AccessStateWriter access_state_;
+  AccessStateWriter access_state_writer_;
   // Records the rows that change while their keys move to another shard.
-  ChangeRecorder change_recorder_;
-  std::uint64_t batch_min_expiry_ms_ = Keyspace::kNeverExpires;
+  MoveChangeRecorder move_change_recorder_;
+  std::uint64_t earliest_expiry_in_batch_ms_ = Keyspace::kNeverExpires;
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNeverExpires};
   // The number of expiry times that entries have set since take_new_expiry_count() was last called.
   std::atomic<std::uint64_t> new_expiry_count_{0};
-  // The most bytes that one log entry has written since the last take_largest_change_bytes().
-  std::atomic<std::uint64_t> largest_change_bytes_{0};
+  // The most bytes that one log entry has written since the last take_peak_entry_written_bytes().
+  std::atomic<std::uint64_t> peak_entry_written_bytes_{0};
 };
 
 // The state machine of the system group: the cluster's members, and the slots of each group.
@@ -243,8 +251,8 @@ class SystemStateMachine final : public StateMachine {
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override;
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
-  void on_batch_visible() override { digests_.publish_batch(); }
-  [[nodiscard]] const StateDigests& digests() const { return digests_; }
+  void on_batch_visible() override { digest_tracker_.publish_batch(); }
+  [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
   // Return the membership and the shard map as restore() read them, without later changes.
   [[nodiscard]] const std::optional<ClusterMembership>& restored_membership() const {
     return restored_membership_;
@@ -259,7 +267,7 @@ class SystemStateMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> set_shard_map(Batch& batch, std::string_view record);
 
   MachineState state_;
-  StateDigests digests_;
+  StateDigestTracker digest_tracker_;
   std::optional<ClusterMembership> restored_membership_;
   std::optional<ShardMap> restored_shard_map_;
 };
@@ -274,7 +282,9 @@ inline std::string_view entry_payload(const raft::Entry& entry) {
   return entry.data ? std::string_view(*entry.data) : std::string_view();
 }
 
-inline Error too_slow_error() { return Error{"it would take too long on this thread"}; }
+inline Error too_slow_for_event_loop_error() {
+  return Error{"it would take too long on this thread"};
+}
 
 inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineState& state) {
   if (entry.configuration == nullptr)
@@ -289,7 +299,7 @@ inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineStat
 // a normal entry and adds to the cost of the batch.
 template <class ApplyOne>
 Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raft::Entry> entries,
-                                               MachineState& state, StateDigests& digests,
+                                               MachineState& state, StateDigestTracker& digests,
                                                std::string_view state_key,
                                                const ApplyOptions& options, ApplyOne apply_entry) {
   digests.begin_batch();
@@ -325,9 +335,9 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
     outcomes.push_back(*std::move(outcome));
     state.applied_index = entry.index;
     state.applied_term = entry.term;
-    digests.end_entry(state);
+    digests.add_entry_to_digest(state);
     cost.is_first_entry = false;
-    if (is_undone || cost.is_full) break;
+    if (is_undone || cost.must_end_batch) break;
   }
   batch.put(state_key, codec::encode(state));
   return outcomes;
@@ -340,26 +350,27 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
 inline Result<MachineState> KeyValueStateMachine::restore(const OrderedMap& map) {
   Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
   if (!state) return state;
-  if (Result<void> read = restore_users(map, user_changes_); !read) return read.error();
-  if (Result<void> read = access_state_.load_from_rows(map); !read) return read.error();
-  change_recorder_.set_recorded_move(0);
-  user_changes_.publish();
+  if (Result<void> read = load_stored_users(map, user_change_queue_); !read) return read.error();
+  if (Result<void> read = access_state_writer_.load_from_rows(map); !read) return read.error();
+  move_change_recorder_.set_move_to_record(0);
+  user_change_queue_.publish();
   state_ = *state;
-  digests_.reset_to_state(state_);
-  batch_min_expiry_ms_ = Keyspace::kNeverExpires;
-  database_numbers_.begin_renumbering(state_.databases);
+  digest_tracker_.reset_to_state(state_);
+  earliest_expiry_in_batch_ms_ = Keyspace::kNeverExpires;
+  database_storage_numbers_.begin_renumbering(state_.databases);
   ready_key_reports_.begin_batch();
   ready_key_reports_.mark_all_changed();
-  change_reports_.begin_batch();
-  change_reports_.batch_report().mark_all_changed();
+  changed_key_reports_.begin_batch();
+  changed_key_reports_.batch_report().mark_all_changed();
   return state;
 }
 
 inline void KeyValueStateMachine::publish_applied_state() {
-  database_numbers_.publish(state_.databases);
+  database_storage_numbers_.finish_renumbering(state_.databases);
   applied_time_ms_ = state_.time_ms;
-  can_keys_expire_ = state_.key_count != 0 && !state_.is_importing_all_databases();
-  const std::uint64_t next_ms = std::exchange(batch_min_expiry_ms_, Keyspace::kNeverExpires);
+  may_have_expiring_keys_ = state_.key_count != 0 && !state_.is_importing_all_databases();
+  const std::uint64_t next_ms =
+      std::exchange(earliest_expiry_in_batch_ms_, Keyspace::kNeverExpires);
   std::uint64_t soonest_ms = earliest_new_expiry_ms_;
   while (next_ms < soonest_ms &&
          !earliest_new_expiry_ms_.compare_exchange_weak(soonest_ms, next_ms)) {
@@ -376,12 +387,13 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
     return outcome;
   };
   ready_key_reports_.begin_batch();
-  change_reports_.begin_batch();
-  user_changes_.begin_batch();
-  access_state_.begin_batch();
-  auto outcomes = detail::apply_entry_batch(batch, entries, state_, digests_, kMachineStateRowKey,
-                                            options, apply);
-  outcomes ? database_numbers_.begin_renumbering(state_.databases) : undo_sharding_state();
+  changed_key_reports_.begin_batch();
+  user_change_queue_.begin_batch();
+  access_state_writer_.begin_batch();
+  auto outcomes = detail::apply_entry_batch(batch, entries, state_, digest_tracker_,
+                                            kMachineStateRowKey, options, apply);
+  outcomes ? database_storage_numbers_.begin_renumbering(state_.databases)
+           : roll_back_lock_and_move_state();
   total_work_units_ += work_units;
   free_large_buffers();
   return outcomes;
@@ -396,7 +408,7 @@ inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
     if (database >= kMaxDatabases) return;
     for (const std::string_view key :
          keys.first(std::min(keys.size(), kMaxPrefetchRows - rows.size()))) {
-      build_value_row_key(database_numbers_.storage_number(database), slot_of(key), key,
+      build_value_row_key(database_storage_numbers_.storage_number(database), slot_of(key), key,
                           rows.emplace_back());
     }
   };
@@ -411,7 +423,7 @@ inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
     if (type == OperationType::kDelete) add(0, args);
     if (type == OperationType::kCommand) add(operation.database, kv::keys_of(args));
     if (type != OperationType::kTransaction && type != OperationType::kScripts) continue;
-    const TransactionRecord transaction = decode_transaction(args).value_or(TransactionRecord{});
+    const DecodedTransaction transaction = decode_transaction(args).value_or(DecodedTransaction{});
     for (const auto& command : transaction.commands) {
       add(command.database, kv::keys_of(command.args));
     }
@@ -421,47 +433,51 @@ inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
 
 // Frees the reusable buffers if a large operation has made them grow.
 inline void KeyValueStateMachine::free_large_buffers() {
-  if (operation_.arguments.capacity() > kMaxRetainedArguments) {
-    std::vector<std::string_view>().swap(operation_.arguments);
+  if (decoded_operation_.arguments.capacity() > kMaxRetainedArgumentCapacity) {
+    std::vector<std::string_view>().swap(decoded_operation_.arguments);
   }
-  if (discarded_reply_buffer_.capacity() > Keyspace::ScratchBuffers::kMaxRetainedBytes)
+  if (discarded_reply_buffer_.capacity() > Keyspace::ScratchBuffers::kMaxRetainedCapacityBytes)
     std::string().swap(discarded_reply_buffer_);
-  scratch_.free_large_buffers();
+  scratch_buffers_.free_large_buffers();
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raft::Entry& entry,
                                                          const ApplyOptions& options,
                                                          BatchCost& cost) {
-  const auto decoded = codec::decode_operation_into(operation_, detail::entry_payload(entry));
+  const auto decoded =
+      codec::decode_operation_into(decoded_operation_, detail::entry_payload(entry));
   if (!decoded) return decoded.error();
-  state_.time_ms = std::max(state_.time_ms, operation_.time_ms);
+  state_.time_ms = std::max(state_.time_ms, decoded_operation_.time_ms);
   // Never lower the cluster's version: a new leader may not know yet that it has risen.
-  state_.cluster_version = operation_.cluster_version =
-      std::max(state_.cluster_version, operation_.cluster_version);
+  state_.cluster_version = decoded_operation_.cluster_version =
+      std::max(state_.cluster_version, decoded_operation_.cluster_version);
   const std::string_view bytes = detail::entry_payload(entry);
-  const bool is_guarded = access_state_->version != 0;
-  const bool is_recorded = is_guarded &&
-                           access_state_->ownership->role == Ownership::Role::kSending &&
-                           change_recorder_.is_recording(access_state_->ownership->move);
-  if (is_recorded) change_recorder_.begin_entry(batch, *access_state_->ownership, state_);
-  Keyspace keys(is_recorded ? change_recorder_ : batch, state_, entry.index, scratch_,
-                budget_of(operation_, bytes.size(), options.is_urgent, cost.is_first_entry));
-  if (is_recorded) keys.attach_observer(change_recorder_);
-  if (is_guarded) keys.set_collection_id_tag(access_state_->ownership->id_tag);
+  const bool is_guarded = access_state_writer_->version != 0;
+  const bool is_recorded =
+      is_guarded && access_state_writer_->ownership->role == Ownership::Role::kSending &&
+      move_change_recorder_.is_recording(access_state_writer_->ownership->move);
+  if (is_recorded)
+    move_change_recorder_.begin_log_entry(batch, *access_state_writer_->ownership, state_);
+  Keyspace keys(is_recorded ? move_change_recorder_ : batch, state_, entry.index, scratch_buffers_,
+                budget_for_operation(decoded_operation_, bytes.size(), options.is_urgent,
+                                     cost.is_first_entry));
+  if (is_recorded) keys.attach_observer(move_change_recorder_);
+  if (is_guarded) keys.set_collection_id_prefix(access_state_writer_->ownership->id_tag);
   keys.attach_observer(ready_key_reports_);
-  keys.attach_observer(change_reports_);
+  keys.attach_observer(changed_key_reports_);
   keys.attach_observer(key_access_times_);
-  key_events_.begin_entry(entry.index, operation_.after_message);
-  keys.attach_observer(key_events_);
+  key_event_collector_.begin_log_entry(entry.index, decoded_operation_.after_message);
+  keys.attach_observer(key_event_collector_);
   const bool is_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
-      !is_guarded || access_state_.try_admit_entry(operation_, entry.index, keys.unlimited_rows())
-          ? apply_operation({operation_, keys, options, is_awaited, cost.is_first_entry})
+      !is_guarded || access_state_writer_.try_admit_entry(decoded_operation_, entry.index,
+                                                          keys.unbudgeted_rows())
+          ? apply_operation({decoded_operation_, keys, options, is_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
                     .reply = std::string(is_awaited ? bytes : ""),
                     .detail = entry.index};
-  if (keys.is_row_budget_exceeded()) {
-    if (options.is_urgent) return detail::too_slow_error();
+  if (keys.is_over_budget()) {
+    if (options.is_urgent) return detail::too_slow_for_event_loop_error();
     outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
   } else if (keys.failed()) {
     return Error{"the disk failed"};
@@ -471,18 +487,20 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
     if (keys.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
     // Undo the side effects of the batch. apply_entry_batch() then applies its earlier entries
     // again.
-    key_events_.drop_events_from(entry.index);
+    key_event_collector_.drop_events_from_index(entry.index);
     ready_key_reports_.discard_batch_report();
-    change_reports_.discard_batch_report();
-    undo_sharding_state();
-    user_changes_.begin_batch();
+    changed_key_reports_.discard_batch_report();
+    roll_back_lock_and_move_state();
+    user_change_queue_.begin_batch();
   } else {
-    digests_.set_entry_changes_hash(keys.changes_hash());
-    if (keys.written_bytes() > largest_change_bytes_) largest_change_bytes_ = keys.written_bytes();
+    digest_tracker_.set_entry_changes_hash(keys.changes_hash());
+    if (keys.written_bytes() > peak_entry_written_bytes_)
+      peak_entry_written_bytes_ = keys.written_bytes();
   }
   add_entry_cost(keys, *outcome, options, cost);
-  if (options.is_urgent && cost.is_full) return detail::too_slow_error();
-  batch_min_expiry_ms_ = std::min(batch_min_expiry_ms_, keys.earliest_new_expiry_ms());
+  if (options.is_urgent && cost.must_end_batch) return detail::too_slow_for_event_loop_error();
+  earliest_expiry_in_batch_ms_ =
+      std::min(earliest_expiry_in_batch_ms_, keys.earliest_new_expiry_ms());
   if (keys.new_expiry_count() != 0) new_expiry_count_ += keys.new_expiry_count();
   return outcome;
 }
@@ -490,45 +508,48 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
 inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcome,
                                                  const ApplyOptions& options, BatchCost& cost) {
   const BudgetedBatch& rows = keys.rows();
-  const std::uint64_t counted_bytes = std::min(rows.used_work_units(), rows.budget().work_units);
-  const std::uint64_t work_units = counted_bytes + keys.compile_tracker().uncounted_work_units;
-  outcome.was_slow = counted_bytes > kSlowEntryWork;
+  const std::uint64_t counted_bytes =
+      std::min(rows.used_work_units(), rows.budget().max_work_units);
+  const std::uint64_t work_units =
+      counted_bytes + keys.script_compile_tracker().uncharged_work_units;
+  outcome.was_slow = counted_bytes > kSlowEntryWorkThreshold;
   cost.size_bytes +=
       outcome.reply.size() + outcome.called_commands.size() + keys.charged_memory_bytes();
   cost.work_units += work_units;
-  const bool is_long = options.is_urgent
-                           ? cost.work_units > kEventLoopBatchWorkLimit
-                           : cost.work_units > kMaxBatchWork || work_units > kBatchEndingEntryWork;
-  cost.is_full = is_long || cost.size_bytes > options.max_batch_bytes;
+  const bool is_long =
+      options.is_urgent ? cost.work_units > kEventLoopBatchWorkLimit
+                        : cost.work_units > kMaxBatchWork || work_units > kEntryWorkThatEndsBatch;
+  cost.must_end_batch = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
 // Returns an entry's limits for memory and work. If the first entry of a batch exceeds its limits,
 // it fails. If a later entry does, it is applied again as the first entry of the next batch.
-inline Budget KeyValueStateMachine::budget_of(const Operation& operation, std::size_t entry_bytes,
-                                              bool is_urgent, bool is_first) {
-  if (is_urgent) return {kEventLoopMemoryBytes, kEventLoopEntryWorkLimit, true};
-  Budget budget{kBaseEntryMemoryBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
-  // SET and DEL are small and remove_expired() limits itself, so they need no work limit.
+inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operation,
+                                                         std::size_t entry_bytes, bool is_urgent,
+                                                         bool is_first) {
+  if (is_urgent) return {kEventLoopMemoryLimitBytes, kEventLoopEntryWorkLimit, true};
+  Budget budget{kBaseEntryMemoryLimitBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
+  // SET and DEL are small and remove_expired_keys() limits itself, so they need no work limit.
   const bool has_limit =
       !is_set_or_delete(operation.type) && operation.type != OperationType::kRemoveExpired;
   if (has_limit && operation.cluster_version >= ClusterVersion::k1_1) {
-    budget.memory_bytes = std::max(budget.memory_bytes, operation.max_memory_bytes);
-    budget.change_overhead_bytes = kChangeOverheadBytes;
+    budget.max_memory_bytes = std::max(budget.max_memory_bytes, operation.max_memory_bytes);
+    budget.changed_row_overhead_bytes = kOverheadPerChangedRowBytes;
   }
   if (!is_first) {
-    budget.work_units = kSlowEntryWork;
+    budget.max_work_units = kSlowEntryWorkThreshold;
   } else if (has_limit) {
     constexpr std::uint64_t kMaxValueCopies = 8;  // allow copying a maximum-size value 8 times
     const std::uint64_t steps =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
-    budget.work_units =
+    budget.max_work_units =
         std::max(steps * kWorkPerLuaInstruction, kMaxValueCopies * operation.max_value_size_bytes);
   }
   return budget;
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext& work) {
-  const auto& [operation, keys, options, is_awaited, is_first_in_batch] = work;
+  const auto& [operation, keys, options, is_reply_awaited, is_first_in_batch] = work;
   switch (operation.type) {
     case OperationType::kSet:
       if (operation.arguments.size() != 2) return Error{"SET needs a key and a value"};
@@ -543,29 +564,29 @@ inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext&
       return run_transaction(work);
     case OperationType::kScripts: {
       ScriptCallRecorder called(operation.is_monitored, operation.tracks_keys);
-      if (is_awaited) keys.attach_observer(called);
+      if (is_reply_awaited) keys.attach_observer(called);
       Result<Outcome> outcome = run_transaction(work);
       if (outcome) outcome->called_commands = called.encode_report();
       return outcome;
     }
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
-      return run_outbox(work);
+      return run_outbox_commands(work);
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
       return apply_commit_step(work);
     case OperationType::kMoveStep:
-      if (options.is_urgent) return detail::too_slow_error();
-      return MoveStepApplier(keys, state_, access_state_).apply(operation);
+      if (options.is_urgent) return detail::too_slow_for_event_loop_error();
+      return MoveStepApplier(keys, state_, access_state_writer_).apply(operation);
     case OperationType::kAdvanceClock:
       return Outcome{};
     case OperationType::kRemoveExpired:
-      return remove_expired(operation, keys);
+      return remove_expired_keys(operation, keys);
     case OperationType::kTrackRemovals:
       if (state_.removals_since == Index{}) state_.removals_since = keys.entry_index();
       return Outcome{};
-    case OperationType::kUsers:
-      return change_users(operation, keys);
+    case OperationType::kChangeAclUsers:
+      return apply_acl_user_change(operation, keys);
     default:
       return Error{"operation type " + std::to_string(static_cast<int>(operation.type)) +
                    " does not belong to a data group"};
@@ -576,7 +597,7 @@ inline Outcome KeyValueStateMachine::apply_set(const Operation& operation, Keysp
   if (keys.is_locked_by_import())
     return {Outcome::Kind::kReply, 0, std::string(kImportInProgressReply)};
   static constexpr std::array<std::string_view, 1> kSetCommandName = {"set"};
-  keys.begin_command_events(kSetCommandName);
+  keys.set_event_names_for_command(kSetCommandName);
   keys.put(operation.arguments[0], operation.arguments[1], std::nullopt);
   return Outcome{};
 }
@@ -586,7 +607,7 @@ inline Outcome KeyValueStateMachine::apply_delete(const Operation& operation, Ke
     return {Outcome::Kind::kReply, 0, std::string(kImportInProgressReply)};
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   for (const std::string_view key : operation.arguments) {
-    if (keys.is_row_budget_exceeded()) break;
+    if (keys.is_over_budget()) break;
     outcome.integer += keys.erase(key) ? 1 : 0;
   }
   return outcome;
@@ -601,7 +622,7 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& wo
       !args.empty() &&
       kv::apply_command(
           {work.keys, args, max_value_size_bytes, reply, budget,
-           work.is_awaited || budget != nullptr, work.operation.max_key_size_bytes,
+           work.is_reply_awaited || budget != nullptr, work.operation.max_key_size_bytes,
            resp::Protocol::kResp3, work.operation.permissions, work.operation.has_waited,
            work.operation.max_memory_bytes,
            key_scope_of_command(work.operation.scope, work.keys.selected_database(), args),
@@ -615,7 +636,7 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& wo
 inline Result<Outcome> KeyValueStateMachine::run_single_command(const EntryContext& work) {
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   discarded_reply_buffer_.clear();
-  std::string& reply = work.is_awaited ? outcome.reply : discarded_reply_buffer_;
+  std::string& reply = work.is_reply_awaited ? outcome.reply : discarded_reply_buffer_;
   const Result<void> done = execute_command(work, work.operation.arguments, reply);
   if (!done) return done.error();
   return outcome;
@@ -634,7 +655,7 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext&
 // Runs the commands of a transaction. Replies count towards its size limit even if no client waits,
 // so that all replicas agree. Error texts do not count, because they may differ between releases.
 inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
-    const EntryContext& work, const TransactionRecord& transaction) {
+    const EntryContext& work, const DecodedTransaction& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
   const std::uint64_t max_total_bytes =
@@ -645,10 +666,10 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
   for (const auto& [database, args] : transaction.commands) {
     work.keys.select(database);
     discarded_reply_buffer_.clear();
-    std::string& reply = work.is_awaited ? replies.reply : discarded_reply_buffer_;
+    std::string& reply = work.is_reply_awaited ? replies.reply : discarded_reply_buffer_;
     const std::size_t begin = reply.size();
     const std::uint64_t left_bytes = max_bytes - reply_bytes;
-    const Budget budget{left_bytes, left_bytes * Keyspace::kCopyCostDivisor};
+    const Budget budget{left_bytes, left_bytes * Keyspace::kWriteToCopyCostRatio};
     const Result<void> done = execute_command(work, args, reply, &budget);
     if (!done) return done.error();
     const std::string_view new_reply = std::string_view(reply).substr(begin);
@@ -656,32 +677,33 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     if (!new_reply.starts_with('-') || (!is_version_1_0 && new_reply.size() > kMaxErrorBytes))
       reply_bytes += new_reply.size();
     const std::uint64_t values = count_resp_values(new_reply);
-    (void)work.keys.rows().count_work(kWorkPerReplyValue * values);
+    (void)work.keys.rows().try_charge_work(kWorkPerReplyValue * values);
     reply_values += values;
     if (!is_version_1_0 && (reply_bytes > max_bytes || reply_values > max_reply_values(max_bytes)))
       work.keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
-    const bool is_exceeded = work.keys.has_exceeded_limit() || work.keys.is_row_budget_exceeded();
+    const bool is_exceeded = work.keys.has_exceeded_limit() || work.keys.is_over_budget();
     if (!is_exceeded && reply_bytes + work.keys.charged_memory_bytes() <= max_total_bytes) continue;
-    if (work.options.is_urgent) return detail::too_slow_error();
+    if (work.options.is_urgent) return detail::too_slow_for_event_loop_error();
     return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = work.keys.exceeded_limit()};
   }
-  if (key_events_.has_published_message()) replies.detail = work.keys.entry_index();
+  if (key_event_collector_.has_published_message()) replies.detail = work.keys.entry_index();
   return replies;
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContext& work) {
-  const auto run_part = [&](const Operation& operation, const TransactionRecord& part,
+  const auto run_part = [&](const Operation& operation, const DecodedTransaction& part,
                             Keyspace& keys) {
-    return run_transaction_commands({operation, keys, work.options, work.is_awaited}, part);
+    return run_transaction_commands({operation, keys, work.options, work.is_reply_awaited}, part);
   };
   const auto budget = [&](const Operation& operation, std::size_t size_bytes) {
-    return budget_of(operation, size_bytes, work.options.is_urgent, work.is_first_in_batch);
+    return budget_for_operation(operation, size_bytes, work.options.is_urgent,
+                                work.is_first_in_batch);
   };
-  return CommitStepApplier{work.keys, state_, access_state_, run_part, budget}.apply(
+  return CommitStepApplier{work.keys, state_, access_state_writer_, run_part, budget}.apply(
       work.operation);
 }
 
-inline Result<Outcome> KeyValueStateMachine::run_outbox(const EntryContext& work) {
+inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryContext& work) {
   const std::optional<outbox::CommandBatch> record =
       outbox::decode_command_batch(work.operation.arguments);
   if (!record) return Error{"the commands of an outbox are damaged"};
@@ -696,12 +718,12 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox(const EntryContext& work
   };
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
   if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
-  const Budget budget{max_bytes, max_bytes * Keyspace::kCopyCostDivisor};  // limits for scripts
+  const Budget budget{max_bytes,
+                      max_bytes * Keyspace::kWriteToCopyCostRatio};  // limits for scripts
   for (const auto& [id, database, args] : record->rows) {
-    outbox::DeliveryProgress& mark = mark_at(
-        outbox::progress_key(outbox::key_unit_of_command(database, args), record->source_table));
-    if (work.keys.is_row_budget_exceeded() || !mark.try_advance_to(record->batch_number, id))
-      continue;
+    outbox::DeliveryProgress& mark = mark_at(outbox::delivery_progress_key(
+        outbox::key_unit_of_command(database, args), record->source_table));
+    if (work.keys.is_over_budget() || !mark.try_mark_executed(record->batch_number, id)) continue;
     if (outbox::is_publish_command(args)) {
       work.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
       continue;
@@ -713,12 +735,12 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox(const EntryContext& work
                                               has_scripts(work.operation.type) ? &budget : nullptr);
     if (!done) return done.error();
     if (work.keys.has_exceeded_limit()) {
-      if (work.options.is_urgent) return detail::too_slow_error();
+      if (work.options.is_urgent) return detail::too_slow_for_event_loop_error();
       return Outcome{Outcome::Kind::kTooLarge, 0, {}};
     }
     if (has_scripts(work.operation.type))
-      (void)work.keys.rows().count_work(kWorkPerReplyValue *
-                                        count_resp_values(discarded_reply_buffer_));
+      (void)work.keys.rows().try_charge_work(kWorkPerReplyValue *
+                                             count_resp_values(discarded_reply_buffer_));
     mark.record_if_error(discarded_reply_buffer_);
   }
   Outcome errors{Outcome::Kind::kReply};
@@ -732,20 +754,21 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox(const EntryContext& work
 // Removes those of the operation's keys that have expired by the state machine's time. Skips keys
 // whose database was flushed since the leader found them. If large values make the removal slow,
 // the remaining keys are left to a later entry (ExpiryScheduler::end_scan).
-inline Result<Outcome> KeyValueStateMachine::remove_expired(const Operation& operation,
-                                                            Keyspace& keys) {
+inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation& operation,
+                                                                 Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);
   while (!in.at_end() && keys.rows().used_work_units() <= kMaxBatchWork) {
     const auto number = in.take_number<std::uint32_t>();
     const auto key = in.take_arguments(1);
     if (in.failed()) return Error{"an expired key has no database"};
-    if (!keys.select_by_number(number) || keys.is_locked_by_import()) continue;
+    if (!keys.select_by_storage_number(number) || keys.is_locked_by_import()) continue;
     constexpr std::uint64_t kAnyRoutingEpoch = ~std::uint64_t{0};
-    if (access_state_->version != 0 &&
-        access_state_->check_access({{lock_id_of(keys.selected_database(), key[0])}, false, true},
-                                    kAnyRoutingEpoch) != ShardAccessState::Admission::kAllowed) {
-      keys.postpone_expiry(key[0]);
+    if (access_state_writer_->version != 0 &&
+        access_state_writer_->check_access(
+            {{lock_id_of(keys.selected_database(), key[0])}, false, true}, kAnyRoutingEpoch) !=
+            ShardAccessState::AccessDecision::kAllowed) {
+      keys.postpone_expired_key_removal(key[0]);
       continue;
     }
     outcome.integer += keys.remove_if_expired(key[0]) ? 1 : 0;
@@ -755,12 +778,12 @@ inline Result<Outcome> KeyValueStateMachine::remove_expired(const Operation& ope
   return outcome;
 }
 
-inline Result<Outcome> KeyValueStateMachine::change_users(const Operation& operation,
-                                                          Keyspace& keys) {
+inline Result<Outcome> KeyValueStateMachine::apply_acl_user_change(const Operation& operation,
+                                                                   Keyspace& keys) {
   if (!is_valid_user_change(operation.arguments)) return Error{"a change of users is damaged"};
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   resp::Writer reply(outcome.reply, resp::Protocol::kResp3);
-  if (apply_user_change(keys.rows(), operation.arguments, user_changes_, reply,
+  if (apply_user_change(keys.rows(), operation.arguments, user_change_queue_, reply,
                         keys.cluster_version()))
     return outcome;
   return Error{"the users can't be read"};
@@ -769,14 +792,14 @@ inline Result<Outcome> KeyValueStateMachine::change_users(const Operation& opera
 // ---- SystemStateMachine -------------------------------------------------------------------------
 
 inline Result<MachineState> SystemStateMachine::restore(const OrderedMap& map) {
-  Result<MachineState> state = detail::read_machine_state(map, kSystemStateKey);
+  Result<MachineState> state = detail::read_machine_state(map, kSystemAppliedStateKey);
   if (!state) return state;
   Result<std::optional<ClusterMembership>> membership = read_membership(map);
   if (!membership) return membership.error();
   Result<std::optional<ShardMap>> shard_map = read_shard_map(map);
   if (!shard_map) return shard_map.error();
   state_ = *state;
-  digests_.reset_to_state(state_);
+  digest_tracker_.reset_to_state(state_);
   restored_membership_ = std::move(*membership);
   restored_shard_map_ = std::move(*shard_map);
   return state;
@@ -787,11 +810,11 @@ inline Result<std::vector<Outcome>> SystemStateMachine::apply(
   const auto apply = [&](const raft::Entry& entry, BatchCost&) {
     HashingBatch hashed(batch);
     Result<Outcome> outcome = apply_entry(hashed, entry);
-    digests_.set_entry_changes_hash(hashed.changes_hash());
+    digest_tracker_.set_entry_changes_hash(hashed.changes_hash());
     return outcome;
   };
-  return detail::apply_entry_batch(batch, entries, state_, digests_, kSystemStateKey, options,
-                                   apply);
+  return detail::apply_entry_batch(batch, entries, state_, digest_tracker_, kSystemAppliedStateKey,
+                                   options, apply);
 }
 
 inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft::Entry& entry) {

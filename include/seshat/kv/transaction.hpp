@@ -105,7 +105,7 @@ class TransactionQueue {
     watched_keys_bytes_ += watched.key.size() + sizeof(WatchedKey);
     watched_keys_.push_back(std::move(watched));
   }
-  void unwatch() {
+  void unwatch_all() {
     watched_keys_.clear();
     watched_keys_bytes_ = 0;
     watch_failed_ = false;
@@ -132,7 +132,7 @@ struct CommandInDatabase {
 };
 
 // A transaction decoded from a log entry. Its views point into the entry's arguments.
-struct TransactionRecord {
+struct DecodedTransaction {
   struct Command {
     std::uint32_t database;
     std::span<const std::string_view> args;
@@ -210,10 +210,10 @@ class ArgumentReader {
 }
 
 // Decodes the result of encode_transaction(). Returns nullopt if the arguments are malformed.
-[[nodiscard]] inline std::optional<TransactionRecord> decode_transaction(
+[[nodiscard]] inline std::optional<DecodedTransaction> decode_transaction(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
-  TransactionRecord record;
+  DecodedTransaction record;
   const std::uint64_t watched = in.take_number();
   for (std::uint64_t i = 0; i < watched && !in.failed(); ++i) {
     const auto key = in.take_arguments(1);
@@ -237,10 +237,9 @@ class ArgumentReader {
 
 // Returns the keys in the WATCH command `args`, each with its WatchToken. The tokens come from
 // `reply`, an internal RESP array with four integers for each key. The keys are in `database`.
-[[nodiscard]] inline std::vector<WatchedKey> parse_watch_reply(const std::vector<std::string>& args,
-                                                               std::string_view reply,
-                                                               std::uint32_t database = 0) {
-  constexpr std::size_t kNumbersPerKey = 4;
+[[nodiscard]] inline std::vector<WatchedKey> parse_watch_tokens_reply(
+    const std::vector<std::string>& args, std::string_view reply, std::uint32_t database = 0) {
+  constexpr std::size_t kNumbersPerWatchedKey = 4;
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(reply);
   raft::require(status == resp::Status::kComplete, "the reply to WATCH contains no tokens");
@@ -248,7 +247,7 @@ class ArgumentReader {
   std::vector<WatchedKey> watched;
   for (std::size_t i = 1; i < args.size(); ++i) {
     const auto number = [&](std::size_t at) {
-      return static_cast<std::uint64_t>(numbers.at(kNumbersPerKey * (i - 1) + at).integer);
+      return static_cast<std::uint64_t>(numbers.at(kNumbersPerWatchedKey * (i - 1) + at).integer);
     };
     watched.push_back({args[i],
                        {Index{number(0)}, number(1) != 0, Index{number(2)}, database,

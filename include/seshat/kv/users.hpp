@@ -51,7 +51,7 @@
 
 namespace seshat::acl {
 
-inline constexpr std::string_view kDefaultUser = "default";
+inline constexpr std::string_view kDefaultUserName = "default";
 
 struct KeyPattern {
   std::string pattern;
@@ -62,9 +62,9 @@ struct KeyPattern {
 // An ACL selector: a set of permissions. A request is allowed only if a single selector allows its
 // command, keys and channels.
 struct Selector {
-  bool has_all_keys = false;
+  bool allows_all_keys = false;
   std::vector<KeyPattern> key_patterns;
-  bool has_all_channels = false;
+  bool allows_all_channels = false;
   std::vector<std::string> channel_patterns;
   // Whether the command rules begin with +@all instead of -@all.
   bool allows_commands_by_default = false;
@@ -76,7 +76,7 @@ struct User {
   enum class PayloadSanitization : std::uint8_t { kSkip, kCheck };
 
   bool is_enabled = false;  // the user may log in
-  bool has_no_password = false;
+  bool accepts_any_password = false;
   // The sanitize-payload flag. It is only displayed: RESTORE checks every payload.
   PayloadSanitization payload_sanitization = PayloadSanitization::kCheck;
   std::vector<std::string> password_hashes;     // SHA-256 hashes, 64 hexadecimal digits each
@@ -85,7 +85,7 @@ struct User {
   // Returns whether the password is valid. The time taken does not reveal which hash matched.
   [[nodiscard]] bool accepts_password(std::string_view password) const {
     const std::string hash = sha256_hex(password);
-    bool is_match = has_no_password;
+    bool is_match = accepts_any_password;
     for (const std::string& known : password_hashes)
       is_match = constant_time_equals(hash, known) || is_match;
     return is_match;
@@ -96,7 +96,7 @@ inline constexpr std::string_view kUnknownCommandError = "Unknown command or cat
 // A function that validates the command or category `name` (in lower case) of an ACL rule. It
 // returns an error text, or "" if the name is valid. `allows` is true if the rule begins with +. If
 // the function is empty, all names are valid.
-using NameCheck = std::function<std::string_view(std::string_view name, bool allows)>;
+using CommandNameValidator = std::function<std::string_view(std::string_view name, bool allows)>;
 
 // An invalid ACL rule, and the reason why it is invalid.
 struct RuleError {
@@ -119,7 +119,7 @@ struct RuleError {
 // Converts the arguments of ACL SETUSER to rules. A selector that spans several arguments, such as
 // "(+set" and "~a)", becomes one rule. If a parenthesis is not closed, returns nullopt and sets
 // `unmatched` to the index of the argument that opens it.
-[[nodiscard]] inline std::optional<std::vector<std::string>> join_selectors(
+[[nodiscard]] inline std::optional<std::vector<std::string>> merge_selector_arguments(
     std::span<const std::string_view> arguments, std::size_t& unmatched) {
   std::vector<std::string> rules;
   bool is_open = false;
@@ -175,7 +175,7 @@ inline void add_command_rule(Selector& selector, char sign, const std::string& n
 
 // Returns why `pattern` can't be added to a list of `count` patterns, or an empty string. The
 // limits exist because every request of the user is matched against the list.
-inline std::string_view pattern_limit_error(std::string_view pattern, std::size_t count) {
+inline std::string_view validate_pattern_limits(std::string_view pattern, std::size_t count) {
   constexpr std::size_t kMaxPatterns = 4096;
   if (count >= kMaxPatterns) return "A selector may have at most 4096 patterns of each kind";
   return is_cheap_to_match(pattern) ? "" : "A pattern may have at most 256 bytes after its first *";
@@ -183,7 +183,7 @@ inline std::string_view pattern_limit_error(std::string_view pattern, std::size_
 
 // Applies a rule ~pattern, %R~pattern, %W~pattern or %RW~pattern. Returns an error text, or "".
 inline std::string_view add_key_pattern(Selector& selector, std::string_view rule) {
-  if (selector.has_all_keys) {
+  if (selector.allows_all_keys) {
     return "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not "
            "have any effect. Try 'resetkeys' to start with an empty list of patterns";
   }
@@ -201,7 +201,8 @@ inline std::string_view add_key_pattern(Selector& selector, std::string_view rul
     return kSyntaxError;
   const auto same = std::ranges::find(selector.key_patterns, added.pattern, &KeyPattern::pattern);
   if (same == selector.key_patterns.end()) {
-    const std::string_view why = pattern_limit_error(added.pattern, selector.key_patterns.size());
+    const std::string_view why =
+        validate_pattern_limits(added.pattern, selector.key_patterns.size());
     if (!why.empty()) return why;
     selector.key_patterns.push_back(added);
   } else {
@@ -212,13 +213,13 @@ inline std::string_view add_key_pattern(Selector& selector, std::string_view rul
 }
 
 inline std::string_view add_channel_pattern(Selector& selector, std::string_view pattern) {
-  if (selector.has_all_channels) {
+  if (selector.allows_all_channels) {
     return "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does "
            "not have any effect. Try 'resetchannels' to start with an empty list of channels";
   }
   if (has_whitespace_or_nul(pattern)) return kSyntaxError;
   if (std::ranges::find(selector.channel_patterns, pattern) == selector.channel_patterns.end()) {
-    const std::string_view why = pattern_limit_error(pattern, selector.channel_patterns.size());
+    const std::string_view why = validate_pattern_limits(pattern, selector.channel_patterns.size());
     if (!why.empty()) return why;
     selector.channel_patterns.emplace_back(pattern);
   }
@@ -229,13 +230,13 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
 
 // Applies one rule to a selector. Returns why the rule is invalid, or an empty string.
 [[nodiscard]] inline std::string_view apply_selector_rule(Selector& selector, std::string_view rule,
-                                                          const NameCheck& check = {}) {
+                                                          const CommandNameValidator& check = {}) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (is("allkeys") || is("~*") || is("resetkeys")) {
-    selector.has_all_keys = !is("resetkeys");
+    selector.allows_all_keys = !is("resetkeys");
     selector.key_patterns.clear();
   } else if (is("allchannels") || is("&*") || is("resetchannels")) {
-    selector.has_all_channels = !is("resetchannels");
+    selector.allows_all_channels = !is("resetchannels");
     selector.channel_patterns.clear();
   } else if (is("allcommands") || is("nocommands")) {
     detail::add_command_rule(selector, is("allcommands") ? '+' : '-', "@all");
@@ -281,12 +282,13 @@ inline std::string_view apply_password_rule(User& user, std::string_view rule) {
     return {};
   }
   if (!is_known) user.password_hashes.push_back(hash);
-  user.has_no_password = false;
+  user.accepts_any_password = false;
   return {};
 }
 
 // Adds a selector from a rule such as "(+set ~a*)". Returns an error text, or an empty string.
-inline std::string_view add_selector(User& user, std::string_view rule, const NameCheck& check) {
+inline std::string_view add_selector(User& user, std::string_view rule,
+                                     const CommandNameValidator& check) {
   Selector selector;
   for (const std::string_view inner : split(rule.substr(1, rule.size() - 2), " ")) {
     const std::string_view why = apply_selector_rule(selector, inner, check);
@@ -297,13 +299,14 @@ inline std::string_view add_selector(User& user, std::string_view rule, const Na
 }
 
 // Applies one rule of ACL SETUSER to `user`. Returns an error text, or "" on success.
-inline std::string_view apply_user_rule(User& user, std::string_view rule, const NameCheck& check) {
+inline std::string_view apply_user_rule(User& user, std::string_view rule,
+                                        const CommandNameValidator& check) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (rule.empty()) return {};
   if (is("on") || is("off")) {
     user.is_enabled = is("on");
   } else if (is("nopass") || is("resetpass")) {
-    user.has_no_password = is("nopass");
+    user.accepts_any_password = is("nopass");
     user.password_hashes.clear();
   } else if (is("sanitize-payload")) {
     user.payload_sanitization = User::PayloadSanitization::kCheck;
@@ -327,7 +330,7 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule, const
 
 // Applies ACL rules to `user`. If a rule is invalid, returns its error and leaves `user` unchanged.
 [[nodiscard]] inline std::optional<RuleError> apply_user_rules(
-    User& user, std::span<const std::string_view> rules, const NameCheck& check = {}) {
+    User& user, std::span<const std::string_view> rules, const CommandNameValidator& check = {}) {
   User changed = user;
   for (const std::string_view rule : rules) {
     const std::string_view why = detail::apply_user_rule(changed, rule, check);
@@ -340,8 +343,8 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule, const
 // Returns the user "default" before any ACL SETUSER: it needs no password and may do everything.
 [[nodiscard]] inline User default_user() {
   User user;
-  user.is_enabled = user.has_no_password = true;
-  user.selectors[0].has_all_keys = user.selectors[0].has_all_channels = true;
+  user.is_enabled = user.accepts_any_password = true;
+  user.selectors[0].allows_all_keys = user.selectors[0].allows_all_channels = true;
   user.selectors[0].allows_commands_by_default = true;
   return user;
 }
@@ -350,7 +353,7 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule, const
 
 inline std::vector<std::string> rules_of(const Selector& selector) {
   std::vector<std::string> rules;
-  if (selector.has_all_keys) rules.emplace_back("~*");
+  if (selector.allows_all_keys) rules.emplace_back("~*");
   for (const KeyPattern& key : selector.key_patterns) {
     std::string access = key.allows_read && key.allows_write ? "~"
                          : key.allows_read                   ? "%R~"
@@ -359,7 +362,7 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
     if (key.pattern == "*" && access == "~") access = "%RW~";
     rules.push_back(access + key.pattern);
   }
-  rules.emplace_back(selector.has_all_channels ? "&*" : "resetchannels");
+  rules.emplace_back(selector.allows_all_channels ? "&*" : "resetchannels");
   for (const std::string& channel : selector.channel_patterns) rules.push_back("&" + channel);
   rules.emplace_back(selector.allows_commands_by_default ? "+@all" : "-@all");
   rules.insert(rules.end(), selector.command_rules.begin(), selector.command_rules.end());
@@ -369,7 +372,7 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
 // Returns the user's flags, such as "on" and "nopass".
 [[nodiscard]] inline std::vector<std::string> flags_of(const User& user) {
   std::vector<std::string> flags = {user.is_enabled ? "on" : "off"};
-  if (user.has_no_password) flags.emplace_back("nopass");
+  if (user.accepts_any_password) flags.emplace_back("nopass");
   if (user.payload_sanitization == User::PayloadSanitization::kSkip)
     flags.emplace_back("skip-sanitize-payload");
   if (user.payload_sanitization == User::PayloadSanitization::kCheck)
@@ -403,10 +406,10 @@ namespace seshat {
 // A set of changes to ACL users. In `users`, nullopt means that the user was deleted.
 struct ChangedUsers {
   std::map<std::string, std::optional<acl::User>, std::less<>> users;
-  std::set<std::string, std::less<>> deleted;  // deleted users, even if created again since
-  bool is_full_list = false;                   // `users` lists all users, not only changed ones
+  std::set<std::string, std::less<>> deleted_names;  // deleted users, even if created again since
+  bool lists_all_users = false;  // `users` lists all users, not only changed ones
 
-  [[nodiscard]] bool empty() const { return users.empty() && !is_full_list; }
+  [[nodiscard]] bool empty() const { return users.empty() && !lists_all_users; }
 };
 
 // Passes changes of ACL users from the thread that applies log entries to the event loop.
@@ -428,25 +431,25 @@ class UserChangeQueue {
   }
   // Records the new state of a user in the current batch. nullopt means that the user was deleted.
   void record_change(std::string_view name, std::optional<acl::User> user) {
-    if (!user) unpublished_changes_.deleted.emplace(name);
+    if (!user) unpublished_changes_.deleted_names.emplace(name);
     unpublished_changes_.users.insert_or_assign(std::string(name), std::move(user));
   }
   // Starts a batch that will list all users, and so replaces all users known so far.
-  void begin_full_list() {
+  void begin_batch_of_all_users() {
     unpublished_changes_ = {};
-    unpublished_changes_.is_full_list = true;
+    unpublished_changes_.lists_all_users = true;
   }
   // Makes the current batch of user changes available to take_changes(). Call it once the changes
   // are visible to readers of the store.
   void publish() {
     if (unpublished_changes_.empty()) return;
     const std::lock_guard lock(mutex_);
-    if (unpublished_changes_.is_full_list) published_changes_ = {};
-    published_changes_.is_full_list =
-        published_changes_.is_full_list || unpublished_changes_.is_full_list;
+    if (unpublished_changes_.lists_all_users) published_changes_ = {};
+    published_changes_.lists_all_users =
+        published_changes_.lists_all_users || unpublished_changes_.lists_all_users;
     for (auto& [name, user] : unpublished_changes_.users)
       published_changes_.users.insert_or_assign(name, std::move(user));
-    published_changes_.deleted.merge(unpublished_changes_.deleted);
+    published_changes_.deleted_names.merge(unpublished_changes_.deleted_names);
     unpublished_changes_ = {};
     has_published_changes_ = true;
   }
@@ -541,7 +544,7 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
   const std::optional<std::string> row = rows.get(user_row_key(name));
   std::vector<std::string> names = row ? std::vector<std::string>() : rows.read_user_names();
   std::optional<acl::User> user = acl::User();
-  if (name == acl::kDefaultUser) user = acl::default_user();
+  if (name == acl::kDefaultUserName) user = acl::default_user();
   if (row) user = parse_user(*row);
   if (rows.failed() || !user) return false;
   if (const auto error = acl::apply_user_rules(*user, arguments.subspan(2))) {
@@ -600,7 +603,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
   if (arguments.size() < 2) return false;
   if (arguments[0] == "set") return !acl::has_whitespace_or_nul(arguments[1]);
   return arguments[0] == "delete" &&
-         std::ranges::find(arguments, acl::kDefaultUser) == arguments.end();
+         std::ranges::find(arguments, acl::kDefaultUserName) == arguments.end();
 }
 
 // Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is either
@@ -616,9 +619,10 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 }
 
 // Reads all users from `map` into `changes`.
-[[nodiscard]] inline Result<void> restore_users(const OrderedMap& map, UserChangeQueue& changes) {
+[[nodiscard]] inline Result<void> load_stored_users(const OrderedMap& map,
+                                                    UserChangeQueue& changes) {
   namespace detail = user_store_detail;
-  changes.begin_full_list();
+  changes.begin_batch_of_all_users();
   std::string names;
   const Lookup lookup = map.get(detail::user_list_key(), names);
   if (lookup == Lookup::kAbsent) return {};

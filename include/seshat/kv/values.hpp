@@ -22,7 +22,7 @@ namespace seshat {
 // machine's clock, which all replicas share; a key that has expired by this clock is absent.
 // `leader_time_ms` is the leader's clock. If a key has expired only by `leader_time_ms`, the read
 // must wait for a log entry that advances `applied_time_ms` (docs/consistency.md).
-struct ReadTimes {
+struct ExpiryCheckTimes {
   std::uint64_t applied_time_ms = 0;
   std::uint64_t leader_time_ms = 0;
   // Whether a log entry has advanced applied_time_ms since the request arrived. If so, the expiry
@@ -30,7 +30,7 @@ struct ReadTimes {
   // a read of a large hash could wait forever while one field after another expires.
   bool is_applied_time_fresh = false;
   // Returns the time from which a key's remaining time to live is computed.
-  [[nodiscard]] std::uint64_t latest_ms() const {
+  [[nodiscard]] std::uint64_t latest_time_ms() const {
     return leader_time_ms > applied_time_ms ? leader_time_ms : applied_time_ms;
   }
 };
@@ -82,7 +82,7 @@ struct ReadScratch {
 
 // A time in the expiry index lies at most this far before the write that added it.
 // expiry_index_time_ms() moves an older expiry time forward to meet this limit.
-inline constexpr std::uint64_t kMaxOverdueMs = 5000;
+inline constexpr std::uint64_t kMaxExpiryBackdatingMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if
 // the value never expires.
@@ -92,12 +92,12 @@ inline constexpr std::uint64_t kMaxOverdueMs = 5000;
   if (has_field_expiry_times(value))
     first_expiry_ms = std::min(first_expiry_ms, field_expiry_times(value).first_expiry_ms);
   return std::max(first_expiry_ms,
-                  value.created_at_ms - std::min(value.created_at_ms, kMaxOverdueMs));
+                  value.created_at_ms - std::min(value.created_at_ms, kMaxExpiryBackdatingMs));
 }
 
 // Returns kAbsent if the value has expired by the state machine's clock. Returns kExpiryPending if
 // it has expired only by the leader's clock. Otherwise returns kFound.
-[[nodiscard]] Lookup check_expiry(const StoredValue& value, const ReadTimes& times);
+[[nodiscard]] Lookup check_expiry(const StoredValue& value, const ExpiryCheckTimes& times);
 
 // =================================================================================================
 // Bodies
@@ -133,7 +133,7 @@ inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
   return keyspace_detail::read_and_decode_row(map, scratch.row_key, scratch.encoded_row, value);
 }
 
-inline Lookup check_expiry(const StoredValue& value, const ReadTimes& times) {
+inline Lookup check_expiry(const StoredValue& value, const ExpiryCheckTimes& times) {
   if (has_expired(value, times.applied_time_ms)) return Lookup::kAbsent;
   return has_expired(value, times.leader_time_ms) ? Lookup::kExpiryPending : Lookup::kFound;
 }

@@ -16,7 +16,7 @@
 // A low-priority thread reads the rows, so that a backup does not delay other clients' requests.
 //
 // Bounds:  at most kMaxConcurrentBackups run at a time. A backup ends if its client is idle for
-//          kMaxIdleMs. While a backup runs, RocksDB keeps the old versions of overwritten rows.
+//          kClientIdleTimeoutMs. While a backup runs, RocksDB keeps the old versions of overwritten rows.
 // Threads: the event loop makes every call.
 // Needs:   backup/record.hpp, kv/keyspace.hpp, store/storage.hpp, base/thread_pool.hpp.
 #ifndef SESHAT_NODE_BACKUPS_HPP
@@ -73,13 +73,13 @@ class BackupRecordReader {
       : snapshot_(std::move(map)), includes_functions_(with_functions) {}
 
   // Reads the snapshot's index, term, key count and time of the last write (0 if there was none).
-  [[nodiscard]] Result<backup::BackupInfo> read_info() {
+  [[nodiscard]] Result<backup::BackupInfo> load_snapshot_info() {
     const Result<MachineState> state = detail::read_machine_state(*snapshot_, kMachineStateRowKey);
     if (!state) return Error{"ERR storage failure: " + state.error().text};
     if (state->is_dropped) return Error{"ERR a replica was just moved away; try again"};
     last_write_time_ms_ = state->time_ms;
     databases_ = state->databases;
-    if (!read_ownership(*snapshot_, ownership_)) return Error{"ERR storage failure"};
+    if (!read_ownership(*snapshot_, key_ownership_)) return Error{"ERR storage failure"};
     backup::BackupInfo info;
     info.index = state->applied_index.value;
     info.term = state->applied_term.value;
@@ -93,14 +93,14 @@ class BackupRecordReader {
   }
   // Returns whether the snapshot is consistent for a backup. `hold` identifies the transaction that
   // must have been blocking writes when the snapshot was taken. If `hold` is empty, the group must
-  // own all keys instead. Call read_info() first.
+  // own all keys instead. Call load_snapshot_info() first.
   [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
     std::string row;
-    if (hold == TransactionId{}) return ownership_.absent.empty() && !ownership_.is_closed;
+    if (hold == TransactionId{}) return key_ownership_.absent.empty() && !key_ownership_.is_closed;
     return snapshot_->get(transaction_row_key(hold), row) == Lookup::kFound;
   }
   // Makes read_next_chunk() also return the ACL users.
-  void include_users() { must_load_users_ = true; }
+  void include_acl_users() { must_load_users_ = true; }
 
   // Returns about `size_bytes` of encoded backup records, and at least one record if any are left.
   // Skips keys that had expired by the time of the snapshot's last write.
@@ -110,7 +110,7 @@ class BackupRecordReader {
                       (includes_functions_ && !append_library_records(size_bytes, records));
     bool has_more = false;
     std::string_view unsupported_type;
-    const std::string end(1, kValueWithDatabasePrefix + 1);
+    const std::string end(1, kDatabaseValueRowPrefix + 1);
     const Lookup lookup =
         snapshot_->scan(next_row_key_, end, [&](std::string_view row, std::string_view data) {
           const auto stop_here = [&] {
@@ -125,12 +125,12 @@ class BackupRecordReader {
           if (is_damaged) return false;
           if (has_expired(*value, last_write_time_ms_)) return true;
           const std::optional<std::uint32_t> database =
-              databases_.find_by_storage_number(key_parts->database_number);
+              databases_.find_by_storage_number(key_parts->storage_number);
           if (!database) return true;  // the row's database was flushed
-          if (ownership_.absent.contains(key_unit_of(*database, slot_of(key_parts->key))))
+          if (key_ownership_.absent.contains(key_unit_of(*database, slot_of(key_parts->key))))
             return true;
           const auto type = has_field_expiry_times(*value) ? backup::RecordType::kExpiringHash
-                                                           : backup_type_of(value->type);
+                                                           : backup_record_type_of(value->type);
           if (!type) unsupported_type = value_type_name(value->type);
           if (!type) return false;
           const backup::Record record{*database, *type, key_parts->key, value->data,
@@ -165,7 +165,7 @@ class BackupRecordReader {
   [[nodiscard]] bool append_user_records(std::size_t size_bytes, std::string& records) {
     if (std::exchange(must_load_users_, false)) {
       UserChangeQueue all;
-      if (!restore_users(*snapshot_, all)) return false;
+      if (!load_stored_users(*snapshot_, all)) return false;
       all.publish();
       remaining_users_ = all.take_changes();
     }
@@ -183,9 +183,10 @@ class BackupRecordReader {
     std::vector<FunctionLibrary> libraries;
     const Lookup lookup = read_libraries(*snapshot_, libraries);
     if (lookup == Lookup::kAbsent) return true;
-    for (; next_library_ < libraries.size() && records.size() < size_bytes; ++next_library_) {
+    for (; next_library_index_ < libraries.size() && records.size() < size_bytes;
+         ++next_library_index_) {
       std::string code;
-      const std::string& sha1 = libraries[next_library_].sha1;
+      const std::string& sha1 = libraries[next_library_index_].sha1;
       if (read_library_code(*snapshot_, sha1, code) != Lookup::kFound) return false;
       backup::append_record({0, backup::RecordType::kLibrary, {}, code}, records);
     }
@@ -200,20 +201,21 @@ class BackupRecordReader {
     backup::append_record(record, records);
     return text.read_status() == Lookup::kFound;
   }
-  // Appends one backup record with a stream's contents from position `next_element_` on. Returns
+  // Appends one backup record with a stream's contents from position `next_element_index_` on. Returns
   // whether the stream needs more records.
   [[nodiscard]] Result<bool> append_stream_record(backup::Record record, std::string& records) {
     collections::Stream stream(*snapshot_, record.value);
     std::string value;
-    backup::append_elements_header(next_element_, stream.length(), value);
-    next_element_ = stream_parts::visit_parts(stream, next_element_, [&](std::string_view part) {
-      backup::append_element(record.type, {part}, value);
-      return value.size() < backup::kTargetRecordSizeBytes;
-    });
+    backup::append_elements_header(next_element_index_, stream.length(), value);
+    next_element_index_ =
+        stream_parts::visit_backup_parts(stream, next_element_index_, [&](std::string_view part) {
+          backup::append_element(record.type, {part}, value);
+          return value.size() < backup::kTargetRecordSizeBytes;
+        });
     if (stream.failed()) return Error{"a page can't be read"};
     record.value = value;
     backup::append_record(record, records);
-    return next_element_ != 0;
+    return next_element_index_ != 0;
   }
   // Appends one backup record with the next elements of a collection. `record.value` must be the
   // collection in its storage format. Returns whether more elements remain.
@@ -226,21 +228,21 @@ class BackupRecordReader {
     if (record.type == backup::RecordType::kExpiringHash) hash.emplace(*snapshot_, record.value, 0);
     const std::uint64_t size = collection.size();
     std::string value;
-    backup::append_elements_header(next_element_, size, value);
-    collection.visit(next_element_, size - next_element_, collections::Direction::kForward,
-                     [&](const collections::Element& element) {
+    backup::append_elements_header(next_element_index_, size, value);
+    collection.visit(next_element_index_, size - next_element_index_,
+                     collections::Direction::kForward, [&](const collections::Element& element) {
                        backup::append_element(record.type,
                                               hash ? field_to_backup_element(*hash, element)
                                                    : to_backup_element(type, element),
                                               value);
-                       ++next_element_;
+                       ++next_element_index_;
                        return value.size() < backup::kTargetRecordSizeBytes;
                      });
     if (collection.failed() || (hash && hash->failed())) return Error{"a page can't be read"};
     record.value = value;
     backup::append_record(record, records);
-    if (next_element_ < size) return true;
-    next_element_ = 0;
+    if (next_element_index_ < size) return true;
+    next_element_index_ = 0;
     return false;
   }
 
@@ -251,10 +253,10 @@ class BackupRecordReader {
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
   // The shard's record of which keys it owns. The backup skips all other keys.
-  Ownership ownership_;
-  std::size_t next_library_ = 0;
-  std::string next_row_key_{1, kValuePrefix};
-  std::uint64_t next_element_ = 0;  // position within the collection at `next_row_key_`
+  Ownership key_ownership_;
+  std::size_t next_library_index_ = 0;
+  std::string next_row_key_{1, kValueRowPrefix};
+  std::uint64_t next_element_index_ = 0;  // position within the collection at `next_row_key_`
 };
 
 // An RPC request or reply for backing up shards that are on another node. The values of Kind are
@@ -266,7 +268,7 @@ struct BackupStep {
   std::vector<GroupId> shards = {};  // in a kBegin request: the shards to take snapshots of
   // The next four fields are set only in replies.
   std::string problem = {};  // error text; empty on success
-  std::vector<backup::ShardPosition> positions = {};
+  std::vector<backup::ShardLogPosition> positions = {};
   std::uint64_t key_count = 0;
   std::string piece = {};   // the next chunk of backup records
   TransactionId hold = {};  // in a kBegin request: the transaction that blocks writes
@@ -277,9 +279,9 @@ class BackupService final : public BackupSource {
  public:
   static constexpr std::size_t kMaxConcurrentBackups = 2;
   // The limit on partial backups: shard snapshots that other nodes read for their own backups.
-  static constexpr std::size_t kMaxPartialBackups = 64;
+  static constexpr std::size_t kMaxBackupsServedToPeers = 64;
   // A backup ends if its client requests nothing for this long.
-  static constexpr std::uint64_t kMaxIdleMs = 60'000;
+  static constexpr std::uint64_t kClientIdleTimeoutMs = 60'000;
   static constexpr std::size_t kChunkSizeBytes = 256 << 10;
 
   struct Environment {
@@ -288,14 +290,14 @@ class BackupService final : public BackupSource {
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
     // Calls the waiter once this node has applied all writes acknowledged before the call.
-    std::function<void(GroupId, Waiter&)> catch_up;
-    std::function<std::string(GroupId, Refusal)> refusal_text;
+    std::function<void(GroupId, Waiter&)> notify_when_caught_up;
+    std::function<std::string(GroupId, Refusal)> format_refusal_error;
     std::function<std::string()> cluster_id;
     // Returns the leader of a group that has no replica here (Placement::remote_leader).
     std::function<std::optional<Leadership>(GroupId)> remote_leader = [](GroupId) {
       return std::nullopt;
     };
-    std::function<void(NodeId, const std::string& request, Waiter&)> call = {};
+    std::function<void(NodeId, const std::string& request, Waiter&)> send_rpc = {};
     const RoutingTable& routing = default_instance<RoutingTable>();
     TransactionCoordinator* coordinator = nullptr;  // blocks writes while shard snapshots are taken
   };
@@ -309,8 +311,8 @@ class BackupService final : public BackupSource {
   void begin_backup(const StartCallback& done) override {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
     if (!environment_.routing.has_shard_map())
-      return done(Error{environment_.refusal_text(kFirstDataGroup, Refusal::kNotLeader)});
-    if (starting_backup_count_ + active_backups_.size() - partial_backup_count() >=
+      return done(Error{environment_.format_refusal_error(kFirstDataGroup, Refusal::kNotLeader)});
+    if (starting_backup_count_ + active_backups_.size() - count_backups_served_to_peers() >=
         kMaxConcurrentBackups) {
       return done(
           Error{"ERR busy: " + std::to_string(kMaxConcurrentBackups) +
@@ -318,12 +320,12 @@ class BackupService final : public BackupSource {
     }
     begin_full_backup(done, 1, environment_.clock.now_ms());
   }
-  void begin(const std::vector<GroupId>& groups, const StartCallback& done,
-             TransactionId hold = {}) {
+  void begin_backup_of_groups(const std::vector<GroupId>& groups, const StartCallback& done,
+                              TransactionId hold = {}) {
     const std::uint64_t id = ++last_backup_id_;
     ActiveBackup& job = active_backups_.try_emplace(id, *this, id, done).first->second;
     job.write_hold_id = hold;
-    job.first_shard_has_keys = environment_.routing.find_group(kFirstDataGroup)->has_keys();
+    job.first_shard_has_keys = environment_.routing.find_group(kFirstDataGroup)->owns_keys();
     std::map<NodeId, std::vector<GroupId>> remote_shards;
     for (const GroupId group : groups) {
       const std::optional<Leadership> remote = environment_.remote_leader(group);
@@ -333,15 +335,15 @@ class BackupService final : public BackupSource {
     // The extra 1 keeps the count above zero until all requests are sent, even if they end at once.
     job.pending_steps = job.groups.size() + remote_shards.size() + 1;
     for (const auto& [node, shards] : remote_shards) begin_remote_backup(node, shards, job);
-    for (LocalGroup& group : job.groups) environment_.catch_up(group.id, group);
-    on_participant_ready(job);
+    for (LocalGroupBackup& group : job.groups) environment_.notify_when_caught_up(group.id, group);
+    on_group_or_peer_ready(job);
   }
   void read_next_records(std::uint64_t id, const ReadCallback& done) override {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end() || found->second.is_busy || found->second.has_ended) {
       return done(
           Error{"ERR this connection has no backup under way: it was not begun, or idle for " +
-                std::to_string(kMaxIdleMs / 1000) + " s"});
+                std::to_string(kClientIdleTimeoutMs / 1000) + " s"});
     }
     ActiveBackup& job = found->second;
     job.is_busy = true;
@@ -349,15 +351,15 @@ class BackupService final : public BackupSource {
       Result<std::string> piece = read_local_chunk(job);
       environment_.post([this, &job, done, piece = std::move(piece)]() mutable {
         if (piece && piece->empty()) return read_remote_chunk(job, done);
-        mark_idle_or_delete(job);
+        mark_idle_and_delete_if_ended(job);
         done(std::move(piece));
       });
     });
   }
-  void include_users(std::uint64_t id) override {
+  void include_acl_users(std::uint64_t id) override {
     const auto found = active_backups_.find(id);
     if (found != active_backups_.end() && !found->second.is_busy)
-      found->second.groups.front().record_reader->include_users();
+      found->second.groups.front().record_reader->include_acl_users();
   }
   // Refuses new backups from now on, because the node is shutting down.
   void refuse_new_backups() { is_stopping_ = true; }
@@ -366,21 +368,21 @@ class BackupService final : public BackupSource {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end()) return;
     found->second.has_ended = true;
-    if (!found->second.is_busy) mark_idle_or_delete(found->second);
+    if (!found->second.is_busy) mark_idle_and_delete_if_ended(found->second);
   }
   // Runs pending retries, sends keepalives to other nodes that serve a backup, and ends idle
   // backups.
   void tick() {
-    for (const auto& repeat : std::exchange(retries_, {})) repeat();
+    for (const auto& repeat : std::exchange(retries_for_next_tick_, {})) repeat();
     const std::uint64_t now_ms = environment_.clock.now_ms();
     for (auto at = active_backups_.begin(); at != active_backups_.end();) {
       auto& [id, job] = *at++;
-      if (now_ms - job.keepalive_sent_ms > kMaxIdleMs / 4) {
-        job.keepalive_sent_ms = now_ms;
+      if (now_ms - job.keepalive_sent_at_ms > kClientIdleTimeoutMs / 4) {
+        job.keepalive_sent_at_ms = now_ms;
         for (const auto& [node, remote_id] : job.remote_backup_ids)
           send_backup_request(node, {Step::kKeepAlive, remote_id});
       }
-      if (!job.is_busy && now_ms - job.last_used_ms > kMaxIdleMs) end_backup(id);
+      if (!job.is_busy && now_ms - job.last_used_at_ms > kClientIdleTimeoutMs) end_backup(id);
     }
   }
   // Handles an encoded BackupStep from another node, and passes the reply to `waiter`.
@@ -391,13 +393,13 @@ class BackupService final : public BackupSource {
   using ReplyCallback = std::function<void(BackupStep)>;
   struct ActiveBackup;
   // A Raft group that a running backup reads from this node's own replica.
-  struct LocalGroup final : Waiter {
-    LocalGroup(ActiveBackup& of, GroupId its_id) : job(of), id(its_id) {}
+  struct LocalGroupBackup final : Waiter {
+    LocalGroupBackup(ActiveBackup& of, GroupId its_id) : job(of), id(its_id) {}
     void on_done(const Outcome& /*outcome*/) override {}
-    void on_readable() override { job.owner.on_participant_ready(job); }
+    void on_read_allowed() override { job.owner.on_group_or_peer_ready(job); }
     void on_failed(Refusal refusal) override {
-      job.problem = job.owner.environment_.refusal_text(id, refusal);
-      on_readable();
+      job.start_error = job.owner.environment_.format_refusal_error(id, refusal);
+      on_read_allowed();
     }
 
     [[nodiscard]] bool has_keys() const {
@@ -419,15 +421,15 @@ class BackupService final : public BackupSource {
     StartCallback on_started;
     TransactionId write_hold_id;  // the transaction that blocks writes during the snapshots, if any
     bool first_shard_has_keys = true;
-    std::deque<LocalGroup> groups;
+    std::deque<LocalGroupBackup> groups;
     std::size_t pending_steps = 0;  // catch-ups, RPCs or snapshots that have not completed yet
-    std::size_t next_group = 0;
+    std::size_t next_group_index = 0;
     // For each other node whose shards are still to be read, the id of the backup on that node.
     std::map<NodeId, std::uint64_t> remote_backup_ids;
     backup::BackupInfo remote_info;
-    std::uint64_t keepalive_sent_ms = 0;
-    std::string problem;  // why the backup can't begin; empty if it can
-    std::uint64_t last_used_ms = 0;
+    std::uint64_t keepalive_sent_at_ms = 0;
+    std::string start_error;  // why the backup can't begin; empty if it can
+    std::uint64_t last_used_at_ms = 0;
     bool is_busy = true;  // an operation in flight refers to this object
     bool has_ended = false;
   };
@@ -450,13 +452,13 @@ class BackupService final : public BackupSource {
           (start.error().text == kInconsistentSnapshotError && attempt < kMaxAttempts);
       if (!should_retry) return done(std::move(start));
       ++starting_backup_count_;
-      retries_.emplace_back([=, this] {
+      retries_for_next_tick_.emplace_back([=, this] {
         --starting_backup_count_;
         begin_full_backup(done, awaits_leader ? attempt : attempt + 1, began_ms);
       });
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
-    if (environment_.routing.is_unsharded_cluster()) return begin(groups, begun);
+    if (environment_.routing.is_unsharded_cluster()) return begin_backup_of_groups(groups, begun);
     // Start writing the applied changes to RocksDB now, so that the snapshots block client writes
     // for a shorter time.
     for (const GroupId group : groups) environment_.storage.write_soon(group);
@@ -468,8 +470,9 @@ class BackupService final : public BackupSource {
     };
     ++starting_backup_count_;
     environment_.coordinator->block_all_writes(
-        hold, waiters_.add([=, this, routing_epoch = environment_.routing.routing_epoch()](
-                               const Outcome* outcome) {
+        hold,
+        waiters_.create_waiter([=, this, routing_epoch = environment_.routing.routing_epoch()](
+                                   const Outcome* outcome) {
           --starting_backup_count_;
           if (outcome == nullptr)
             return begun(
@@ -477,18 +480,18 @@ class BackupService final : public BackupSource {
           if (outcome->kind != Outcome::Kind::kOk)
             return begun(Error{std::string(kInconsistentSnapshotError)});
           routing_epoch == environment_.routing.routing_epoch()
-              ? begin(groups, frozen, hold)
+              ? begin_backup_of_groups(groups, frozen, hold)
               : frozen(Error{std::string(kInconsistentSnapshotError)});
         }));
   }
   // Returns whether the group has replicas on selected nodes only, rather than on every node.
-  [[nodiscard]] bool is_on_subset_of_nodes(GroupId id) const {
+  [[nodiscard]] bool is_group_on_subset_of_nodes(GroupId id) const {
     const GroupInfo* group = environment_.routing.find_group(id);
     return group != nullptr && group->is_placed;
   }
   // Returns how many partial backups this node serves to other nodes. These are the backups without
   // the first data group, which every full backup includes.
-  [[nodiscard]] std::size_t partial_backup_count() const {
+  [[nodiscard]] std::size_t count_backups_served_to_peers() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
       return job.second.groups.front().id != kFirstDataGroup;
     }));
@@ -497,7 +500,7 @@ class BackupService final : public BackupSource {
   // `problem` is set.
   void send_backup_request(NodeId node, const BackupStep& step,
                            const ReplyCallback& on_reply = {}) {
-    Waiter& waiter = waiters_.add([node, on_reply](const Outcome* outcome) {
+    Waiter& waiter = waiters_.create_waiter([node, on_reply](const Outcome* outcome) {
       BackupStep reply;
       if (outcome == nullptr || !protobuf::decode<proto::BackupStep>(outcome->reply, reply)) {
         reply.problem = "ERR node " + std::to_string(node.value) +
@@ -505,89 +508,91 @@ class BackupService final : public BackupSource {
       }
       if (on_reply) on_reply(std::move(reply));
     });
-    environment_.call(node, protobuf::encode<proto::BackupStep>(step), waiter);
+    environment_.send_rpc(node, protobuf::encode<proto::BackupStep>(step), waiter);
   }
   void begin_remote_backup(NodeId node, const std::vector<GroupId>& shards, ActiveBackup& job);
   void read_remote_chunk(ActiveBackup& job, const ReadCallback& done);
   // Counts one local group or remote node as ready for the backup. Once all are ready, takes
   // snapshots of the local groups. May delete `job`.
-  void on_participant_ready(ActiveBackup& job) {
+  void on_group_or_peer_ready(ActiveBackup& job) {
     if (--job.pending_steps != 0) return;
-    if (!job.problem.empty()) return report_backup_start(job);
+    if (!job.start_error.empty()) return report_start_result(job);
     job.pending_steps = job.groups.size();
-    for (LocalGroup& group : job.groups) snapshot_group(group);
+    for (LocalGroupBackup& group : job.groups) take_group_snapshot(group);
   }
   // Takes a snapshot of the group's data. Redis function libraries are backed up only from the
   // first data group, because the other shards store the same libraries.
-  void snapshot_group(LocalGroup& group) {
+  void take_group_snapshot(LocalGroupBackup& group) {
     environment_.storage.freeze(group.id, [this, &group](const auto& map) {
       auto records = std::make_shared<BackupRecordReader>(map, group.id == kFirstDataGroup);
       Result<backup::BackupInfo> info =
-          map != nullptr ? records->read_info() : Error{"ERR storage failure"};
+          map != nullptr ? records->load_snapshot_info() : Error{"ERR storage failure"};
       if (info && group.has_keys() && !records->is_snapshot_consistent(group.job.write_hold_id))
         info = Error{std::string(kInconsistentSnapshotError)};
       environment_.post([this, &group, records = std::move(records), info = std::move(info)] {
         group.record_reader = records;
         if (info) group.info = *info;
-        if (!info) group.job.problem = info.error().text;
-        if (--group.job.pending_steps == 0) report_backup_start(group.job);
+        if (!info) group.job.start_error = info.error().text;
+        if (--group.job.pending_steps == 0) report_start_result(group.job);
       });
     });
   }
-  void report_backup_start(ActiveBackup& job) {
+  void report_start_result(ActiveBackup& job) {
     const StartCallback answer = std::move(job.on_started);
-    const std::string problem = job.problem;
+    const std::string problem = job.start_error;
     StartedBackup start{job.id, combined_backup_info(job)};
     if (!problem.empty()) job.has_ended = true;
-    mark_idle_or_delete(job);
+    mark_idle_and_delete_if_ended(job);
     problem.empty() ? answer(std::move(start)) : answer(Error{problem});
   }
   // Returns the metadata of the whole backup, combined from its local and remote shards.
   [[nodiscard]] backup::BackupInfo combined_backup_info(const ActiveBackup& job) const {
     backup::BackupInfo info = job.remote_info;
-    for (const LocalGroup& group : job.groups) {
+    for (const LocalGroupBackup& group : job.groups) {
       if (job.write_hold_id == TransactionId{}) info = group.info;
       if (job.write_hold_id == TransactionId{} || !group.has_keys()) continue;
       info.key_count += group.info.key_count;
-      info.shards.push_back({group.id.value, group.info.index, group.info.term});
+      info.shard_log_positions.push_back({group.id.value, group.info.index, group.info.term});
     }
-    std::ranges::sort(info.shards, {}, [](const auto& position) { return position.shard; });
-    info.is_database_0_unsharded = !info.shards.empty() && !environment_.routing.is_sharded(0);
+    std::ranges::sort(info.shard_log_positions, {},
+                      [](const auto& position) { return position.shard; });
+    info.is_database_0_unsharded =
+        !info.shard_log_positions.empty() && !environment_.routing.is_database_sharded(0);
     info.cluster_id = environment_.cluster_id();
-    info.taken_at_ms = environment_.clock.wall_ms();
+    info.taken_at_ms = environment_.clock.wall_clock_ms();
     info.version = kVersion;
     return info;
   }
   // Returns the next chunk of records from the local groups, or "" at the end. Runs on `pool_`.
   [[nodiscard]] static Result<std::string> read_local_chunk(ActiveBackup& job) {
-    for (; job.next_group < job.groups.size(); ++job.next_group) {
+    for (; job.next_group_index < job.groups.size(); ++job.next_group_index) {
       Result<std::string> piece =
-          job.groups[job.next_group].record_reader->read_next_chunk(kChunkSizeBytes);
+          job.groups[job.next_group_index].record_reader->read_next_chunk(kChunkSizeBytes);
       if (!piece || !piece->empty()) return piece;
     }
     return std::string();
   }
   // Marks the backup as idle, and deletes it if it has ended. Call it when no operation refers to
   // `job` any more.
-  void mark_idle_or_delete(ActiveBackup& job) {
+  void mark_idle_and_delete_if_ended(ActiveBackup& job) {
     job.is_busy = false;
-    job.last_used_ms = environment_.clock.now_ms();
+    job.last_used_at_ms = environment_.clock.now_ms();
     if (!job.has_ended) return;
     for (const auto& [node, remote_id] : job.remote_backup_ids)
       send_backup_request(node, {Step::kEnd, remote_id});
     // Release the snapshots on the backup thread, because releasing one may delete files.
-    for (LocalGroup& group : job.groups) {
+    for (LocalGroupBackup& group : job.groups) {
       if (group.record_reader != nullptr)
         run_on_backup_thread([records = std::move(group.record_reader)] {});
     }
     active_backups_.erase(job.id);
   }
   void run_on_backup_thread(std::function<void()> work) {
-    if (!std::exchange(is_pool_started_, true)) {
-      pool_.start(1, "seshat-backup");
-      pool_.post(lower_thread_priority);
+    if (!std::exchange(is_backup_thread_started_, true)) {
+      backup_thread_.start(1, "seshat-backup");
+      backup_thread_.post(lower_thread_priority);
     }
-    pool_.post(std::move(work));
+    backup_thread_.post(std::move(work));
   }
 
   Environment environment_;
@@ -595,12 +600,12 @@ class BackupService final : public BackupSource {
   CallbackWaiters waiters_;
   // The number of backups that are starting and are not in `active_backups_` yet.
   std::size_t starting_backup_count_ = 0;
-  std::vector<std::function<void()>> retries_;
+  std::vector<std::function<void()>> retries_for_next_tick_;
   // The last backup id. It starts from the clock, because other nodes may still use ids from before
   // this node restarted.
-  std::uint64_t last_backup_id_ = environment_.clock.wall_ms() << 10;
-  ThreadPool pool_;  // one thread, started by the first backup
-  bool is_pool_started_ = false;
+  std::uint64_t last_backup_id_ = environment_.clock.wall_clock_ms() << 10;
+  ThreadPool backup_thread_;  // one thread, started by the first backup
+  bool is_backup_thread_started_ = false;
   bool is_stopping_ = false;
 };
 
@@ -609,17 +614,17 @@ class BackupService final : public BackupSource {
 inline void BackupService::begin_remote_backup(NodeId node, const std::vector<GroupId>& shards,
                                                ActiveBackup& job) {
   if (node == NodeId{}) {
-    job.problem = environment_.refusal_text(shards.front(), Refusal::kNotLeader);
-    return on_participant_ready(job);
+    job.start_error = environment_.format_refusal_error(shards.front(), Refusal::kNotLeader);
+    return on_group_or_peer_ready(job);
   }
   send_backup_request(node, {.shards = shards, .hold = job.write_hold_id},
                       [this, node, &job](const BackupStep& answer) {
-                        if (!answer.problem.empty()) job.problem = answer.problem;
+                        if (!answer.problem.empty()) job.start_error = answer.problem;
                         if (answer.problem.empty()) job.remote_backup_ids[node] = answer.id;
                         job.remote_info.key_count += answer.key_count;
                         std::ranges::copy(answer.positions,
-                                          std::back_inserter(job.remote_info.shards));
-                        on_participant_ready(job);
+                                          std::back_inserter(job.remote_info.shard_log_positions));
+                        on_group_or_peer_ready(job);
                       });
 }
 
@@ -627,7 +632,7 @@ inline void BackupService::begin_remote_backup(NodeId node, const std::vector<Gr
 // retry could skip a chunk whose reply was lost.
 inline void BackupService::read_remote_chunk(ActiveBackup& job, const ReadCallback& done) {
   if (job.remote_backup_ids.empty()) {
-    mark_idle_or_delete(job);
+    mark_idle_and_delete_if_ended(job);
     return done(std::string());
   }
   const NodeId node = job.remote_backup_ids.begin()->first;
@@ -639,7 +644,7 @@ inline void BackupService::read_remote_chunk(ActiveBackup& job, const ReadCallba
           return read_remote_chunk(job, done);
         }
         job.has_ended = job.has_ended || !answer.problem.empty();
-        mark_idle_or_delete(job);
+        mark_idle_and_delete_if_ended(job);
         answer.problem.empty() ? done(std::move(answer.piece)) : done(Error{answer.problem});
       });
 }
@@ -649,7 +654,7 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
     waiter.on_done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(answer)});
   };
   const auto is_here = [this](GroupId id) {
-    return is_on_subset_of_nodes(id) && !environment_.remote_leader(id);
+    return is_group_on_subset_of_nodes(id) && !environment_.remote_leader(id);
   };
   BackupStep step;
   if (!protobuf::decode<proto::BackupStep>(request, step) ||
@@ -657,15 +662,15 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
     return reply({.problem = "ERR a replica was just moved away; try again"});
   }
   if (step.kind == Step::kBegin) {
-    if (step.shards.empty() || partial_backup_count() >= kMaxPartialBackups) {
+    if (step.shards.empty() || count_backups_served_to_peers() >= kMaxBackupsServedToPeers) {
       return reply({.problem = "ERR busy: too many backups are being read from this cluster"});
     }
-    return begin(
+    return begin_backup_of_groups(
         step.shards,
         [reply](const Result<StartedBackup>& start) {
           if (!start) return reply({.problem = start.error().text});
           reply({.id = start->id,
-                 .positions = start->info.shards,
+                 .positions = start->info.shard_log_positions,
                  .key_count = start->info.key_count});
         },
         step.hold);
@@ -676,7 +681,7 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
     });
   }
   const auto found = active_backups_.find(step.id);
-  if (found != active_backups_.end()) found->second.last_used_ms = environment_.clock.now_ms();
+  if (found != active_backups_.end()) found->second.last_used_at_ms = environment_.clock.now_ms();
   if (step.kind == Step::kEnd) end_backup(step.id);
   reply({});
 }
@@ -704,36 +709,36 @@ class BackgroundSave {
     Logger logger;
   };
   BackgroundSave(BackupService& backups, Environment environment)
-      : backups_(backups),
+      : backup_service_(backups),
         environment_(std::move(environment)),
-        status_{.last_saved_at_secs = environment_.clock.wall_ms() / 1000} {}
+        status_{.last_saved_at_secs = environment_.clock.wall_clock_ms() / 1000} {}
   BackgroundSave(const BackgroundSave&) = delete;
   BackgroundSave& operator=(const BackgroundSave&) = delete;
 
   void begin() {
     status_.is_running = true;
     status_.started_at_ms = environment_.clock.now_ms();
-    backups_.begin_backup([this](const Result<StartedBackup>& start) {
+    backup_service_.begin_backup([this](const Result<StartedBackup>& start) {
       if (!start) return finish_save(start.error());
       backup_ = *start;
       save_next_chunk();
     });
   }
-  [[nodiscard]] const SaveStatus& status() const { return status_; }
+  [[nodiscard]] const BgsaveStatus& status() const { return status_; }
 
  private:
   // Reads the next chunk of the backup and writes it on a background thread. Repeats until the
   // backup ends or fails.
   void save_next_chunk() {
-    backups_.read_next_records(backup_.id, [this](const Result<std::string>& piece) {
+    backup_service_.read_next_records(backup_.id, [this](const Result<std::string>& piece) {
       if (!piece) return finish_save(piece.error());
-      if (!std::exchange(is_pool_started_, true)) {
-        pool_.start(1, "seshat-save");
-        pool_.post(lower_thread_priority);
+      if (!std::exchange(is_save_thread_started_, true)) {
+        save_thread_.start(1, "seshat-save");
+        save_thread_.post(lower_thread_priority);
       }
-      pool_.post([this, records = *piece] {
+      save_thread_.post([this, records = *piece] {
         environment_.post(
-            [this, written = write_chunk_or_commit(records), is_last = records.empty()] {
+            [this, written = write_chunk_or_finish_file(records), is_last = records.empty()] {
               written && !is_last ? save_next_chunk() : finish_save(written);
             });
       });
@@ -741,25 +746,25 @@ class BackgroundSave {
   }
   // Appends records to the RDB file, or commits the file if `records` is empty. Runs on `pool_`.
   // The event loop does not touch the file until this function returns.
-  [[nodiscard]] Result<void> write_chunk_or_commit(std::string_view records) {
+  [[nodiscard]] Result<void> write_chunk_or_finish_file(std::string_view records) {
     if (Result<void> checked = check_free_disk_space(); !checked) return checked;
-    if (!file_) {
+    if (!rdb_file_) {
       Result<backup::AtomicFile> created = backup::AtomicFile::create(environment_.path);
       if (!created) return created.error();
-      file_.emplace(*std::move(created));
-      writer_ = std::make_unique<backup::RdbWriter>(
-          backup_.info, [this](std::string_view bytes) { return file_->write(bytes); });
+      rdb_file_.emplace(*std::move(created));
+      rdb_writer_ = std::make_unique<backup::RdbWriter>(
+          backup_.info, [this](std::string_view bytes) { return rdb_file_->write(bytes); });
     }
     const bool is_last = records.empty();
     for (backup::Record record; !records.empty();) {
       if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
         return Error{"a record can't be read"};
       }
-      if (Result<void> added = writer_->add(record); !added) return added;
+      if (Result<void> added = rdb_writer_->add(record); !added) return added;
     }
     if (!is_last) return {};
-    if (Result<void> finished = writer_->finish(); !finished) return finished;
-    return file_->commit();
+    if (Result<void> finished = rdb_writer_->finish(); !finished) return finished;
+    return rdb_file_->commit();
   }
   // Returns an error if free disk space is below the minimum. Storage::disk_low() is not enough: it
   // lags by up to a second, and the file grows fast.
@@ -773,29 +778,29 @@ class BackgroundSave {
                  " MB). Free some space, or use `seshat backup` with a file on another disk"};
   }
   void finish_save(const Result<void>& result) {
-    if (backup_.id != 0) backups_.end_backup(std::exchange(backup_.id, 0));
-    writer_.reset();
-    file_.reset();
+    if (backup_.id != 0) backup_service_.end_backup(std::exchange(backup_.id, 0));
+    rdb_writer_.reset();
+    rdb_file_.reset();
     status_.is_running = false;
     status_.last_duration_ms = environment_.clock.now_ms() - status_.started_at_ms;
     status_.last_error = result ? "" : result.error().text;
     if (result) {
-      status_.last_saved_at_secs = environment_.clock.wall_ms() / 1000;
+      status_.last_saved_at_secs = environment_.clock.wall_clock_ms() / 1000;
     } else {
       environment_.logger.error("BGSAVE failed",
                                 {{"file", environment_.path}, {"reason", status_.last_error}});
     }
   }
 
-  BackupService& backups_;
+  BackupService& backup_service_;
   const Environment environment_;
-  SaveStatus status_;
+  BgsaveStatus status_;
   StartedBackup backup_;
-  // The output file and its writer. The thread of `pool_` uses them during write_chunk_or_commit().
-  std::optional<backup::AtomicFile> file_;
-  std::unique_ptr<backup::RdbWriter> writer_;
-  bool is_pool_started_ = false;
-  ThreadPool pool_;  // destroyed first, because its work uses the other members
+  // The output file and its writer. The thread of `pool_` uses them during write_chunk_or_finish_file().
+  std::optional<backup::AtomicFile> rdb_file_;
+  std::unique_ptr<backup::RdbWriter> rdb_writer_;
+  bool is_save_thread_started_ = false;
+  ThreadPool save_thread_;  // destroyed first, because its work uses the other members
 };
 
 }  // namespace seshat

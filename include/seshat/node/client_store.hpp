@@ -20,19 +20,19 @@
 namespace seshat {
 
 // Runs clients' reads and writes on this node's shards, or forwards them to the shard's leader.
-class ClientStore final : public ReplicatedStore, public Forwarding::Host {
+class ClientStore final : public ReplicatedStore, public RequestForwarder::Host {
  public:
   struct Environment {
     const Config& config;
     const NodeClock& clock;
     const NodeLifecycle& lifecycle;
     const WriteLimits& limits;
-    const Groups& groups;
-    const PubSubRelay& publishing;
+    const LocalGroups& groups;
+    const PubSubRelay& pubsub_relay;
     Storage& storage;
     ClusterMember& cluster;
     SnapshotExchange& snapshot_exchange;
-    KeyChangeReports& reports;
+    KeyChangeTracker& key_change_reports;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
   };
@@ -48,18 +48,20 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     forwarding_.set_slow_leader_timeout_ms(environment_.config.limits.request_timeout_secs * 1000);
   }
 
-  [[nodiscard]] Forwarding& forwarding() { return forwarding_; }
+  [[nodiscard]] RequestForwarder& forwarding() { return forwarding_; }
   // Returns whether some shard has no reachable leader now, but should elect one soon.
-  [[nodiscard]] bool check_pending_elections() {
-    return elections_.update(environment_.groups, environment_.lifecycle.is_serving());
+  [[nodiscard]] bool update_pending_elections() {
+    return pending_elections_.update(environment_.groups, environment_.lifecycle.is_serving());
   }
   // Ends all backups, which releases their storage snapshots. Do not use this object afterwards.
-  void close() { backups_.reset(); }
+  void close() { backup_service_.reset(); }
   // Returns the number of reads by this node's clients.
   [[nodiscard]] std::uint64_t read_count() const { return read_count_; }
-  [[nodiscard]] bool is_idle() const { return change_waiters_.empty() && coordinator_.is_idle(); }
+  [[nodiscard]] bool is_idle() const {
+    return shard_change_waiters_.empty() && coordinator_.is_idle();
+  }
   void tick() {
-    std::vector<TransactionCoordinator::LocalShard> shards;
+    std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards;
     for (const Shard* shard : environment_.groups.shards()) {
       const std::shared_ptr<const ShardAccessState>& guard = shard->access_state().current();
       if (guard->prepared.empty() && guard->committed.empty()) continue;
@@ -67,15 +69,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
                               shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
       shards.push_back({shard->id(), guard, shard->raft().is_leader(), is_current});
     }
-    wake_change_waiters(true);
+    wake_shard_change_waiters(true);
     coordinator_.tick(shards);
   }
 
-  // Schedules the run_on_shard_change() callbacks of groups whose routing, locks or leader have
+  // Schedules the run_on_shard_change_or_tick() callbacks of groups whose routing, locks or leader have
   // changed. If `is_tick` is set, schedules all callbacks.
-  void wake_change_waiters(bool is_tick) {
-    if (change_waiters_.empty()) return;
-    std::erase_if(change_waiters_, [&](ChangeWaiter& each) {
+  void wake_shard_change_waiters(bool is_tick) {
+    if (shard_change_waiters_.empty()) return;
+    std::erase_if(shard_change_waiters_, [&](ShardChangeWaiter& each) {
       if (!is_tick && each.watched_state == watched_state_of(each.group)) return false;
       post(std::move(each.work));
       return true;
@@ -83,14 +85,16 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   // Remembers which slots have moved away from this node's shards. Call it with each new shard map.
   void on_shard_map_changed() {
-    for (const GroupInfo& before :
-         std::exchange(previous_shards_, routing().has_shard_map() ? routing().map().shards
-                                                                   : std::vector<GroupInfo>())) {
-      const GroupInfo* now = routing().find_group(before.id);
-      if (now == nullptr || now->slots == before.slots || !was_master_within(before.id, 0))
+    for (const GroupInfo& before : std::exchange(
+             previous_shards_, routing_table().has_shard_map() ? routing_table().shard_map().shards
+                                                               : std::vector<GroupInfo>())) {
+      const GroupInfo* now = routing_table().find_group(before.id);
+      if (now == nullptr || now->slots == before.slots ||
+          !was_announced_master_within(before.id, 0))
         continue;
-      former_slots_ = recently_moved_slots() | (KeySet{before.slots} - now->keys()).to_bitset();
-      former_slots_expiry_ms_ = environment_.clock.now_ms() + Shard::kMaxScanDurationMs;
+      recently_moved_slots_ =
+          recently_moved_slots() | (KeySet{before.slots} - now->owned_keys()).to_bitset();
+      moved_slots_expire_at_ms_ = environment_.clock.now_ms() + Shard::kMaxScanDurationMs;
     }
   }
 
@@ -98,38 +102,40 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // users as complete, unless it was still joining the cluster.
   void start() {
     const ClusterMember& cluster = environment_.cluster;
-    awaits_cluster_version_ =
+    is_version_upgrade_pending_ =
         !cluster.membership().record() && environment_.config.cluster.auto_upgrade;
     knows_all_acl_users_ =
         environment_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
         !cluster.is_joining() &&
         cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
   }
-  void set_remote_reader(RemoteReader* reader) { remote_reader_ = reader; }
+  void set_remote_reader(RemoteReadHandler* reader) { remote_reader_ = reader; }
   // Client requests pause while, for example, a log is full or an election runs. Ends the pauses
   // that are no longer needed. Returns true if it ended one; the caller then resumes the requests.
-  [[nodiscard]] bool end_write_pause() {
+  [[nodiscard]] bool try_end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.should_delay_writes(group); };
-    bool may_continue = std::erase_if(paused_groups_, has_room) != 0;
+    bool may_continue = std::erase_if(write_paused_groups_, has_room) != 0;
     for (const auto& shard : environment_.groups.shards())
-      may_continue = shard->end_write_pause() || may_continue;
-    if (version_wait_deadline_ms_ != 0 && !pause_if_version_pending())
-      may_continue = std::exchange(awaits_cluster_version_, false) || may_continue;
-    return elections_.take_leader_wait_ended() || may_continue;
+      may_continue = shard->try_end_write_pause() || may_continue;
+    if (version_wait_deadline_ms_ != 0 && !pause_if_version_bump_pending())
+      may_continue = std::exchange(is_version_upgrade_pending_, false) || may_continue;
+    return pending_elections_.take_wait_ended_flag() || may_continue;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
   // notify_when_readable(), this does not depend on client.follower_reads.
-  void catch_up(GroupId group, Waiter& waiter) {
+  void notify_when_caught_up(GroupId group, Waiter& waiter) {
     if (can_forward_to_leader(group)) return forwarding_.request_read_index(group, 0, waiter);
-    environment_.groups.replica(group).read({}, waiter);
+    environment_.groups.replica(group).start_linearizable_read({}, waiter);
   }
 
   // ---- ReplicatedStore
-  [[nodiscard]] const RoutingTable& routing() const override {
+  [[nodiscard]] const RoutingTable& routing_table() const override {
     return environment_.cluster.routing();
   }
-  [[nodiscard]] KeyChangeReports& key_change_reports() override { return environment_.reports; }
-  [[nodiscard]] BackupService& backups() override { return *backups_; }
+  [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
+    return environment_.key_change_reports;
+  }
+  [[nodiscard]] BackupService& backup_source() override { return *backup_service_; }
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] std::optional<bool> is_leader_of(GroupId group) const override {
     if (placement().leader(group) == NodeId{}) return std::nullopt;
@@ -137,41 +143,41 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   // Returns whether this node may have led the group within the last `ms` milliseconds. Always
   // returns true on the group's preferred leader, which may have led before it restarted.
-  [[nodiscard]] bool was_master_within(GroupId group, std::uint64_t ms) const override {
-    return routing().find_group(group)->preferred_leader == environment_.cluster.id() ||
-           environment_.groups[group].has_led_within(ms);
+  [[nodiscard]] bool was_announced_master_within(GroupId group, std::uint64_t ms) const override {
+    return routing_table().find_group(group)->preferred_leader == environment_.cluster.id() ||
+           environment_.groups[group].may_have_led_within_ms(ms);
   }
   [[nodiscard]] std::uint64_t replica_generation(GroupId group) const override {
-    return placement().replica_generation(group);
+    return placement().local_replica_generation(group);
   }
   // Sends an encoded read to the group's leader, which executes it.
   void read_remotely(GroupId group, WriteTicket after, std::string body, Waiter& waiter) override {
-    if (!environment_.lifecycle.is_serving() || !forwards(waiter))
+    if (!environment_.lifecycle.is_serving() || !should_forward_request(waiter))
       return waiter.on_failed(Refusal::kNotLeader);
-    forwarding_.read_remotely(group, after.forwarded_id, std::move(body), waiter);
+    forwarding_.forward_read_to_leader(group, after.forwarded_request_id, std::move(body), waiter);
   }
-  [[nodiscard]] bool awaits_leader(GroupId group) const override {
-    return elections_.is_awaiting_leader(group);
+  [[nodiscard]] bool should_wait_for_election(GroupId group) const override {
+    return pending_elections_.is_awaiting_leader(group);
   }
   // Appends the operation to the group's log, or forwards it to the leader. A read may need an
-  // internal operation, such as advancing the expiry clock (Executor::advance_time_and_retry). That
+  // internal operation, such as advancing the expiry clock (Executor::advance_clock_and_retry). That
   // operation is forwarded even if the client's own writes would be redirected.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
-      operation.after_message = environment_.publishing.last_sent_message_id();
-    if (!environment_.limits.enforce_cluster_limits(operation)) {
+      operation.after_message = environment_.pubsub_relay.last_sent_message_id();
+    if (!environment_.limits.try_fit_to_cluster_limits(operation)) {
       waiter.on_failed(Refusal::kRequestTooLarge);
       return {};
     }
     const bool is_for_read = operation.type == OperationType::kAdvanceClock ||
                              operation.type == OperationType::kTrackRemovals;
-    if ((!environment_.lifecycle.is_stopping || ends_transaction(operation)) &&
-        can_forward_to_leader(group) && (is_for_read || forwards(waiter))) {
+    if ((!environment_.lifecycle.is_stopping || is_transaction_cleanup_step(operation)) &&
+        can_forward_to_leader(group) && (is_for_read || should_forward_request(waiter))) {
       return {{},
               forwarding_.forward_write(group, codec::encode(operation), waiter, operation.type)};
     }
-    if (!placement().has_replica(group)) {
-      waiter.on_failed(refusal_without_replica(group));
+    if (!placement().has_local_replica(group)) {
+      waiter.on_failed(refusal_for_remote_group(group));
       return {};
     }
     return {propose_locally(group, std::move(operation), waiter)};
@@ -179,29 +185,30 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
     Operation limited = operation;
-    if (!environment_.limits.enforce_cluster_limits(limited))
+    if (!environment_.limits.try_fit_to_cluster_limits(limited))
       return waiter.on_failed(Refusal::kRequestTooLarge);
     // Postpone a retry while this node's shard map may be stale. Otherwise each attempt would lock
     // keys in one shard, only to be refused by another.
     const raft::Raft& system = environment_.cluster.raft();
     if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
       return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
-    coordinator_.commit(limited, waited_ms, waiter);
+    coordinator_.try_commit(limited, waited_ms, waiter);
   }
   // Returns the last two-phase commit entry that this node has proposed to `group`.
-  [[nodiscard]] WriteTicket last_commit_step(GroupId group) const override {
-    return coordinator_.last_proposal(group);
+  [[nodiscard]] WriteTicket last_two_phase_commit_ticket(GroupId group) const override {
+    return coordinator_.last_commit_step_ticket(group);
   }
   // Returns the shard's key ownership and transaction locks.
   [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
     return environment_.groups[group].access_state();
   }
   // Runs `work` when the group's WatchedState changes, or at the next tick at the latest.
-  void run_on_shard_change(GroupId group, std::function<void()> work) override {
-    change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
+  void run_on_shard_change_or_tick(GroupId group, std::function<void()> work) override {
+    shard_change_waiters_.push_back({group, watched_state_of(group), std::move(work)});
   }
-  [[nodiscard]] KeyUnits recently_moved_slots() const override {
-    return environment_.clock.now_ms() < former_slots_expiry_ms_ ? former_slots_ : KeyUnits{};
+  [[nodiscard]] KeyUnitBitset recently_moved_slots() const override {
+    return environment_.clock.now_ms() < moved_slots_expire_at_ms_ ? recently_moved_slots_
+                                                                   : KeyUnitBitset{};
   }
   [[nodiscard]] bool can_read_now(GroupId group, WriteTicket after, bool read_only) override {
     ++read_count_;
@@ -210,34 +217,35 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   }
   void notify_when_readable(GroupId group, WriteTicket after, bool read_only,
                             Waiter& waiter) override {
-    if (!placement().has_replica(group)) return waiter.on_failed(refusal_without_replica(group));
+    if (!placement().has_local_replica(group))
+      return waiter.on_failed(refusal_for_remote_group(group));
     const bool reads_here =
-        read_only && environment_.config.client.follower_reads != Config::FollowerReads::kOff;
+        read_only && environment_.config.client.follower_reads != Config::FollowerReadMode::kOff;
     if (!environment_.lifecycle.is_stopping && can_forward_to_leader(group) &&
-        (reads_here || forwards(waiter))) {
-      return forwarding_.request_read_index(group, after.forwarded_id, waiter);
+        (reads_here || should_forward_request(waiter))) {
+      return forwarding_.request_read_index(group, after.forwarded_request_id, waiter);
     }
-    environment_.groups.replica(group).read(after.index, waiter);
+    environment_.groups.replica(group).start_linearizable_read(after.index, waiter);
   }
   // Returns whether a follower forwards a client's requests to the leader instead of replying
   // MOVED. With several shards, client.on_follower = "auto" always forwards, because clients may
   // have been told that one node serves all slots (cluster/topology.hpp).
-  [[nodiscard]] bool forwards_to_leader(bool follows_moved) const override {
+  [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
     using OnFollower = Config::FollowerRequestPolicy;
     const OnFollower on_follower = environment_.config.client.on_follower;
     return on_follower == OnFollower::kForward ||
            (on_follower == OnFollower::kAuto &&
-            (!follows_moved || !routing().is_unsharded_cluster()));
+            (!follows_moved || !routing_table().is_unsharded_cluster()));
   }
   [[nodiscard]] bool would_redirect_write(GroupId group, bool follows_moved) const override {
-    return can_forward_to_leader(group) && !forwards_to_leader(follows_moved);
+    return can_forward_to_leader(group) && !should_forward_to_leader(follows_moved);
   }
   [[nodiscard]] ChangedUsers take_changed_users() override {
     return environment_.groups[kFirstDataGroup].take_changed_users();
   }
   // Returns whether this node knows all ACL users of the cluster. A new node must first learn a
   // current commit index from the leader, and apply its log up to that index.
-  [[nodiscard]] bool has_cluster_users() override {
+  [[nodiscard]] bool has_loaded_acl_users() override {
     if (knows_all_acl_users_) return true;
     const raft::Raft& raft = environment_.groups.replica(kFirstDataGroup).raft();
     if (!acl_catch_up_index_ && raft.is_current()) acl_catch_up_index_ = raft.commit_index();
@@ -249,33 +257,34 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     return environment_.storage.cached(group);
   }
   // Returns each database's storage number. That number is part of the database's row keys.
-  [[nodiscard]] const DatabaseStorageNumbers& database_numbers(GroupId group) const override {
-    return environment_.groups[group].database_numbers();
+  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
+      GroupId group) const override {
+    return environment_.groups[group].database_storage_numbers();
   }
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
     return &environment_.groups[group].key_access_times();
   }
   // Returns the state machine's time and the leader's time, which a read uses to check key expiry.
-  [[nodiscard]] ReadTimes read_times(GroupId group, bool read_only) const override {
+  [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId group, bool read_only) const override {
     if (group == kSystemGroup) return {};
     const Shard& data = environment_.groups[group];
     const std::uint64_t state_ms = data.last_applied_time_ms();
     if (data.raft().is_leader()) return {state_ms, data.leader_time_ms()};
     const bool stale = read_only && allows_stale_reads();
-    return {state_ms, stale ? state_ms : forwarding_.last_leader_time_ms(group)};
+    return {state_ms, stale ? state_ms : forwarding_.last_seen_leader_clock_ms(group)};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override {
     return environment_.cluster.membership().cluster_version();
   }
   [[nodiscard]] bool all_nodes_have_lua() const override {
-    return environment_.cluster.membership().all_have_lua();
+    return environment_.cluster.membership().all_members_support_lua();
   }
-  [[nodiscard]] std::string refusal_text(GroupId group, std::optional<Slot> slot, Refusal refusal,
-                                         bool by_tls) const override {
+  [[nodiscard]] std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
+                                                 Refusal refusal, bool by_tls) const override {
     return refusals::error_text(
         {environment_.cluster, environment_.groups.replica(group), environment_.config.client.moved,
-         environment_.snapshot_exchange.is_restoring(group),
-         environment_.lifecycle.failure.has_value()},
+         environment_.snapshot_exchange.has_incoming_snapshot(group),
+         environment_.lifecycle.fatal_error.has_value()},
         slot, refusal, by_tls);
   }
   void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) override {
@@ -298,8 +307,9 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   // on a joining node, which knows no voters yet.
   [[nodiscard]] bool is_disk_full(GroupId group) const override {
     const std::vector<NodeId>& voters =
-        placement().has_replica(group) ? environment_.groups[group].raft().configuration().voters
-                                       : routing().find_group(group)->replicas;
+        placement().has_local_replica(group)
+            ? environment_.groups[group].raft().configuration().voters
+            : routing_table().find_group(group)->replicas;
     const auto with_room = std::ranges::count_if(voters, [this](NodeId voter) {
       return voter == environment_.cluster.id() ? !environment_.storage.disk_low()
                                                 : placement().has_disk_space(voter);
@@ -313,15 +323,15 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     Shard& data = environment_.groups[group];
     if (data.raft().is_leader() || !forwarding_.should_delay_writes(group))
       return data.pause_if_log_full();
-    paused_groups_.insert(group);
+    write_paused_groups_.insert(group);
     return true;
   }
   // Returns true while requests should wait for a newly created cluster to raise its cluster
   // version from 1.0 to the newest. The wait has a timeout, because one of the initial members may
   // be down or run an older release.
-  [[nodiscard]] bool pause_if_version_pending() override {
+  [[nodiscard]] bool pause_if_version_bump_pending() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
-    if (!awaits_cluster_version_ || cluster_version() == ClusterVersion::kNewest) return false;
+    if (!is_version_upgrade_pending_ || cluster_version() == ClusterVersion::kNewest) return false;
     if (version_wait_deadline_ms_ == 0)
       version_wait_deadline_ms_ = environment_.clock.now_ms() + kMaxWaitMs;
     return environment_.clock.now_ms() < version_wait_deadline_ms_;
@@ -331,19 +341,21 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
   static constexpr std::size_t kUnlimitedSize = WriteLimits::kUnlimitedSize;
 
   [[nodiscard]] const Placement& placement() const { return environment_.cluster.placement(); }
-  [[nodiscard]] std::unique_ptr<BackupService> make_backups() {
+  [[nodiscard]] std::unique_ptr<BackupService> make_backup_service() {
     return std::make_unique<BackupService>(BackupService::Environment{
         environment_.storage, environment_.clock, environment_.post,
-        [this](GroupId group, Waiter& waiter) { catch_up(group, waiter); },
+        [this](GroupId group, Waiter& waiter) { notify_when_caught_up(group, waiter); },
         [this](GroupId group, Refusal refusal) {
           const auto slot =
-              !routing().is_unsharded_cluster() ? std::nullopt : std::optional<Slot>(0);
-          return refusal_text(group, slot, refusal, false);
+              !routing_table().is_unsharded_cluster() ? std::nullopt : std::optional<Slot>(0);
+          return format_refusal_error(group, slot, refusal, false);
         },
         [this] { return environment_.cluster.membership().cluster_id(); },
-        [this](GroupId group) { return environment_.cluster.placement().remote_leader(group); },
+        [this](GroupId group) {
+          return environment_.cluster.placement().leader_if_no_local_replica(group);
+        },
         [this](NodeId node, const std::string& step, Waiter& waiter) {
-          forwarding_.send_backup_request(node, step, BackupService::kMaxIdleMs, waiter);
+          forwarding_.send_backup_request(node, step, BackupService::kClientIdleTimeoutMs, waiter);
         },
         environment_.cluster.routing(), &coordinator_});
   }
@@ -358,33 +370,34 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     });
   }
 
-  // What run_on_shard_change() watches: the routing epoch, the version of the group's locks and key
+  // What run_on_shard_change_or_tick() watches: the routing epoch, the version of the group's locks and key
   // ownership, the group's leader, and whether requests wait for an election.
   using WatchedState = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
   // A callback that waits until the state of `group` differs from `watched_state`.
-  struct ChangeWaiter {
+  struct ShardChangeWaiter {
     GroupId group;
     WatchedState watched_state;
     std::function<void()> work;
   };
   [[nodiscard]] WatchedState watched_state_of(GroupId group) const {
-    return {routing().routing_epoch(), access_state(group).current()->version,
-            placement().leader(group), awaits_leader(group)};
+    return {routing_table().routing_epoch(), access_state(group).current()->version,
+            placement().leader(group), should_wait_for_election(group)};
   }
 
   // ---- Forwarding::Host
-  Forwarding::SendResult send_forwarded(NodeId to, Forwarded forwarded) override {
+  RequestForwarder::SendResult send_forwarding_message(NodeId to,
+                                                       ForwardedMessage forwarded) override {
     if (environment_.cluster.network() == nullptr ||
         !environment_.cluster.membership().peer_hello(to))
-      return Forwarding::SendResult::kNotSent;
+      return RequestForwarder::SendResult::kNotSent;
     return to_send_result(environment_.cluster.network()->send_forwarded(to, std::move(forwarded)));
   }
   // Decodes and proposes a write that another node has forwarded.
-  Index propose_forwarded(GroupId group, const std::string& bytes, Waiter& waiter) override {
+  Index propose_forwarded_write(GroupId group, const std::string& bytes, Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(bytes);
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
     const kv::Limits limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
-                            routing().database_count()};
+                            routing_table().database_count()};
     const bool is_served = operation && (!has_scripts(operation->type) || all_nodes_have_lua()) &&
                            kv::is_proposable(*operation, limits);
     if (!is_served) {
@@ -393,55 +406,58 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     }
     return propose_locally(group, *std::move(operation), waiter);
   }
-  [[nodiscard]] std::uint64_t leader_time_ms(GroupId group) const override {
-    return read_times(group, false).latest_ms();
+  [[nodiscard]] std::uint64_t leader_clock_ms(GroupId group) const override {
+    return expiry_check_times(group, false).latest_time_ms();
   }
   [[nodiscard]] bool accepts_forwarded_requests() const override {
     return environment_.lifecycle.is_serving();
   }
-  [[nodiscard]] std::optional<Leadership> remote_leader(GroupId group) const override {
-    return placement().remote_leader(group);
+  [[nodiscard]] std::optional<Leadership> leader_if_no_local_replica(GroupId group) const override {
+    return placement().leader_if_no_local_replica(group);
   }
-  Forwarding::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
+  RequestForwarder::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
     return to_send_result(environment_.cluster.send(to, std::move(message)));
   }
   // Answers a backup request or a remote read from another node.
-  void serve_rpc(MessageKind kind, GroupId group, const std::string& body,
+  void serve_rpc(EncodedMessageKind kind, GroupId group, const std::string& body,
                  Waiter& waiter) override {
-    if (kind == MessageKind::kBackupRequest) return backups_->handle_peer_request(body, waiter);
+    if (kind == EncodedMessageKind::kBackupRequest)
+      return backup_service_->handle_peer_request(body, waiter);
     remote_reader_ != nullptr ? remote_reader_->execute_read(group, body, waiter)
                               : waiter.on_failed(Refusal::kNotLeader);
   }
   [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
-    return environment_.cluster.network()->queued_bytes(to, MessageKind::kRemoteReply) < 8 << 20;
+    return environment_.cluster.network()->queued_bytes(to, EncodedMessageKind::kRemoteReply) <
+           8 << 20;
   }
 
-  [[nodiscard]] static Forwarding::SendResult to_send_result(PeerLink::PushResult pushed) {
-    if (pushed == PeerLink::PushResult::kQueued) return Forwarding::SendResult::kQueued;
-    return pushed == PeerLink::PushResult::kTooLarge ? Forwarding::SendResult::kTooLarge
-                                                     : Forwarding::SendResult::kNotSent;
+  [[nodiscard]] static RequestForwarder::SendResult to_send_result(PeerLink::PushResult pushed) {
+    if (pushed == PeerLink::PushResult::kQueued) return RequestForwarder::SendResult::kQueued;
+    return pushed == PeerLink::PushResult::kTooLarge ? RequestForwarder::SendResult::kTooLarge
+                                                     : RequestForwarder::SendResult::kNotSent;
   }
   // Adds this node's write limits and, for scripts, the disk state to `operation`, and proposes it.
   Index propose_locally(GroupId group, Operation&& operation, Waiter& waiter) {
     environment_.limits.attach_resource_limits(operation);
     if (has_scripts(operation.type))
-      operation.disk_state =
-          operation.type == OperationType::kOutboxScripts ? DiskState::kHasRoom : disk_state(group);
+      operation.disk_state = operation.type == OperationType::kOutboxScripts
+                                 ? DiskSpaceState::kHasRoom
+                                 : disk_state(group);
     return environment_.groups[group].propose(std::move(operation), waiter);
   }
   // Returns how full the disks are. The result is stored in a script's log entry. With kLow,
   // scripts that drain a queue may still run. kLow becomes kFull when less than half of
   // limits.min_free_disk_mb is free; that threshold is checked only on this node's disk.
-  [[nodiscard]] DiskState disk_state(GroupId group) const {
+  [[nodiscard]] DiskSpaceState disk_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !is_disk_full(group))
-      return DiskState::kHasRoom;
+      return DiskSpaceState::kHasRoom;
     const std::uint64_t free_mb = environment_.storage.stats().free_disk_bytes >> 20;
     const std::uint64_t reserve_mb = environment_.config.limits.min_free_disk_mb;
-    return free_mb >= reserve_mb / 2 && free_mb < 2 * reserve_mb ? DiskState::kLow
-                                                                 : DiskState::kFull;
+    return free_mb >= reserve_mb / 2 && free_mb < 2 * reserve_mb ? DiskSpaceState::kLow
+                                                                 : DiskSpaceState::kFull;
   }
   [[nodiscard]] bool allows_stale_reads() const {
-    return environment_.config.client.follower_reads == Config::FollowerReads::kStale;
+    return environment_.config.client.follower_reads == Config::FollowerReadMode::kStale;
   }
   // Returns whether this follower may serve a read from its own data under follower_reads =
   // "stale". The data must include `after`, the last write of the same connection.
@@ -450,53 +466,57 @@ class ClientStore final : public ReplicatedStore, public Forwarding::Host {
     // Refuse if this replica has not applied the latest move of keys between shards, because it may
     // lack writes to the moved keys.
     if (access_state(group).current()->ownership->changed_in <
-        routing().find_group(group)->changed_in)
+        routing_table().find_group(group)->changed_in)
       return false;
     const raft::Raft& raft = environment_.groups.replica(group).raft();
-    const bool has_state = !environment_.lifecycle.failure && !environment_.cluster.is_joining() &&
-                           !environment_.snapshot_exchange.is_restoring(group) &&
-                           placement().has_replica(group);
-    const bool forwarded = after.forwarded_id != 0;
+    const bool has_state = !environment_.lifecycle.fatal_error &&
+                           !environment_.cluster.is_joining() &&
+                           !environment_.snapshot_exchange.has_incoming_snapshot(group) &&
+                           placement().has_local_replica(group);
+    const bool forwarded = after.forwarded_request_id != 0;
     const Index written =
         std::max(after.index, forwarded ? forwarding_.last_answered_write_index(group) : Index{});
     return has_state && !raft.is_leader() && raft.last_applied() >= written &&
-           !(forwarded && forwarding_.has_write_in_flight(after.forwarded_id));
+           !(forwarded && forwarding_.has_write_in_flight(after.forwarded_request_id));
   }
-  [[nodiscard]] bool forwards(const Waiter& waiter) const {
-    return waiter.must_be_forwarded() || forwards_to_leader(waiter.follows_redirects());
+  [[nodiscard]] bool should_forward_request(const Waiter& waiter) const {
+    return waiter.must_be_forwarded() ||
+           should_forward_to_leader(waiter.client_follows_redirects());
   }
   // Returns whether this node can forward requests to the group's leader: another node is known to
   // lead, and this node has had no fatal error.
   [[nodiscard]] bool can_forward_to_leader(GroupId group) const {
     return !environment_.groups[group].raft().is_leader() &&
-           placement().leader(group) != NodeId{} && !environment_.lifecycle.failure;
+           placement().leader(group) != NodeId{} && !environment_.lifecycle.fatal_error;
   }
   // Returns the reason for refusing a request to a group that has no replica on this node.
-  [[nodiscard]] Refusal refusal_without_replica(GroupId group) const {
-    return placement().remote_leader(group)->lacks_quorum ? Refusal::kNoQuorum
-                                                          : Refusal::kNotLeader;
+  [[nodiscard]] Refusal refusal_for_remote_group(GroupId group) const {
+    return placement().leader_if_no_local_replica(group)->lacks_quorum ? Refusal::kNoQuorum
+                                                                       : Refusal::kNotLeader;
   }
 
   const Environment environment_;
   TransactionCoordinator coordinator_;
-  Forwarding forwarding_;
+  RequestForwarder forwarding_;
   // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.
-  PendingElections elections_{environment_.config, environment_.clock, environment_.cluster};
-  std::unique_ptr<BackupService> backups_ = make_backups();
-  // The pending calls of run_on_shard_change().
-  std::vector<ChangeWaiter> change_waiters_;
+  PendingElections pending_elections_{environment_.config, environment_.clock,
+                                      environment_.cluster};
+  std::unique_ptr<BackupService> backup_service_ = make_backup_service();
+  // The pending calls of run_on_shard_change_or_tick().
+  std::vector<ShardChangeWaiter> shard_change_waiters_;
   std::uint64_t read_count_ = 0;
   std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_shard_map_changed()
-  KeyUnits former_slots_;  // slots that have recently moved away from this node's shards
-  std::uint64_t former_slots_expiry_ms_ = 0;
-  RemoteReader* remote_reader_ = nullptr;
+  KeyUnitBitset
+      recently_moved_slots_;  // slots that have recently moved away from this node's shards
+  std::uint64_t moved_slots_expire_at_ms_ = 0;
+  RemoteReadHandler* remote_reader_ = nullptr;
   bool knows_all_acl_users_ = false;
   // Whether requests may have to wait for a new cluster to raise its version; see
-  // pause_if_version_pending().
-  bool awaits_cluster_version_ = false;
+  // pause_if_version_bump_pending().
+  bool is_version_upgrade_pending_ = false;
   std::uint64_t version_wait_deadline_ms_ = 0;  // 0 until the first request waits
   std::optional<Index> acl_catch_up_index_;     // applying up to this index loads all ACL users
-  std::set<GroupId> paused_groups_;             // groups with too many forwarded writes in flight
+  std::set<GroupId> write_paused_groups_;       // groups with too many forwarded writes in flight
 };
 
 }  // namespace seshat

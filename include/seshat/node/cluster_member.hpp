@@ -6,7 +6,7 @@
 //   the system group's records ───────────┘                 └──> on the leader: the next record
 //
 // The system group is a Raft group of all nodes. It stores two records: the cluster's membership
-// and the shard map. Its leader keeps both up to date. ClusterChanges then changes the Raft
+// and the shard map. Its leader keeps both up to date. ClusterChangeCoordinator then changes the Raft
 // configuration of every group to match the records.
 //
 // Threads: the event loop only.
@@ -52,7 +52,7 @@ namespace seshat {
 // Manages this node's cluster membership: joining, peer handshakes and the system Raft group.
 class ClusterMember final : public Group,
                             public PubSubRelay::Host,
-                            private ClusterChanges::OtherNodes {
+                            private ClusterChangeCoordinator::OtherNodes {
  public:
   struct Environment {
     const Config& config;
@@ -63,14 +63,14 @@ class ClusterMember final : public Group,
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
     // Stops the node after a fatal error. Its arguments are the error text and the log message.
-    std::function<void(std::string, std::string_view)> fail;
+    std::function<void(std::string, std::string_view)> stop_on_fatal_error;
     // Starts the given groups, unless they already run. The storage must have opened them.
     std::function<Result<void>(const std::vector<GroupInfo>&)> start_groups;
   };
 
   static constexpr std::string_view kDataUnsafeMessage =
       "stopping: this node can't guarantee its data any more";
-  static constexpr std::uint64_t kStatusIntervalMs = 1000;
+  static constexpr std::uint64_t kStatusReportIntervalMs = 1000;
 
   ClusterMember(Environment environment, const Logger& logger);
 
@@ -97,15 +97,15 @@ class ClusterMember final : public Group,
   void tick() override;
   [[nodiscard]] StateMachine& state_machine() override { return state_machine_; }
   // Reloads the cluster's records after the system group's state has changed.
-  void on_state_changed() override { read_membership_and_shard_map(); }
+  void on_state_machine_changed() override { read_membership_and_shard_map(); }
   // Adds the system group's hashes of recent writes to `status`.
   void fill_status(GroupStatus& status) const override {
-    status.digests = state_machine_.digests().recent_digests();
+    status.digests = state_machine_.digest_tracker().recent_digests();
   }
   // Updates this node's handshake message (Hello), and recomputes in which groups it may vote.
   void refresh_hello_and_voting();
   // Logs which members have lost Raft log entries.
-  void log_lost_entries() { lost_entries_logger_.log_changes(replicas_); }
+  void log_lost_entries() { lost_entries_logger_.log_losses_and_recoveries(replicas_); }
 
   // Accepts or refuses a peer's handshake, and passes the reply to `answer`.
   void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& answer);
@@ -133,7 +133,7 @@ class ClusterMember final : public Group,
     return network_ != nullptr && network_->is_connected(node);
   }
   [[nodiscard]] std::ptrdiff_t connected_peer_count() const {
-    const auto& dialed = peer_statuses_.dialed_addrs();
+    const auto& dialed = peer_statuses_.peer_addrs();
     return std::count_if(dialed.begin(), dialed.end(),
                          [&](const auto& peer) { return is_connected(peer.first); });
   }
@@ -144,7 +144,7 @@ class ClusterMember final : public Group,
     const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
     const std::uint64_t now_ms = environment_.clock.now_ms();
     return is_connected(node) &&
-           (report == nullptr || now_ms - report->at_ms <= 2 * kStatusIntervalMs);
+           (report == nullptr || now_ms - report->at_ms <= 2 * kStatusReportIntervalMs);
   }
   // Returns whether `node` is known to have lost log entries that it had acknowledged in this
   // group, and has not caught up yet.
@@ -159,12 +159,13 @@ class ClusterMember final : public Group,
     const MemberState state = membership_.member_state(id()).value_or(MemberState::kActive);
     if (was_removed_ || state == MemberState::kLeaving || state == MemberState::kRemoved)
       return false;
-    return has_reached_majority_ ||
-           (first_tick_ms_ && environment_.clock.now_ms() >= *first_tick_ms_ + kConnectGraceMs);
+    return has_contacted_majority_ ||
+           (first_tick_at_ms_ &&
+            environment_.clock.now_ms() >= *first_tick_at_ms_ + kConnectGraceMs);
   }
-  [[nodiscard]] bool is_joining() const { return join_attempt_ != nullptr; }
+  [[nodiscard]] bool is_joining() const { return joiner_ != nullptr; }
   // Returns this node's attempt to join a cluster, or null if it is not joining.
-  [[nodiscard]] const ClusterJoiner* join_attempt() const { return join_attempt_.get(); }
+  [[nodiscard]] const ClusterJoiner* joiner() const { return joiner_.get(); }
   // Returns whether a background read of the system group's records, such as the shard map, is
   // running.
   [[nodiscard]] bool is_reading_metadata() const { return is_reading_metadata_; }
@@ -185,10 +186,10 @@ class ClusterMember final : public Group,
   // Returns the address to dial for each other member.
   [[nodiscard]] std::map<NodeId, std::string> peer_dial_addrs() const;
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override {
-    return peer_statuses_.dialed_addrs();
+    return peer_statuses_.peer_addrs();
   }
-  void send_published(NodeId to, Published published) override {
-    if (network_ != nullptr) network_->send_published(to, std::move(published));
+  void send_pubsub_message(NodeId to, Published published) override {
+    if (network_ != nullptr) network_->send_pubsub_message(to, std::move(published));
   }
   PeerLink::PushResult send(NodeId to, EncodedMessage message) {
     return network_ != nullptr ? network_->send_encoded(to, std::move(message))
@@ -203,28 +204,28 @@ class ClusterMember final : public Group,
  private:
   static constexpr std::string_view kJoinFailedMessage =
       "stopping: this node can't join the cluster";
-  // Timeout for RPCs to other nodes: the timeout of ClusterChanges plus a margin for the network.
-  static constexpr std::uint64_t kCallTimeoutMs = 45'000;
+  // Timeout for RPCs to other nodes: the timeout of ClusterChangeCoordinator plus a margin for the network.
+  static constexpr std::uint64_t kRpcTimeoutMs = 45'000;
 
   // What this node's handshake (Hello) says about its Raft logs and votes, over all groups.
-  struct RaftHistory {
+  struct LogAndVoteSummary {
     bool log_is_empty = true;
     bool voted_for_another = false;
-    friend bool operator==(const RaftHistory&, const RaftHistory&) = default;
+    friend bool operator==(const LogAndVoteSummary&, const LogAndVoteSummary&) = default;
   };
   // The parts of this node's state that its handshake message (Hello) depends on.
-  struct HelloState {
-    RaftHistory raft_history;
+  struct HelloInputs {
+    LogAndVoteSummary log_and_vote;
     std::uint64_t membership_version = 0;
     bool knows_cluster = false;
     bool knows_shard_map = false;
-    friend bool operator==(const HelloState&, const HelloState&) = default;
+    friend bool operator==(const HelloInputs&, const HelloInputs&) = default;
   };
 
-  // ---- ClusterChanges::OtherNodes
-  [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node) const override {
+  // ---- ClusterChangeCoordinator::OtherNodes
+  [[nodiscard]] std::optional<NodeStatus> recent_status_of(NodeId node) const override {
     if (!is_connected(node)) return std::nullopt;
-    return peer_statuses_.fresh_status(node, environment_.clock.now_ms());
+    return peer_statuses_.recent_status_of(node, environment_.clock.now_ms());
   }
   // Sends an RPC to `node`, and passes the reply to `answer` on the event loop.
   void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) override {
@@ -236,13 +237,13 @@ class ClusterMember final : public Group,
       environment_.post([answer, reply = *std::move(reply)] { answer(reply); });
     };
     if (network_ == nullptr) return on_reply(Error{"this node has no connection to other nodes"});
-    network_->call(dial_addr(node), request, kCallTimeoutMs, on_reply);
+    network_->send_rpc(dial_addr(node), request, kRpcTimeoutMs, on_reply);
   }
 
   // Returns whether all local Raft logs are empty, and whether any replica has voted for another
   // node.
-  [[nodiscard]] RaftHistory raft_history() const {
-    RaftHistory history;
+  [[nodiscard]] LogAndVoteSummary log_and_vote_summary() const {
+    LogAndVoteSummary history;
     for (const auto& [group, replica] : replicas_) {
       const raft::Raft& raft = replica->raft();
       history.log_is_empty = history.log_is_empty && raft.log().last_index() == Index{};
@@ -253,12 +254,12 @@ class ClusterMember final : public Group,
   }
   // Returns this node's handshake message for its peers.
   [[nodiscard]] Hello own_hello() const {
-    const RaftHistory now = raft_history();
+    const LogAndVoteSummary now = log_and_vote_summary();
     return membership_.make_hello(now.log_is_empty, now.voted_for_another);
   }
   // Returns the groups in `map`, without the SQL group if SQL is disabled. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& map) const {
-    std::vector<GroupInfo> groups = groups_of(map);
+    std::vector<GroupInfo> groups = all_groups_of(map);
     std::erase_if(groups, [this](const GroupInfo& group) {
       return group.kind == GroupKind::kSql && !environment_.config.sql.enabled;
     });
@@ -267,7 +268,7 @@ class ClusterMember final : public Group,
   // Switches to a new shard map and opens its groups. A newly joined node also sees outdated maps
   // while it replays the log; these are ignored.
   [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
-    if (map.epoch < routing_.map().epoch) return {};
+    if (map.epoch < routing_.shard_map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
     Result<void> opened = open_groups();
     if (!opened) routing_ = before;
@@ -282,7 +283,7 @@ class ClusterMember final : public Group,
                         const Result<std::optional<ShardMap>>& shard_map);
   // Disconnects peers that were accepted earlier, but that the new membership record refuses.
   void disconnect_refused_peers() {
-    for (const auto& [peer, addr] : peer_statuses_.dialed_addrs()) {
+    for (const auto& [peer, addr] : peer_statuses_.peer_addrs()) {
       const auto seen = membership_.peer_hello(peer);
       if (!seen) continue;
       if (const auto problem = membership_.why_peer_is_refused(*seen)) {
@@ -294,53 +295,53 @@ class ClusterMember final : public Group,
   // Recomputes which peers to connect to, and tells the network if they have changed.
   void refresh_peers() {
     if (network_ == nullptr) return;
-    if (peer_statuses_.set_dialed_addrs(peer_dial_addrs()))
-      network_->set_peers(peer_statuses_.dialed_addrs());
+    if (peer_statuses_.set_peer_addrs(peer_dial_addrs()))
+      network_->set_peers(peer_statuses_.peer_addrs());
   }
   // Forgets the handshakes of peers that are neither connected nor sending status reports. Does
   // nothing once this node has stored data.
   void forget_silent_peers() {
     if (!own_hello().empty) return;
-    const std::uint64_t since_ms = environment_.clock.now_ms() - 2 * kStatusIntervalMs;
+    const std::uint64_t since_ms = environment_.clock.now_ms() - 2 * kStatusReportIntervalMs;
     membership_.forget_silent_peers([this, since_ms](NodeId peer) {
       const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(peer);
       return is_connected(peer) || (report != nullptr && report->at_ms > since_ms);
     });
   }
   void log_refused_peer(const Hello& peer, const std::string& problem) {
-    if (membership_.has_just_joined(peer)) {
+    if (membership_.is_from_unlisted_new_member(peer)) {
       return logger_.debug("a peer is not in the list of members yet", {{"peer", peer.node_id}});
     }
-    if (!peer_statuses_.record_refusal(peer.node_id, problem)) return;
-    if (membership_.was_removed(peer)) {
+    if (!peer_statuses_.record_refusal_reason_if_new(peer.node_id, problem)) return;
+    if (membership_.is_from_removed_member(peer)) {
       return logger_.info("told a node that it has left the cluster", {{"peer", peer.node_id}});
     }
     logger_.warn("refused a peer", {{"peer", peer.node_id}, {"reason", problem}});
   }
   void check_join_addr();
   // Creates a new cluster with the members in `origin`, and stops trying to join one.
-  void bootstrap_cluster(const Origin& origin);
+  void bootstrap_cluster(const NodeOrigin& origin);
   // Removes a member that has lost its disk, so that it can join again.
-  void replace_member(NodeId node, const std::function<void(CallReply)>& answer);
+  void remove_member_for_rejoin(NodeId node, const std::function<void(CallReply)>& answer);
   void continue_joining() {
-    if (!join_attempt_) return;
-    join_attempt_->tick(environment_.clock.now_ms(), own_hello());
-    if (join_attempt_->fatal_error())
-      return environment_.fail(*join_attempt_->fatal_error(), kJoinFailedMessage);
-    if (const AutoFounding* founding = join_attempt_->auto_founding();
-        founding != nullptr && founding->origin())
-      return bootstrap_cluster(*founding->origin());
-    if (!join_attempt_->membership()) return;
-    if (Result<void> opened = adopt_shard_map(join_attempt_->shard_map()); !opened)
-      return environment_.fail(opened.error().text, kJoinFailedMessage);
-    membership_.on_join_accepted(*join_attempt_->membership());
+    if (!joiner_) return;
+    joiner_->tick(environment_.clock.now_ms(), own_hello());
+    if (joiner_->fatal_error())
+      return environment_.stop_on_fatal_error(*joiner_->fatal_error(), kJoinFailedMessage);
+    if (const FoundingDecider* founding = joiner_->founding_decider();
+        founding != nullptr && founding->node_origin())
+      return bootstrap_cluster(*founding->node_origin());
+    if (!joiner_->membership()) return;
+    if (Result<void> opened = adopt_shard_map(joiner_->shard_map()); !opened)
+      return environment_.stop_on_fatal_error(opened.error().text, kJoinFailedMessage);
+    membership_.on_join_accepted(*joiner_->membership());
     environment_.storage.set_cluster_id(membership_.cluster_id());
     logger_.info("joined the cluster, as a learner until it has caught up",
                  {{"cluster", membership_.cluster_id()}});
     end_joining();
   }
   void end_joining() {
-    join_attempt_.reset();
+    joiner_.reset();
     refresh_hello_and_voting();  // update the handshake before dialing the new peers
     refresh_peers();
     for (const auto& [node, answer_hello] : std::exchange(deferred_handshakes_, {})) answer_hello();
@@ -353,13 +354,13 @@ class ClusterMember final : public Group,
   SystemStateMachine state_machine_;
   std::map<GroupId, Replica*> replicas_;  // the local replica of every open group
   RoutingTable routing_{initial_shard_map(1), false};
-  const std::uint64_t started_ms_ = environment_.clock.now_ms();
-  // Time of the first tick. It may be seconds after `started_ms_`, because opening groups is slow.
-  std::optional<std::uint64_t> first_tick_ms_;
-  std::unique_ptr<ClusterChanges> cluster_changes_;
+  const std::uint64_t started_at_ms_ = environment_.clock.now_ms();
+  // Time of the first tick. It may be seconds after `started_at_ms_`, because opening groups is slow.
+  std::optional<std::uint64_t> first_tick_at_ms_;
+  std::unique_ptr<ClusterChangeCoordinator> cluster_changes_;
   Network* network_ = nullptr;
 
-  std::unique_ptr<ClusterJoiner> join_attempt_;                  // null unless this node is joining
+  std::unique_ptr<ClusterJoiner> joiner_;                        // null unless this node is joining
   std::map<NodeId, std::function<void()>> deferred_handshakes_;  // answered after joining
 
   std::string new_cluster_id_;  // random id to use if this node creates the cluster
@@ -370,13 +371,14 @@ class ClusterMember final : public Group,
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
                         [this](NodeId node) { return can_reach(node); },
-                        [this](NodeId node) { return fresh_status(node); },
+                        [this](NodeId node) { return recent_status_of(node); },
                         static_cast<std::uint32_t>(environment_.config.cluster.replication_factor),
                         environment_.config.cluster.replace_after_secs * 1000}};
   LostEntriesLogger lost_entries_logger_{logger_, environment_.config.node.data_dir};
-  std::uint64_t next_peer_cleanup_ms_ = 0;
-  std::optional<HelloState> hello_state_;  // the state from which the current Hello was built
-  bool has_reached_majority_ = false;      // a majority was reachable at least once
+  std::uint64_t next_peer_cleanup_at_ms_ = 0;
+  std::optional<HelloInputs>
+      last_hello_inputs_;                // the state from which the current Hello was built
+  bool has_contacted_majority_ = false;  // a majority was reachable at least once
   bool has_voted_ = false;
   bool may_vote_ = false;
   bool was_removed_ = false;
@@ -414,7 +416,8 @@ inline Result<raft::Restored> ClusterMember::restore() {
   if (!restored) return restored;
   if (state_machine_.restored_membership())
     membership_.set_record(*state_machine_.restored_membership());
-  if (environment_.config.node.has_guessed_addr) membership_.keep_qualified_addr();
+  if (environment_.config.node.is_advertise_addr_guessed)
+    membership_.keep_own_fully_qualified_addr();
   const NodeIdentity& identity = environment_.storage.identity();
   if (state_machine_.restored_shard_map())
     placement_.set_shard_map(upgrade_legacy_shard_map(*state_machine_.restored_shard_map()));
@@ -434,9 +437,9 @@ inline Result<void> ClusterMember::resolve_origin() {
   }
   const StoredFoundingState past{
       identity.origin, identity.cluster_id, membership_.record(), storage.is_new(),
-      routing_.has_shard_map() ? initial_shard_count(routing_.map()) : 0};
-  const Result<ResolvedOrigin> resolved =
-      seshat::resolve_origin(past, founding_settings(environment_.config));
+      routing_.has_shard_map() ? initial_shard_count(routing_.shard_map()) : 0};
+  const Result<ReconciledOrigin> resolved =
+      seshat::reconcile_origin_with_settings(past, make_founding_settings(environment_.config));
   if (!resolved) return resolved.error();
   if (!resolved->warning.empty()) logger_.warn(resolved->warning);
   if (Result<void> recorded = storage.record_origin(resolved->origin); !recorded) return recorded;
@@ -452,29 +455,29 @@ inline Result<void> ClusterMember::resolve_origin() {
 
 inline void ClusterMember::start(StartOptions options) {
   Group::start(std::move(options));
-  ClusterChanges::OtherNodes& other_nodes = *this;
-  cluster_changes_ = std::make_unique<ClusterChanges>(
-      ClusterChanges::Options{.auto_promote = environment_.config.cluster.auto_promote},
+  ClusterChangeCoordinator::OtherNodes& other_nodes = *this;
+  cluster_changes_ = std::make_unique<ClusterChangeCoordinator>(
+      ClusterChangeCoordinator::Options{.auto_promote = environment_.config.cluster.auto_promote},
       membership_, replicas_, environment_.clock, other_nodes, &placement_);
   metadata_writer_.emplace(ClusterMetadataWriter::Environment{
       environment_.config, environment_.clock, membership_, placement_, other_nodes,
       *cluster_changes_, *replica_, [this](NodeId node) { return can_reach(node); },
       new_cluster_id_});
-  peer_statuses_.set_dialed_addrs(peer_dial_addrs());
+  peer_statuses_.set_peer_addrs(peer_dial_addrs());
 }
 
 inline void ClusterMember::add_replica(Replica& replica) {
   replicas_[replica.group()] = &replica;
-  if (replica.kind() == GroupKind::kSql) metadata_writer_->set_sql_replica(replica);
+  if (replica.group_kind() == GroupKind::kSql) metadata_writer_->set_sql_replica(replica);
   cluster_changes_->add_replica(replica);
   placement_.add_replica(replica);
 }
 
 inline Result<void> ClusterMember::open_groups() {
-  const std::vector<GroupInfo> groups = enabled_groups(routing_.map());
+  const std::vector<GroupInfo> groups = enabled_groups(routing_.shard_map());
   if (Result<void> opened = environment_.storage.open_groups(groups); !opened) return opened;
   if (Result<void> started = environment_.start_groups(groups); !started) return started;
-  if (routing_.has_shard_map()) membership_.apply_shard_map(routing_.map());
+  if (routing_.has_shard_map()) membership_.update_from_shard_map(routing_.shard_map());
   refresh_hello_and_voting();  // decide whether to vote before any Raft message arrives
   return {};
 }
@@ -506,34 +509,34 @@ inline Result<void> ClusterMember::check_peer_port() const {
 inline void ClusterMember::join() {
   if (network_ == nullptr) return;
   if (membership_.record()) return check_join_addr();
-  const Origin& origin = environment_.storage.identity().origin;
+  const NodeOrigin& origin = environment_.storage.identity().origin;
   if (!origin.has_join_address()) return;
   const ClusterJoiner::SendRpc send_rpc = [this](const std::string& addr,
                                                  const CallRequest& request,
                                                  std::function<void(Result<CallReply>)> answer) {
-    network_->call(addr, request, kCallTimeoutMs,
-                   [this, answer = std::move(answer)](Result<CallReply> reply) {
-                     environment_.post([this, answer, reply = std::move(reply)] {
-                       // on_metadata_read() may have ended the join while this RPC was in flight.
-                       if (join_attempt_) answer(reply);
-                     });
-                   });
+    network_->send_rpc(addr, request, kRpcTimeoutMs,
+                       [this, answer = std::move(answer)](Result<CallReply> reply) {
+                         environment_.post([this, answer, reply = std::move(reply)] {
+                           // on_metadata_read() may have ended the join while this RPC was in flight.
+                           if (joiner_) answer(reply);
+                         });
+                       });
   };
-  const FoundingSettings settings = founding_settings(environment_.config);
+  const FoundingSettings settings = make_founding_settings(environment_.config);
   if (!settings.auto_join) {
-    join_attempt_ = std::make_unique<ClusterJoiner>(origin.join_addr, send_rpc);
+    joiner_ = std::make_unique<ClusterJoiner>(origin.join_addr, send_rpc);
     return logger_.info("joining the cluster", {{"at", origin.join_addr}});
   }
-  join_attempt_ = std::make_unique<ClusterJoiner>(
-      AutoFounding(settings, environment_.storage.identity()), send_rpc);
+  joiner_ = std::make_unique<ClusterJoiner>(
+      FoundingDecider(settings, environment_.storage.identity()), send_rpc);
   for (const auto& [founder, addr] : settings.initial_members) {
     if (founder != id())
-      join_attempt_->add_address(dial_overrides_.contains(founder.value) ? dial_addr(founder)
-                                                                         : addr);
+      joiner_->add_member_address(dial_overrides_.contains(founder.value) ? dial_addr(founder)
+                                                                          : addr);
   }
 }
 
-inline void ClusterMember::bootstrap_cluster(const Origin& origin) {
+inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
   const auto shards = static_cast<std::uint32_t>(environment_.config.cluster.shards);
   environment_.storage.set_founded(origin, shards);
   membership_.set_founders(origin.founders, origin.incarnations);
@@ -541,7 +544,7 @@ inline void ClusterMember::bootstrap_cluster(const Origin& origin) {
   for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
   for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
   if (Result<void> opened = adopt_shard_map(initial_shard_map(shards)); !opened)
-    return environment_.fail(opened.error().text, kJoinFailedMessage);
+    return environment_.stop_on_fatal_error(opened.error().text, kJoinFailedMessage);
   logger_.info("founds a new cluster, because all of cluster.initial_members were empty");
   end_joining();
 }
@@ -555,24 +558,24 @@ inline void ClusterMember::check_join_addr() {
   if (!config.has_join_address() ||
       (was_recovered && !environment_.storage.identity().origin.has_join_address()))
     return;
-  network_->call(config.cluster.join_addr, {id(), membership_.cluster_id(), {}, {}}, kCallTimeoutMs,
-                 [this](Result<CallReply> reply) {
-                   if (!reply || reply->status != CallStatus::kWrongCluster) return;
-                   environment_.post([this] {
-                     environment_.fail(
-                         "the node at " + environment_.config.cluster.join_addr +
-                             " belongs to another cluster than the data of this node (" +
-                             membership_.cluster_id() + "): start this node with an empty " +
-                             "node.data_dir, or correct cluster.join_addr",
-                         kJoinFailedMessage);
-                   });
-                 });
+  network_->send_rpc(config.cluster.join_addr, {id(), membership_.cluster_id(), {}, {}},
+                     kRpcTimeoutMs, [this](Result<CallReply> reply) {
+                       if (!reply || reply->status != CallStatus::kWrongCluster) return;
+                       environment_.post([this] {
+                         environment_.stop_on_fatal_error(
+                             "the node at " + environment_.config.cluster.join_addr +
+                                 " belongs to another cluster than the data of this node (" +
+                                 membership_.cluster_id() + "): start this node with an empty " +
+                                 "node.data_dir, or correct cluster.join_addr",
+                             kJoinFailedMessage);
+                       });
+                     });
 }
 
 // ---- The event loop -----------------------------------------------------------------------------
 
 inline void ClusterMember::tick() {
-  if (!first_tick_ms_) first_tick_ms_ = environment_.clock.now_ms();
+  if (!first_tick_at_ms_) first_tick_at_ms_ = environment_.clock.now_ms();
   continue_joining();
   // Propose no cluster changes while a newer membership or shard map is being read from disk. A
   // change based on the old record could overwrite the new one.
@@ -582,8 +585,8 @@ inline void ClusterMember::tick() {
   metadata_writer_->maybe_bootstrap_sql_group();
   recover_shards();
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (network_ == nullptr || now_ms < next_peer_cleanup_ms_) return;
-  next_peer_cleanup_ms_ = now_ms + kStatusIntervalMs;
+  if (network_ == nullptr || now_ms < next_peer_cleanup_at_ms_) return;
+  next_peer_cleanup_at_ms_ = now_ms + kStatusReportIntervalMs;
   forget_silent_peers();
 }
 
@@ -594,13 +597,13 @@ inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards = environment_.storage.identity().recovers;
   const auto has_leader = [this](GroupId id) {
-    return placement_.is_placed(id) && placement_.leader(id) != NodeId{};
+    return placement_.is_on_selected_nodes(id) && placement_.leader(id) != NodeId{};
   };
   if (std::erase_if(shards, has_leader) != 0) environment_.storage.set_shards_to_recover(shards);
   for (const GroupId id : shards) {
-    const bool is_due =
-        environment_.clock.now_ms() >= started_ms_ + kRecoveryDelayMs && placement_.is_placed(id);
-    if (!is_due || !placement_.recover_shard(id)) continue;
+    const bool is_due = environment_.clock.now_ms() >= started_at_ms_ + kRecoveryDelayMs &&
+                        placement_.is_on_selected_nodes(id);
+    if (!is_due || !placement_.try_recover_as_sole_voter(id)) continue;
     logger_.warn("continues a shard alone; the lost nodes are fenced", {{"group", id}});
   }
 }
@@ -613,20 +616,20 @@ inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
   }
-  has_reached_majority_ = has_reached_majority_ || can_reach_majority(*replica_);
+  has_contacted_majority_ = has_contacted_majority_ || can_reach_majority(*replica_);
   may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
   const bool in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
     const bool in_group = group == kSystemGroup ? may_vote_ : in_data_groups;
-    const bool may_be_fenced = replica->is_placed() && !has_reached_majority_;
+    const bool may_be_fenced = replica->is_on_selected_nodes() && !has_contacted_majority_;
     replica->set_may_vote(in_group && !may_be_fenced && !placement_.is_self_removed_from(group));
   }
   if (network_ == nullptr) return;
-  const HelloState now{raft_history(),
-                       membership_.record() ? membership_.record()->membership_version : 0,
-                       !membership_.cluster_id().empty(), routing_.has_shard_map()};
-  if (now == hello_state_) return;
-  hello_state_ = now;
+  const HelloInputs now{log_and_vote_summary(),
+                        membership_.record() ? membership_.record()->membership_version : 0,
+                        !membership_.cluster_id().empty(), routing_.has_shard_map()};
+  if (now == last_hello_inputs_) return;
+  last_hello_inputs_ = now;
   network_->set_hello(own_hello());
 }
 
@@ -655,29 +658,29 @@ inline void ClusterMember::handle_rpc(const CallRequest& request,
   const bool is_automatic = request.join && request.join->is_automatic;
   const std::function<void(CallReply)> send = [this, is_automatic, from = request.from,
                                                answer = std::move(answer)](CallReply reply) {
-    if (reply.membership) reply.map = routing_.map();
-    AutoFounding* founding = join_attempt_ ? join_attempt_->auto_founding() : nullptr;
+    if (reply.membership) reply.map = routing_.shard_map();
+    FoundingDecider* founding = joiner_ ? joiner_->founding_decider() : nullptr;
     if (is_automatic)
       reply.founder = founding != nullptr ? founding->make_report_for(from)
-                                          : founder_report(environment_.storage.identity());
+                                          : make_founder_report(environment_.storage.identity());
     answer(std::move(reply));
   };
   const bool has_lost_disk =
       is_automatic && raft().is_leader() &&
       membership_.make_join_reply(request.join->hello).status == CallStatus::kDuplicateId &&
       membership_.peer_addr(request.from) == request.join->hello.addr;
-  if (has_lost_disk) return replace_member(request.from, send);
+  if (has_lost_disk) return remove_member_for_rejoin(request.from, send);
   cluster_changes_->handle_peer_request(request, send);
 }
 
 // Removes a member that has lost its disk. That node then repeats its join request and is added.
-inline void ClusterMember::replace_member(NodeId node,
-                                          const std::function<void(CallReply)>& answer) {
+inline void ClusterMember::remove_member_for_rejoin(NodeId node,
+                                                    const std::function<void(CallReply)>& answer) {
   const bool is_current = raft().is_current() && !is_reading_metadata_ &&
                           raft().last_applied() == raft().log().last_index();
   if (!is_current) return answer({CallStatus::kNotReady, "the leader is busy with another change"});
   const auto connected = [this](NodeId each) { return each == id() || is_connected(each); };
-  if (const auto why = why_cannot_replace(node, connected, placement_))
+  if (const auto why = why_cannot_replace_member(node, connected, placement_))
     return answer({CallStatus::kNotReady, *why});
   cluster_changes_->route_admin_request({AdminAction::kLeave, node}, [this, node, answer](
                                                                          const CallReply& reply) {
@@ -695,12 +698,12 @@ inline void ClusterMember::answer_hello(const Hello& hello,
   // the peer. After a restart during the join, the id is known, so reply at once. The peers can
   // then complete the join by sending the membership, even if the node at cluster.join_addr is
   // gone.
-  if (join_attempt_ && membership_.cluster_id().empty()) {
+  if (joiner_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. The reply to the join request may be
     // lost, and the node that got the request may have left since.
-    if (hello.to == id()) join_attempt_->add_address(hello.addr);
-    if (hello.to == id() && !hello.cluster_id.empty() && join_attempt_->auto_founding() != nullptr)
-      join_attempt_->auto_founding()->note_cluster_exists();
+    if (hello.to == id()) joiner_->add_member_address(hello.addr);
+    if (hello.to == id() && !hello.cluster_id.empty() && joiner_->founding_decider() != nullptr)
+      joiner_->founding_decider()->note_cluster_exists();
     deferred_handshakes_[hello.node_id] = [this, hello, answer] { answer_hello(hello, answer); };
     return;
   }
@@ -709,7 +712,7 @@ inline void ClusterMember::answer_hello(const Hello& hello,
   reply.accepted = !problem.has_value();
   reply.reason = problem.value_or("");
   reply.self = own_hello();
-  reply.removed = membership_.was_removed(hello);
+  reply.removed = membership_.is_from_removed_member(hello);
   if (problem) log_refused_peer(hello, *problem);
   if (!problem) membership_.on_peer_accepted(hello);
   refresh_peers();  // the peer may be a new member that this node does not dial yet
@@ -740,10 +743,10 @@ inline void ClusterMember::on_peer_refused(NodeId peer, const HelloReply& refusa
         {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
     cluster_changes_->on_self_removed();
   }
-  if (!refusal.removed && membership_.is_unaware_of_our_join(refusal.self)) {
+  if (!refusal.removed && membership_.peer_predates_our_join(refusal.self)) {
     return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
   }
-  if (refusal.removed || !peer_statuses_.record_refusal(peer, refusal.reason)) return;
+  if (refusal.removed || !peer_statuses_.record_refusal_reason_if_new(peer, refusal.reason)) return;
   logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal.reason}});
 }
 
@@ -777,8 +780,10 @@ inline void ClusterMember::on_metadata_read(
     const Result<std::optional<ShardMap>>& shard_map) {
   is_reading_metadata_ = false;
   if (std::exchange(must_reread_metadata_, false)) read_membership_and_shard_map();
-  if (!membership) return environment_.fail(membership.error().text, kDataUnsafeMessage);
-  if (!shard_map) return environment_.fail(shard_map.error().text, kDataUnsafeMessage);
+  if (!membership)
+    return environment_.stop_on_fatal_error(membership.error().text, kDataUnsafeMessage);
+  if (!shard_map)
+    return environment_.stop_on_fatal_error(shard_map.error().text, kDataUnsafeMessage);
   if (*shard_map && *shard_map != placement_.shard_map()) {
     for (const GroupInfo& shard : (*shard_map)->shards) {
       const GroupInfo* before = routing_.find_group(shard.id);
@@ -791,23 +796,24 @@ inline void ClusterMember::on_metadata_read(
       }
     }
     if (Result<void> opened = adopt_shard_map(**shard_map); !opened)
-      return environment_.fail(opened.error().text, kDataUnsafeMessage);
-    placement_.set_shard_map(routing_.map());
+      return environment_.stop_on_fatal_error(opened.error().text, kDataUnsafeMessage);
+    placement_.set_shard_map(routing_.shard_map());
   }
   if (!*membership) return;
   const ClusterMembership& record = **membership;
   if (!membership_.cluster_id().empty() && membership_.cluster_id() != record.cluster_id) {
-    return environment_.fail("the system group belongs to cluster " + record.cluster_id +
-                                 ", but the data directory belongs to " + membership_.cluster_id() +
-                                 ": check cluster.initial_members and node.data_dir",
-                             kDataUnsafeMessage);
+    return environment_.stop_on_fatal_error(
+        "the system group belongs to cluster " + record.cluster_id +
+            ", but the data directory belongs to " + membership_.cluster_id() +
+            ": check cluster.initial_members and node.data_dir",
+        kDataUnsafeMessage);
   }
   Storage& storage = environment_.storage;
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(record.cluster_id);
   membership_.set_record(record);
   refresh_hello_and_voting();  // update the handshake before dialing the new peers
   storage.set_ends_on_damage(membership_.desired_configuration().voters.size() > 1);
-  if (join_attempt_ && membership_.is_self_listed()) end_joining();
+  if (joiner_ && membership_.is_self_recorded_as_member()) end_joining();
   refresh_peers();
   disconnect_refused_peers();
 }

@@ -32,7 +32,7 @@
 //
 // If the link between two nodes stays broken, new requests that need it fail for about 5 s. The two
 // nodes then transfer their shards to nodes that reach all others
-// (Placement::is_partly_partitioned).
+// (Placement::is_self_partially_partitioned).
 //
 // FLUSHALL and changes to Lua functions lock whole shards. Their decision shard is group 1. Their
 // reply waits for kFinish, because some requests, such as FCALL without keys, ignore locks.
@@ -69,9 +69,10 @@ class TransactionCoordinator {
   static constexpr std::uint64_t kTransactionTimeoutMs = 2'000;
 
   // A local shard replica that has unfinished multi-shard transactions.
-  struct LocalShard {
+  struct ShardWithOpenTransactions {
     GroupId id;
-    std::shared_ptr<const ShardAccessState> guard;  // the shard's open transactions and their locks
+    std::shared_ptr<const ShardAccessState>
+        access_state;  // the shard's open transactions and their locks
     bool is_leader = false;
     bool is_caught_up = false;  // the replica knows a leader and is not far behind it
   };
@@ -82,12 +83,12 @@ class TransactionCoordinator {
 
   // Makes one attempt to commit a multi-shard operation, and reports the result to `waiter` as
   // Replica::propose() does. `waited_ms` is how long the request has already waited.
-  void commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
+  void try_commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kMaxWaitWithoutPriorityMs = 100;
-    if (operation.routing_epoch != store_.routing().routing_epoch())
+    if (operation.routing_epoch != store_.routing_table().routing_epoch())
       return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
-    const auto attempt =
-        std::make_shared<Attempt>(next_transaction_id(), operation, store_.routing(), waiter);
+    const auto attempt = std::make_shared<CommitAttempt>(next_transaction_id(), operation,
+                                                         store_.routing_table(), waiter);
     const auto& parts = attempt->split_operation.parts_by_shard();
     if (attempt->split_operation.is_broadcast()) {
       attempt->decision_shard = kFirstDataGroup;
@@ -98,13 +99,13 @@ class TransactionCoordinator {
     // shards locks them in order, so it can't deadlock. It gets a priority only after a long wait.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->lock_priority = waited_ms + 1;
-    prepare(attempt);
+    prepare_participants(attempt);
   }
 
   // Identifies the last two-phase commit entry, other than a prepare, that this node has proposed
   // to `shard`.
-  [[nodiscard]] WriteTicket last_proposal(GroupId shard) const {
-    return last_proposals_.at(shard.value);
+  [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId shard) const {
+    return last_commit_step_tickets_.at(shard.value);
   }
 
   // Blocks writes to all shards until release_locks(), or for about kTransactionTimeoutMs. Once
@@ -112,9 +113,10 @@ class TransactionCoordinator {
   void block_all_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
-                            .routing_epoch = store_.routing().routing_epoch()};
-    const auto attempt = std::make_shared<Attempt>(id, nothing, store_.routing(), waiter);
-    for (const GroupId shard : store_.routing().shards())
+                            .routing_epoch = store_.routing_table().routing_epoch()};
+    const auto attempt =
+        std::make_shared<CommitAttempt>(id, nothing, store_.routing_table(), waiter);
+    for (const GroupId shard : store_.routing_table().shards())
       attempt->split_operation.parts_by_shard()[shard];
     // Pass the maximum `waited_ms`, for the top lock priority.
     lock_whole_shards(attempt, UINT32_MAX);
@@ -126,11 +128,11 @@ class TransactionCoordinator {
   }
   // Returns a new transaction id. Its timestamp follows the wall clock, and always rises.
   [[nodiscard]] TransactionId next_transaction_id() {
-    return {last_id_timestamp_ = std::max(last_id_timestamp_ + 1, clock_.wall_ms() << 10),
+    return {last_id_timestamp_ = std::max(last_id_timestamp_ + 1, clock_.wall_clock_ms() << 10),
             coordinator_id_};
   }
 
-  void tick(const std::vector<LocalShard>& shards) {
+  void tick(const std::vector<ShardWithOpenTransactions>& shards) {
     for (auto& [home, ids] : std::exchange(finished_transactions_, {}))
       propose_with_retries(home, {.kind = Kind::kForget, .forgotten = std::move(ids)});
     resolve_stalled_transactions(shards);
@@ -142,12 +144,12 @@ class TransactionCoordinator {
  private:
   using Kind = CommitStep::Kind;
   // The phase of a two-phase commit. In kDeciding, the commit decision has been proposed.
-  enum class State : std::uint8_t { kPreparing, kDeciding, kEnded };
+  enum class CommitPhase : std::uint8_t { kPreparing, kDeciding, kEnded };
 
   // One attempt to commit a multi-shard operation.
-  struct Attempt {
-    Attempt(TransactionId its_id, const Operation& original, const RoutingTable& routing,
-            Waiter& its_waiter)
+  struct CommitAttempt {
+    CommitAttempt(TransactionId its_id, const Operation& original, const RoutingTable& routing,
+                  Waiter& its_waiter)
         : id(its_id),
           encoded_operation(codec::encode(original)),
           operation(*codec::decode_operation(encoded_operation)),
@@ -156,13 +158,13 @@ class TransactionCoordinator {
       operation.arguments.clear();
     }
 
-    [[nodiscard]] bool is_prepared() {
+    [[nodiscard]] bool are_participants_prepared() {
       return locked_shards.size() == split_operation.parts_by_shard().size() -
                                          split_operation.parts_by_shard().count(decision_shard);
     }
     // Marks the attempt as ended, and returns its waiter. The caller must notify the waiter.
-    [[nodiscard]] Waiter& end() {
-      raft::require(std::exchange(state, State::kEnded) != State::kEnded,
+    [[nodiscard]] Waiter& end_and_get_waiter() {
+      raft::require(std::exchange(phase, CommitPhase::kEnded) != CommitPhase::kEnded,
                     "a transaction has ended twice");
       return waiter;
     }
@@ -172,13 +174,13 @@ class TransactionCoordinator {
     Operation operation;  // the original operation, without its arguments
     SplitTransaction split_operation;
     Waiter& waiter;
-    State state = State::kPreparing;
+    CommitPhase phase = CommitPhase::kPreparing;
     GroupId decision_shard;              // 0 if the attempt only takes locks
     std::uint64_t lock_priority = 0;     // see node/lock_queue.hpp
     std::vector<GroupId> locked_shards;  // participants that may hold locks for this attempt
     std::size_t reply_bytes = 0;
   };
-  using AttemptPtr = std::shared_ptr<Attempt>;
+  using AttemptPtr = std::shared_ptr<CommitAttempt>;
 
   // ---- kPreparing
 
@@ -190,9 +192,9 @@ class TransactionCoordinator {
     const auto unanswered =
         std::make_shared<std::size_t>(attempt->split_operation.parts_by_shard().size());
     for (const auto& [shard, part] : attempt->split_operation.parts_by_shard()) {
-      Waiter& waiter = waiters_.add(
+      Waiter& waiter = proposal_waiters_.create_waiter(
           [=, this](const Outcome&) {
-            if (--*unanswered == 0) prepare(attempt);
+            if (--*unanswered == 0) prepare_participants(attempt);
           },
           [=, this](Refusal refusal) { abort(*attempt, refusal); });
       (void)store_.propose(shard, {OperationType::kAdvanceClock, 0, {}}, waiter);
@@ -201,11 +203,11 @@ class TransactionCoordinator {
 
   // Starts the first phase of the two-phase commit. Proposes a prepare entry to every participating
   // shard except the decision shard.
-  void prepare(const AttemptPtr& attempt) {
-    if (attempt->is_prepared()) return propose_commit(attempt);
+  void prepare_participants(const AttemptPtr& attempt) {
+    if (attempt->are_participants_prepared()) return propose_commit(attempt);
     for (const auto& part : attempt->split_operation.parts_by_shard()) {
       const GroupId shard = part.first;
-      if (shard == attempt->decision_shard || attempt->state != State::kPreparing) continue;
+      if (shard == attempt->decision_shard || attempt->phase != CommitPhase::kPreparing) continue;
       const auto done = [=, this](const Outcome& outcome) { on_prepared(attempt, shard, outcome); };
       const auto failed = [=, this](Refusal refusal) {
         attempt->locked_shards.push_back(shard);
@@ -213,61 +215,63 @@ class TransactionCoordinator {
       };
       propose_shard_commands(*attempt, shard,
                              {.kind = Kind::kPrepare, .home = attempt->decision_shard},
-                             waiters_.add(done, failed));
+                             proposal_waiters_.create_waiter(done, failed));
     }
   }
 
   void on_prepared(const AttemptPtr& attempt, GroupId shard, const Outcome& outcome) {
-    raft::require(attempt->state != State::kDeciding,
+    raft::require(attempt->phase != CommitPhase::kDeciding,
                   "a participant has prepared after kCommit was sent");
     if (outcome.kind == Outcome::Kind::kReply) attempt->locked_shards.push_back(shard);
-    if (attempt->state == State::kEnded || !store_shard_replies(*attempt, shard, outcome))
+    if (attempt->phase == CommitPhase::kEnded ||
+        !try_record_shard_replies(*attempt, shard, outcome))
       return abort(*attempt, outcome_after_abort(*attempt, outcome));
-    if (attempt->split_operation.aborts_all_shards(outcome.reply)) return abort(*attempt, outcome);
+    if (attempt->split_operation.should_abort_all_shards(outcome.reply))
+      return abort(*attempt, outcome);
     attempt->reply_bytes += outcome.reply.size();
     if (attempt->reply_bytes > attempt->operation.max_transaction_size_bytes)
       return abort(*attempt, Outcome{Outcome::Kind::kTooLarge});
-    if (attempt->is_prepared()) propose_commit(attempt);
+    if (attempt->are_participants_prepared()) propose_commit(attempt);
   }
 
   // ---- kDeciding
 
   // Proposes the commit to the decision shard.
   void propose_commit(const AttemptPtr& attempt) {
-    raft::require(attempt->state == State::kPreparing && attempt->is_prepared(),
+    raft::require(attempt->phase == CommitPhase::kPreparing && attempt->are_participants_prepared(),
                   "kCommit needs all participants");
-    if (attempt->decision_shard == GroupId{}) return attempt->end().on_done({});
-    attempt->state = State::kDeciding;
+    if (attempt->decision_shard == GroupId{}) return attempt->end_and_get_waiter().on_done({});
+    attempt->phase = CommitPhase::kDeciding;
     const auto failed = [=, this](Refusal refusal) {
       if (!may_have_run(refusal)) return abort(*attempt, refusal);
       resolve_in_doubt(attempt->id, attempt->decision_shard, attempt->locked_shards);
-      attempt->end().on_failed(refusal);
+      attempt->end_and_get_waiter().on_failed(refusal);
     };
     const auto done = [=, this](const Outcome& outcome) {
       if (outcome.kind != Outcome::Kind::kReply)
         return abort(*attempt, outcome_after_abort(*attempt, outcome));
-      if (!store_shard_replies(*attempt, attempt->decision_shard, outcome))
-        return failed(Refusal::kUnknown);
-      if (attempt->split_operation.aborts_all_shards(outcome.reply))
+      if (!try_record_shard_replies(*attempt, attempt->decision_shard, outcome))
+        return failed(Refusal::kOutcomeUnknown);
+      if (attempt->split_operation.should_abort_all_shards(outcome.reply))
         return abort(*attempt, outcome);
       on_committed(attempt);
     };
-    record_proposal(
+    record_commit_step_ticket(
         attempt->decision_shard,
         propose_shard_commands(*attempt, attempt->decision_shard,
                                {.kind = Kind::kCommit, .others = attempt->locked_shards},
-                               waiters_.add(done, failed)));
+                               proposal_waiters_.create_waiter(done, failed)));
   }
 
   // Tells all participants that the transaction has committed, and replies to the client. A
   // participant that only reads is just unlocked, because its commands need not run again.
   void on_committed(const AttemptPtr& attempt) {
     const auto writes = [&](GroupId shard) {
-      return attempt->split_operation.parts_by_shard().at(shard).writes;
+      return attempt->split_operation.parts_by_shard().at(shard).has_writes;
     };
     const auto reply = [attempt](bool is_visible) {
-      if (!is_visible) return attempt->end().on_failed(Refusal::kUnknown);
-      attempt->end().on_done(attempt->split_operation.merged_outcome());
+      if (!is_visible) return attempt->end_and_get_waiter().on_failed(Refusal::kOutcomeUnknown);
+      attempt->end_and_get_waiter().on_done(attempt->split_operation.merged_outcome());
     };
     if (attempt->split_operation.is_broadcast())
       return finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards,
@@ -279,13 +283,13 @@ class TransactionCoordinator {
   // ---- Both states
 
   // Proposes a prepare or commit entry to `shard`, with that shard's share of the commands.
-  WriteTicket propose_shard_commands(Attempt& attempt, GroupId shard, CommitStep step,
+  WriteTicket propose_shard_commands(CommitAttempt& attempt, GroupId shard, CommitStep step,
                                      Waiter& waiter) {
     const SplitTransaction::ShardPart& part = attempt.split_operation.parts_by_shard().at(shard);
     step.id = attempt.id;
     step.rank = attempt.lock_priority;
     step.is_broadcast = attempt.split_operation.is_broadcast();
-    step.needs_absent_keys = attempt.split_operation.needs_absent_keys();
+    step.needs_absent_keys = attempt.split_operation.is_msetnx();
     std::vector<CommandInDatabase> commands;
     commands.reserve(part.commands.size());
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});
@@ -307,8 +311,8 @@ class TransactionCoordinator {
 
   // Stores a shard's replies in its part of the transaction. Returns false if `outcome` has no
   // valid replies.
-  [[nodiscard]] static bool store_shard_replies(Attempt& attempt, GroupId shard,
-                                                const Outcome& outcome) {
+  [[nodiscard]] static bool try_record_shard_replies(CommitAttempt& attempt, GroupId shard,
+                                                     const Outcome& outcome) {
     SplitTransaction::ShardPart& part = attempt.split_operation.parts_by_shard().at(shard);
     if (outcome.kind != Outcome::Kind::kReply ||
         !kv::is_valid_outcome(outcome, true, part.commands.size()))
@@ -319,30 +323,31 @@ class TransactionCoordinator {
 
   // Returns the outcome of an aborted multi-shard operation. `part_outcome` comes from a shard that
   // did not execute its commands.
-  [[nodiscard]] Outcome outcome_after_abort(const Attempt& attempt, const Outcome& part_outcome) {
+  [[nodiscard]] Outcome outcome_after_abort(const CommitAttempt& attempt,
+                                            const Outcome& part_outcome) {
     if (part_outcome.kind == Outcome::Kind::kNone)
-      return attempt.split_operation.aborted_outcome(part_outcome);
+      return attempt.split_operation.make_abort_outcome(part_outcome);
     if (part_outcome.kind == Outcome::Kind::kTooLarge) return part_outcome;
-    last_id_timestamp_ =
-        std::max(last_id_timestamp_,
-                 static_cast<std::uint64_t>(part_outcome.detail_as<Outcome::AbortedUntilStamp>()));
+    last_id_timestamp_ = std::max(
+        last_id_timestamp_,
+        static_cast<std::uint64_t>(part_outcome.detail_as<Outcome::AbortCutoffTimestamp>()));
     return {Outcome::Kind::kRetry, 0, attempt.encoded_operation};
   }
 
   // Aborts the attempt: unlocks the participants, and passes `outcome` to the waiter unless the
   // attempt has already ended. Runs again for each participant that replies after the abort.
-  void abort(Attempt& attempt, const Outcome& outcome) {
+  void abort(CommitAttempt& attempt, const Outcome& outcome) {
     release_locks(attempt.id, std::exchange(attempt.locked_shards, {}));
-    if (attempt.state != State::kEnded) attempt.end().on_done(outcome);
+    if (attempt.phase != CommitPhase::kEnded) attempt.end_and_get_waiter().on_done(outcome);
   }
   // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. A refusal
   // that means "outcome unknown" becomes kNotLeader, because an aborted attempt changes no key.
-  void abort(Attempt& attempt, Refusal refusal) {
-    raft::require(attempt.state != State::kDeciding || !may_have_run(refusal),
+  void abort(CommitAttempt& attempt, Refusal refusal) {
+    raft::require(attempt.phase != CommitPhase::kDeciding || !may_have_run(refusal),
                   "a transaction is aborted that may be committed");
     release_locks(attempt.id, std::exchange(attempt.locked_shards, {}));
-    if (attempt.state != State::kEnded)
-      attempt.end().on_failed(may_have_run(refusal) ? Refusal::kNotLeader : refusal);
+    if (attempt.phase != CommitPhase::kEnded)
+      attempt.end_and_get_waiter().on_failed(may_have_run(refusal) ? Refusal::kNotLeader : refusal);
   }
 
   // ---- After the decision. Any node may take these steps, and repeat them.
@@ -354,11 +359,12 @@ class TransactionCoordinator {
       const std::function<bool(GroupId)>& writes,
       const std::function<void(bool)>& then = [](bool) {}) {
     // Counts the outstanding replies of the participants, and records whether all succeeded.
-    struct FinishProgress {
+    struct ParticipantReplyTally {
       std::size_t pending_replies;
       bool ok = true;
     };
-    const auto count = std::make_shared<FinishProgress>(FinishProgress{participants.size() + 1});
+    const auto count =
+        std::make_shared<ParticipantReplyTally>(ParticipantReplyTally{participants.size() + 1});
     const auto ended = [=, this](bool ok) {
       count->ok = count->ok && ok;
       if (--count->pending_replies != 0) return;
@@ -391,35 +397,35 @@ class TransactionCoordinator {
       const CallbackWaiters::Callback& done = [](const Outcome*) {},
       std::uint64_t deadline_ms = 0) {
     if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
-    if (store_.routing().find_group(shard) == nullptr)
+    if (store_.routing_table().find_group(shard) == nullptr)
       return done(nullptr);  // the shard map is stale
     // Report success if the cluster has permanently abandoned the shard, because such a shard has
     // no locks and no commit decisions; see MoveSender::can_source_release_keys().
-    if (const Outcome nothing; store_.routing().find_group(shard)->is_abandoned)
+    if (const Outcome nothing; store_.routing_table().find_group(shard)->is_abandoned)
       return done(&nothing);
-    Waiter& waiter = waiters_.add([done](const Outcome& outcome) { done(&outcome); },
-                                  [=, this](Refusal) {
-                                    if (clock_.now_ms() >= deadline_ms) return done(nullptr);
-                                    store_.run_on_shard_change(shard, [=, this] {
-                                      propose_with_retries(shard, step, done, deadline_ms);
-                                    });
-                                  });
+    Waiter& waiter = proposal_waiters_.create_waiter(
+        [done](const Outcome& outcome) { done(&outcome); },
+        [=, this](Refusal) {
+          if (clock_.now_ms() >= deadline_ms) return done(nullptr);
+          store_.run_on_shard_change_or_tick(
+              shard, [=, this] { propose_with_retries(shard, step, done, deadline_ms); });
+        });
     const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
-    record_proposal(shard,
-                    store_.propose(shard, {OperationType::kCommitStep, 0, {encoded_step}}, waiter));
+    record_commit_step_ticket(
+        shard, store_.propose(shard, {OperationType::kCommitStep, 0, {encoded_step}}, waiter));
   }
 
   // Remembers `mark` as the latest write proposed to `shard`, unless the write was refused.
-  void record_proposal(GroupId shard, WriteTicket mark) {
-    if (!mark.was_refused()) last_proposals_.at(shard.value) = mark;
+  void record_commit_step_ticket(GroupId shard, WriteTicket mark) {
+    if (!mark.was_refused()) last_commit_step_tickets_.at(shard.value) = mark;
   }
 
   // Finishes the two-phase commits that have stayed prepared or committed in a local shard for
   // kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
-  void resolve_stalled_transactions(const std::vector<LocalShard>& shards) {
+  void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
     const auto before = std::exchange(transaction_seen_at_ms_, {});
-    for (const LocalShard& shard : shards) {
+    for (const ShardWithOpenTransactions& shard : shards) {
       const auto is_due = [&](TransactionId id) {
         const auto known = before.find({shard.id, id});
         const std::uint64_t since_ms = known == before.end() ? now_ms : known->second;
@@ -429,10 +435,10 @@ class TransactionCoordinator {
         transaction_seen_at_ms_[{shard.id, id}] = due ? now_ms : since_ms;
         return due;
       };
-      for (const auto& each : shard.guard->prepared) {
+      for (const auto& each : shard.access_state->prepared) {
         if (is_due(each->step.id)) resolve_in_doubt(each->step.id, each->step.home, {shard.id});
       }
-      for (const auto& each : shard.guard->committed) {
+      for (const auto& each : shard.access_state->committed) {
         if (is_due(each->step.id))
           finish_participants(each->step.id, shard.id, each->step.others,
                               [](GroupId) { return true; });
@@ -445,9 +451,9 @@ class TransactionCoordinator {
   const std::uint64_t coordinator_id_;
   std::uint64_t last_id_timestamp_ = 0;
   // Holds the callbacks that wait for the outcomes of this coordinator's proposals.
-  CallbackWaiters waiters_;
+  CallbackWaiters proposal_waiters_;
   // The last two-phase commit entry that this coordinator has proposed to each shard.
-  std::array<WriteTicket, kMaxGroups> last_proposals_{};
+  std::array<WriteTicket, kMaxGroups> last_commit_step_tickets_{};
   // Finished transactions, by decision shard. The next tick() tells each shard to delete their
   // commit decisions.
   std::map<GroupId, std::vector<TransactionId>> finished_transactions_;

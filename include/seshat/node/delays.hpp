@@ -29,7 +29,7 @@ namespace seshat {
 //
 // When a node finds a leader again, it notes the commit index. The lag is unknown until the node
 // has applied that index.
-class ApplyLag {
+class ApplyLagTracker {
  public:
   static constexpr std::uint64_t kUnknownLagMs = std::numeric_limits<std::uint64_t>::max();
 
@@ -45,7 +45,7 @@ class ApplyLag {
     if (samples_.empty()) catch_up_index_ = commit_index;
     has_caught_up_ = has_caught_up_ || applied >= catch_up_index_;
     samples_.push_back({now_ms, commit_index});
-    while (now_ms - samples_.front().at_ms > kHistoryMs) samples_.pop_front();
+    while (now_ms - samples_.front().at_ms > kSampleRetentionMs) samples_.pop_front();
   }
   // Returns how far applying lags behind committing. Returns kUnknownLagMs if this node knows no
   // leader, or has not caught up since it found a leader.
@@ -60,7 +60,7 @@ class ApplyLag {
  private:
   static constexpr std::uint64_t kSampleIntervalMs = 100;
   // How long samples are kept.
-  static constexpr std::uint64_t kHistoryMs = 2000;
+  static constexpr std::uint64_t kSampleRetentionMs = 2000;
 
   struct CommitSample {
     std::uint64_t at_ms;
@@ -180,26 +180,26 @@ class BatchingPolicy {
   // client costs more than replicating each write separately.
   static constexpr std::uint64_t kMinConcurrentWrites = 4;
 
-  // Enables or disables batching, from the next call of should_wait() on.
+  // Enables or disables batching, from the next call of should_wait_for_more_writes() on.
   void set_enabled(bool is_enabled) { is_enabled_ = is_enabled; }
   [[nodiscard]] bool is_enabled() const { return is_enabled_; }
 
   // Returns true if new log entries should be held back to form a larger batch. Call this function
   // in each iteration of the event loop before sending entries, and no later than deadline().
-  [[nodiscard]] bool should_wait(const LogIndexes& log, Clock::time_point now) {
-    update_round_time(log.committed, now);
+  [[nodiscard]] bool should_wait_for_more_writes(const LogIndexes& log, Clock::time_point now) {
+    update_average_round_time(log.committed, now);
     const std::uint64_t waiting = log.last - log.last_dispatched;
     if (waiting == 0) {
       deadline_.reset();
       return false;
     }
-    expected_writes_ = std::max(expected_writes_, log.last - log.committed);
-    const bool all_arrived = expected_writes_ < kMinConcurrentWrites ||
-                             waiting >= expected_writes_ - expected_writes_ / 16;
+    expected_batch_size_ = std::max(expected_batch_size_, log.last - log.committed);
+    const bool all_arrived = expected_batch_size_ < kMinConcurrentWrites ||
+                             waiting >= expected_batch_size_ - expected_batch_size_ / 16;
     const bool begins = !deadline_;
     if (begins) deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
     if (is_enabled_ && !all_arrived && now < *deadline_) {
-      if (begins) ++delayed_rounds_;
+      if (begins) ++delayed_round_count_;
       return true;
     }
     begin_replication_round(log, now);
@@ -210,13 +210,13 @@ class BatchingPolicy {
   // Forgets the current batch and all estimates. Call it when leadership changes.
   void reset() {
     deadline_.reset();
-    timed_round_.reset();
-    expected_writes_ = 0;
+    round_being_timed_.reset();
+    expected_batch_size_ = 0;
     average_round_time_ = {};  // so that the first write of a later term does not wait
   }
 
   // Returns how many rounds of replication were delayed to wait for more writes.
-  [[nodiscard]] std::uint64_t delayed_rounds() const { return delayed_rounds_; }
+  [[nodiscard]] std::uint64_t delayed_round_count() const { return delayed_round_count_; }
 
  private:
   // A replication round that is being timed, from sending its entries until all are committed.
@@ -226,28 +226,28 @@ class BatchingPolicy {
   };
 
   // Updates the average replication time, if the batch that is being timed has now committed.
-  void update_round_time(std::uint64_t committed, Clock::time_point now) {
-    if (!timed_round_ || committed < timed_round_->last_index) return;
-    average_round_time_ += (now - timed_round_->started_at - average_round_time_) / 8;
-    timed_round_.reset();
+  void update_average_round_time(std::uint64_t committed, Clock::time_point now) {
+    if (!round_being_timed_ || committed < round_being_timed_->last_index) return;
+    average_round_time_ += (now - round_being_timed_->started_at - average_round_time_) / 8;
+    round_being_timed_.reset();
   }
-  // Ends the wait for a batch, and starts timing its replication. Also lowers `expected_writes_`
+  // Ends the wait for a batch, and starts timing its replication. Also lowers `expected_batch_size_`
   // gradually towards the number of uncommitted writes. Otherwise later batches would keep waiting
   // for clients that have disconnected.
   void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
-    expected_writes_ -= (expected_writes_ - unanswered + 7) / 8;
+    expected_batch_size_ -= (expected_batch_size_ - unanswered + 7) / 8;
     deadline_.reset();
-    if (!timed_round_) timed_round_ = {log.last, now};
+    if (!round_being_timed_) round_being_timed_ = {log.last, now};
   }
 
   bool is_enabled_ = false;
   std::optional<Clock::time_point> deadline_;  // when the held-back writes must be sent, if any
-  std::uint64_t expected_writes_ = 0;          // recent peak number of uncommitted writes
+  std::uint64_t expected_batch_size_ = 0;      // recent peak number of uncommitted writes
   Clock::duration average_round_time_{};       // moving average of the time to replicate a batch
   // The batch whose replication time is being measured, if any.
-  std::optional<ReplicationRound> timed_round_;
-  std::uint64_t delayed_rounds_ = 0;
+  std::optional<ReplicationRound> round_being_timed_;
+  std::uint64_t delayed_round_count_ = 0;
 };
 
 }  // namespace seshat

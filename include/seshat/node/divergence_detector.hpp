@@ -36,13 +36,13 @@ struct ReportedDigests {
 };
 
 // A mismatch between the data of this replica and that of other voters.
-struct StateDifference {
-  StateDigest own;                         // this replica's digest of the compared log entries
+struct DigestMismatch {
+  StateDigest own_digest;                  // this replica's digest of the compared log entries
   std::vector<NodeId> disagreeing_voters;  // voters whose digest differs from `own`
   // Whether a majority of the voters agrees on a digest that differs from this replica's.
   bool is_outvoted = false;
 
-  friend bool operator==(const StateDifference&, const StateDifference&) = default;
+  friend bool operator==(const DigestMismatch&, const DigestMismatch&) = default;
 };
 
 // The result of comparing this replica's hashes of applied writes with those of the other voters.
@@ -52,7 +52,7 @@ struct DigestComparison {
   Index confirmed_index;
   // The first range of entries for which a majority has written different data than this replica.
   // If no such range exists, this is the last range for which any voter has written different data.
-  std::optional<StateDifference> difference;
+  std::optional<DigestMismatch> mismatch;
 };
 
 // Compares this replica's digests with those of the other voters. `is_voter` says whether this
@@ -65,7 +65,7 @@ struct DigestComparison {
   for (const StateDigest& digest : own) {
     std::map<std::uint64_t, std::size_t> votes;  // number of voters for each hash
     if (is_voter) ++votes[digest.hash];
-    StateDifference difference{digest, {}, false};
+    DigestMismatch difference{digest, {}, false};
     for (const ReportedDigests& other : others) {
       const auto same_entries = std::ranges::find_if(other.digests, [&](const StateDigest& theirs) {
         return theirs.first == digest.first && theirs.last == digest.last;
@@ -77,7 +77,7 @@ struct DigestComparison {
       difference.is_outvoted = difference.is_outvoted || (differs && has_majority);
     }
     if (votes[digest.hash] >= majority) comparison.confirmed_index = digest.last;
-    if (!difference.disagreeing_voters.empty()) comparison.difference = difference;
+    if (!difference.disagreeing_voters.empty()) comparison.mismatch = difference;
     if (difference.is_outvoted) break;
   }
   return comparison;
@@ -99,15 +99,15 @@ class DivergenceDetector {
       const raft::Configuration& members = replicas.at(status.group)->raft().configuration();
       if (members.is_joint()) continue;
       const DigestComparison comparison = compare_digests(
-          status.digests, recent_digests(status.group, members.voters, cluster, now_ms),
+          status.digests, fresh_peer_digests(status.group, members.voters, cluster, now_ms),
           members.voters.size(), members.is_voter(cluster.id()));
-      GroupProgress& group = progress_by_group_[status.group];
+      ComparisonProgress& group = progress_by_group_[status.group];
       group.confirmed_index = std::max(group.confirmed_index, comparison.confirmed_index);
-      if (!comparison.difference) continue;
-      record_difference(status.group, *comparison.difference, now_ms);
-      if (!comparison.difference->is_outvoted) continue;
+      if (!comparison.mismatch) continue;
+      record_mismatch(status.group, *comparison.mismatch, now_ms);
+      if (!comparison.mismatch->is_outvoted) continue;
       return "group " + std::to_string(status.group.value) + ": with the log entries " +
-             entry_range_text(comparison.difference->own) +
+             entry_range_text(comparison.mismatch->own_digest) +
              ", this node has written other data than a majority of the nodes, so its data is "
              "wrong";
     }
@@ -121,26 +121,27 @@ class DivergenceDetector {
     return found == progress_by_group_.end() ? Index{} : found->second.confirmed_index;
   }
   // Returns how many comparisons have found a difference.
-  [[nodiscard]] std::uint64_t difference_count() const { return difference_count_; }
+  [[nodiscard]] std::uint64_t mismatch_count() const { return mismatch_count_; }
 
  private:
   static constexpr std::uint64_t kWarningIntervalMs = 60'000;
 
   // How far one Raft group's state digests have been compared with those of other voters.
-  struct GroupProgress {
+  struct ComparisonProgress {
     Index confirmed_index;
-    Index last_counted_index;  // the end of the last range of entries counted in difference_count_
+    Index last_counted_index;  // the end of the last range of entries counted in mismatch_count_
   };
 
   // Returns the recent digests of the other connected voters. Old reports are left out, because a
   // node that has stopped must not outvote another one.
-  [[nodiscard]] static std::vector<ReportedDigests> recent_digests(
+  [[nodiscard]] static std::vector<ReportedDigests> fresh_peer_digests(
       GroupId group, const std::vector<NodeId>& voters, const ClusterMember& cluster,
       std::uint64_t now_ms) {
     std::vector<ReportedDigests> recent_digests;
     for (const NodeId voter : voters) {
       if (voter == cluster.id() || !cluster.is_connected(voter)) continue;
-      const std::optional<NodeStatus> status = cluster.peer_statuses().fresh_status(voter, now_ms);
+      const std::optional<NodeStatus> status =
+          cluster.peer_statuses().recent_status_of(voter, now_ms);
       if (!status) continue;
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
       if (found != status->groups.end()) recent_digests.push_back({voter, found->digests});
@@ -149,32 +150,32 @@ class DivergenceDetector {
   }
   // Counts a mismatch between the data of replicas. Logs a rate-limited warning, unless a majority
   // disagrees with this node.
-  void record_difference(GroupId group, const StateDifference& difference, std::uint64_t now_ms) {
-    if (difference.own.last <= progress_by_group_[group].last_counted_index) return;
-    progress_by_group_[group].last_counted_index = difference.own.last;
-    ++difference_count_;
-    if (difference.is_outvoted || now_ms < next_warning_ms_) return;
-    next_warning_ms_ = now_ms + kWarningIntervalMs;
+  void record_mismatch(GroupId group, const DigestMismatch& difference, std::uint64_t now_ms) {
+    if (difference.own_digest.last <= progress_by_group_[group].last_counted_index) return;
+    progress_by_group_[group].last_counted_index = difference.own_digest.last;
+    ++mismatch_count_;
+    if (difference.is_outvoted || now_ms < next_warning_at_ms_) return;
+    next_warning_at_ms_ = now_ms + kWarningIntervalMs;
     std::string nodes;
     for (const NodeId node : difference.disagreeing_voters) {
       nodes += (nodes.empty() ? "" : ",") + std::to_string(node.value);
     }
-    const bool is_right = progress_by_group_[group].confirmed_index >= difference.own.last;
+    const bool is_right = progress_by_group_[group].confirmed_index >= difference.own_digest.last;
     logger_.warn(
         is_right ? "the data of another node is wrong: a majority has written something else"
                  : "nodes have different data, and no majority says which is right: find "
                    "out which node is wrong, and rebuild it from the others",
-        {{"group", group}, {"entries", entry_range_text(difference.own)}, {"nodes", nodes}});
+        {{"group", group}, {"entries", entry_range_text(difference.own_digest)}, {"nodes", nodes}});
   }
   [[nodiscard]] static std::string entry_range_text(const StateDigest& digest) {
     return std::to_string(digest.first.value) + " to " + std::to_string(digest.last.value);
   }
 
   Logger logger_;
-  std::map<GroupId, GroupProgress> progress_by_group_;
-  std::uint64_t difference_count_ = 0;
+  std::map<GroupId, ComparisonProgress> progress_by_group_;
+  std::uint64_t mismatch_count_ = 0;
   // The earliest time at which another warning about differing replicas may be logged.
-  std::uint64_t next_warning_ms_ = 0;
+  std::uint64_t next_warning_at_ms_ = 0;
 };
 
 }  // namespace seshat

@@ -31,13 +31,14 @@ class PendingElections {
 
   // Determines for which groups requests should wait for an election, and returns whether there are
   // any. `may_wait` is false if the node is stopping.
-  [[nodiscard]] bool update(const Groups& groups, bool may_wait) {
+  [[nodiscard]] bool update(const LocalGroups& groups, bool may_wait) {
     // Check each leader's connection only once: this runs in every iteration of the event loop.
     connected_leaders_.assign(1, cluster_.id());
     std::uint64_t awaited = 0;
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
-      const std::optional<Leadership> remote = cluster_.placement().remote_leader(shard->id());
+      const std::optional<Leadership> remote =
+          cluster_.placement().leader_if_no_local_replica(shard->id());
       const bool may_forward =
           !cluster_.routing().is_unsharded_cluster() ||
           config_.client.on_follower != Config::FollowerRequestPolicy::kRedirect;
@@ -60,13 +61,11 @@ class PendingElections {
   }
   // Returns whether, since the last call, requests have stopped waiting for one group's election
   // while other groups still lacked a leader.
-  [[nodiscard]] bool take_leader_wait_ended() {
-    return std::exchange(has_leader_wait_ended_, false);
-  }
+  [[nodiscard]] bool take_wait_ended_flag() { return std::exchange(has_leader_wait_ended_, false); }
 
  private:
   // How long requests wait for a leader, in multiples of the longest election timeout.
-  static constexpr std::uint64_t kMaxWaitElectionTimeouts = 5;
+  static constexpr std::uint64_t kElectionTimeoutsToWait = 5;
 
   [[nodiscard]] static std::uint64_t group_mask_bit(GroupId group) {
     return std::uint64_t{1} << group.value;
@@ -90,7 +89,7 @@ class PendingElections {
                                   ? !remote->lacks_quorum
                                   : !replica.lacks_quorum() || cluster_.can_reach_majority(replica);
     return has_majority &&
-           now_ms - since_ms < kMaxWaitElectionTimeouts * config_.raft.election_timeout_max_ms;
+           now_ms - since_ms < kElectionTimeoutsToWait * config_.raft.election_timeout_max_ms;
   }
 
   const Config& config_;

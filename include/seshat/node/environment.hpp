@@ -31,7 +31,7 @@ namespace seshat {
 class NodeClock : public Clock {
  public:
   // Returns the time of day in milliseconds since 1970. It may jump in both directions.
-  [[nodiscard]] virtual std::uint64_t wall_ms() const = 0;
+  [[nodiscard]] virtual std::uint64_t wall_clock_ms() const = 0;
   // Returns a monotonic time that is precise enough for durations below a millisecond.
   [[nodiscard]] virtual std::chrono::steady_clock::time_point steady_now() const = 0;
 };
@@ -40,7 +40,9 @@ class NodeClock : public Clock {
 class SystemClock final : public NodeClock {
  public:
   [[nodiscard]] std::uint64_t now_ms() const override { return boot_clock_.now_ms(); }
-  [[nodiscard]] std::uint64_t wall_ms() const override { return LeaderClock::system_time_ms(); }
+  [[nodiscard]] std::uint64_t wall_clock_ms() const override {
+    return LeaderClock::system_time_ms();
+  }
   [[nodiscard]] std::chrono::steady_clock::time_point steady_now() const override {
     return std::chrono::steady_clock::now();
   }

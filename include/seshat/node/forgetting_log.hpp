@@ -23,21 +23,21 @@ class LostEntriesLogger {
   // Logs which members have lost acknowledged entries, or have caught up, since the last call. A
   // warning about this node is postponed until its Raft hard state is on disk, because the warning
   // promises that the node will not vote.
-  void log_changes(const std::map<GroupId, Replica*>& replicas) {
+  void log_losses_and_recoveries(const std::map<GroupId, Replica*>& replicas) {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();
       if (raft.has_forgotten() && !raft.is_hard_state_durable()) {
-        groups_to_warn_about_.insert(group);
+        groups_with_pending_warning_.insert(group);
         continue;
       }
       std::vector<NodeId> now = raft.members_that_forgot();
       // Log the postponed warning about lost entries even if this node has caught up in the
-      // meantime. The next call of log_changes() then reports the catch-up.
-      if (groups_to_warn_about_.erase(group) != 0 && !raft.has_forgotten())
+      // meantime. The next call of log_losses_and_recoveries() then reports the catch-up.
+      if (groups_with_pending_warning_.erase(group) != 0 && !raft.has_forgotten())
         now.push_back(raft.id());
-      if (now.empty() && logged_members_.empty()) continue;
-      const std::vector<NodeId> before = std::exchange(logged_members_[group], now);
-      if (now.empty()) logged_members_.erase(group);
+      if (now.empty() && members_with_logged_loss_.empty()) continue;
+      const std::vector<NodeId> before = std::exchange(members_with_logged_loss_[group], now);
+      if (now.empty()) members_with_logged_loss_.erase(group);
       for (const NodeId member : now) {
         if (std::ranges::count(before, member) == 0) warn_of_lost_entries(group, member, raft);
       }
@@ -71,8 +71,9 @@ class LostEntriesLogger {
 
   const Logger& logger_;
   const std::string& data_dir_;
-  std::map<GroupId, std::vector<NodeId>> logged_members_;  // members whose loss was logged
-  std::set<GroupId> groups_to_warn_about_;                 // postponed warnings about this node
+  std::map<GroupId, std::vector<NodeId>>
+      members_with_logged_loss_;                   // members whose loss was logged
+  std::set<GroupId> groups_with_pending_warning_;  // postponed warnings about this node
 };
 
 }  // namespace seshat

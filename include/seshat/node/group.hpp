@@ -30,7 +30,7 @@ class Group {
     raft::Config config;
     raft::Restored restored;
     std::uint64_t request_timeout_ms;
-    Replica::Dependencies environment;
+    Replica::Dependencies dependencies;
     bool is_joining = false;  // this node is not one of the group's initial voters
   };
 
@@ -44,7 +44,7 @@ class Group {
   [[nodiscard]] virtual StateMachine& state_machine() = 0;
   virtual void start(StartOptions options) {
     replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),
-                                         options.request_timeout_ms, options.environment);
+                                         options.request_timeout_ms, options.dependencies);
   }
   // Does the group's periodic work.
   virtual void tick() = 0;
@@ -52,7 +52,7 @@ class Group {
   // is set, new proposals may wait for a larger batch (see BatchingPolicy).
   virtual void end_loop_iteration(bool /*holds_proposals*/) { replica_->process_ready(); }
   // Called after the storage has applied entries or installed a snapshot.
-  virtual void on_state_changed() {}
+  virtual void on_state_machine_changed() {}
   // Begins the shutdown: the group refuses proposals from now on.
   virtual void begin_stop() { is_stopping_ = true; }
   // Fills in the fields of `status` that depend on the kind of group.

@@ -25,9 +25,9 @@
 namespace seshat {
 
 // The Raft groups that this node has opened.
-class Groups final : public LogStore {
+class LocalGroups final : public LogStore {
  public:
-  Groups(Storage& storage, const NodeClock& clock) : storage_(storage), clock_(clock) {}
+  LocalGroups(Storage& storage, const NodeClock& clock) : storage_(storage), clock_(clock) {}
 
   Shard& make_shard(GroupId id, const Shard::Environment& environment) {
     return owned_shards_.emplace_back(id, environment);
@@ -36,7 +36,7 @@ class Groups final : public LogStore {
   void add(Group& group) {
     groups_.push_back(groups_by_id_.at(group.replica().group().value) = &group);
     replicas_[group.replica().group()] = &group.replica();
-    if (group.replica().kind() == GroupKind::kData)
+    if (group.replica().group_kind() == GroupKind::kData)
       shards_.push_back(&(*this)[group.replica().group()]);
     if (is_stopping_) group.begin_stop();
   }
@@ -63,13 +63,14 @@ class Groups final : public LogStore {
   // Tells all groups to expect a slow disk if an entry has changed many rows. Otherwise they could
   // mistake the busy disk for a stalled one.
   void extend_disk_timeouts() {
-    for (const auto& shard : shards_) expect_busy_disk(shard->take_largest_change_bytes(), {});
+    for (const auto& shard : shards_)
+      warn_groups_of_large_write(shard->take_largest_change_bytes(), {});
   }
   // Makes idle leaders do a test write if work is waiting for the disk and no group makes progress.
   // An idle leader would otherwise not notice a stalled disk. Call this function every tick.
   // `is_reading` means that the membership and shard map are being read from the disk.
   void probe_disk_if_stalled(bool is_reading) {
-    constexpr std::uint64_t kProbeAfterMs = 2'000;
+    constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool is_waiting = is_reading;
     std::uint64_t progress = 0;
     for (const Group* group : groups_) {
@@ -77,11 +78,11 @@ class Groups final : public LogStore {
       is_waiting = is_waiting || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
       progress += raft.last_applied().value + raft.durable_index().value;
     }
-    if (std::exchange(last_index_sum_, progress) != progress || !is_waiting)
-      last_disk_progress_ms_ = clock_.now_ms();
-    if (clock_.now_ms() < last_disk_progress_ms_ + kProbeAfterMs) return;
-    last_disk_progress_ms_ = clock_.now_ms();
-    for (Group* group : groups_) group->replica().probe_disk();
+    if (std::exchange(previous_progress_total_, progress) != progress || !is_waiting)
+      last_disk_progress_at_ms_ = clock_.now_ms();
+    if (clock_.now_ms() < last_disk_progress_at_ms_ + kStallBeforeProbeMs) return;
+    last_disk_progress_at_ms_ = clock_.now_ms();
+    for (Group* group : groups_) group->replica().probe_disk_for_stall();
   }
   void end_loop_iteration() {
     const bool holds_proposals = should_delay_proposals();
@@ -103,7 +104,7 @@ class Groups final : public LogStore {
 
   // ---- LogStore
   void append(GroupId group, raft::Write write) override {
-    expect_busy_disk(write.size_bytes(), group);
+    warn_groups_of_large_write(write.size_bytes(), group);
     storage_.append(group, std::move(write));
   }
   void fetch(GroupId group, raft::Fetch fetch) override { storage_.fetch(group, fetch); }
@@ -122,16 +123,16 @@ class Groups final : public LogStore {
       log.last_dispatched += raft.handed_out_index().value;
       log.last += raft.log().last_index().value;
     }
-    if (std::exchange(led_shards_mask_, led) != led) batching_policy_.reset();
-    return led != 0 && batching_policy_.should_wait(log, clock_.steady_now());
+    if (std::exchange(locally_led_shards_mask_, led) != led) batching_policy_.reset();
+    return led != 0 && batching_policy_.should_wait_for_more_writes(log, clock_.steady_now());
   }
   // Warns the groups other than `except` of a large write, so that they do not mistake the busy
   // disk for a stalled one.
-  void expect_busy_disk(std::size_t size_bytes, std::optional<GroupId> except) {
+  void warn_groups_of_large_write(std::size_t size_bytes, std::optional<GroupId> except) {
     constexpr std::size_t kLargeWriteBytes = 1 << 20;
     if (size_bytes < kLargeWriteBytes) return;
     for (const auto& [id, replica] : replicas_) {
-      if (id != except) replica->expect_busy_disk(size_bytes);
+      if (id != except) replica->on_disk_write_by_other_group(size_bytes);
     }
   }
 
@@ -143,9 +144,10 @@ class Groups final : public LogStore {
   std::array<Group*, kMaxGroups> groups_by_id_{};
   std::map<GroupId, Replica*> replicas_;
   BatchingPolicy batching_policy_;
-  std::uint64_t led_shards_mask_ = 0;
-  std::uint64_t last_index_sum_ = 0;  // sum of all applied and durable indexes at the last tick
-  std::uint64_t last_disk_progress_ms_ = clock_.now_ms();
+  std::uint64_t locally_led_shards_mask_ = 0;
+  std::uint64_t previous_progress_total_ =
+      0;  // sum of all applied and durable indexes at the last tick
+  std::uint64_t last_disk_progress_at_ms_ = clock_.now_ms();
   bool is_stopping_ = false;
 };
 

@@ -20,48 +20,49 @@
 namespace seshat {
 
 // Receives events from the storage and network threads, and passes them to the node's components.
-class Inbox final : public StoreEvents, public PeerEvents {
+class NodeEventInbox final : public StoreEvents, public PeerEvents {
  public:
   // The components of the node to which the inbox passes events.
   struct Environment {
     Mailbox<std::function<void()>>& mailbox;
-    const LocalNode::Callbacks& callbacks;
+    const LocalNode::EventLoopCallbacks& callbacks;
     const NodeClock& clock;
     const NodeLifecycle& lifecycle;
-    const Groups& groups;
+    const LocalGroups& groups;
     ClusterMember& cluster;
     SnapshotExchange& snapshot_exchange;
-    Forwarding& forwarding;
-    PubSubRelay& publishing;
-    ShardChangeNotifier& reports;
-    RoundTripTimes& round_trips;
+    RequestForwarder& forwarding;
+    PubSubRelay& pubsub_relay;
+    ShardChangeNotifier& shard_change_notifier;
+    RoundTripTimes& round_trip_times;
     SqlGroup* sql;  // null if SQL is disabled
     Logger logger;
     std::function<void()> refresh_placement;
-    decltype(ClusterMember::Environment::fail) fail;
+    decltype(ClusterMember::Environment::stop_on_fatal_error) stop_on_fatal_error;
   };
 
-  explicit Inbox(Environment node) : environment_(std::move(node)) {}
+  explicit NodeEventInbox(Environment node) : environment_(std::move(node)) {}
 
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
-    environment_.mailbox.push_without_wake(
-        [this, group, write_id] { environment_.groups.replica(group).on_synced(write_id); });
+    environment_.mailbox.push_without_wake([this, group, write_id] {
+      environment_.groups.replica(group).on_log_write_synced(write_id);
+    });
   }
   void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) override {
     environment_.mailbox.push_without_wake([this, group, last, outcomes = std::move(outcomes)] {
       environment_.groups.replica(group).on_applied(last, outcomes);
-      environment_.groups.find(group)->on_state_changed();
+      environment_.groups.find(group)->on_state_machine_changed();
     });
   }
   // Processes the queued storage events. If `has_time` is set, runs the event loop on this thread.
   // Otherwise wakes the loop's own thread.
   void on_batch_end(bool has_time) override {
-    if (environment_.mailbox.claim_wake_up())
-      has_time ? environment_.callbacks.run_loop() : environment_.callbacks.wake();
+    if (environment_.mailbox.try_claim_wake_up())
+      has_time ? environment_.callbacks.run_loop_iteration() : environment_.callbacks.wake();
   }
-  void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
-                  std::vector<raft::Entry> entries) override {
+  void on_entries_fetched(GroupId group, NodeId peer, Term prev_log_term,
+                          std::vector<raft::Entry> entries) override {
     environment_.mailbox.push([this, group, peer, prev_log_term, entries = std::move(entries)] {
       environment_.groups.replica(group).on_entries_fetched(peer, prev_log_term, entries);
     });
@@ -71,16 +72,17 @@ class Inbox final : public StoreEvents, public PeerEvents {
       environment_.snapshot_exchange.on_log_compacted(group, first_index);
     });
   }
-  void on_installed(GroupId group, const MachineState& /*state*/) override {
+  void on_snapshot_installed(GroupId group, const MachineState& /*state*/) override {
     environment_.mailbox.push([this, group] {
       environment_.snapshot_exchange.on_snapshot_installed(group);
-      environment_.groups.find(group)->on_state_changed();
+      environment_.groups.find(group)->on_state_machine_changed();
       environment_.refresh_placement();
     });
   }
   void on_storage_failed(std::string what) override {
     environment_.mailbox.push([this, what = std::move(what)] {
-      environment_.fail("storage failure: " + what, ClusterMember::kDataUnsafeMessage);
+      environment_.stop_on_fatal_error("storage failure: " + what,
+                                       ClusterMember::kDataUnsafeMessage);
     });
   }
 
@@ -91,17 +93,17 @@ class Inbox final : public StoreEvents, public PeerEvents {
   // have their own limits and are never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
-      if (!is_sql_message(message) ||
-          (environment_.sql != nullptr && environment_.sql->try_receive_early(from, message)))
+      if (!is_sql_message(message) || (environment_.sql != nullptr &&
+                                       environment_.sql->try_receive_off_event_loop(from, message)))
         continue;
       environment_.mailbox.push_without_wake(
           [this, from, incarnation, message = std::move(message)] {
-            if (environment_.cluster.membership().has_peer_incarnation(from, incarnation))
+            if (environment_.cluster.membership().peer_incarnation_matches(from, incarnation))
               dispatch(from, message);
           });
     }
     std::erase_if(frame.encoded, is_sql_message);
-    if (!has_content(frame)) return;
+    if (!has_messages_or_status(frame)) return;
     const bool has_forwarded_messages =
         !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
     const bool accepted = environment_.mailbox.push_droppable_without_wake(
@@ -118,7 +120,7 @@ class Inbox final : public StoreEvents, public PeerEvents {
     });
   }
   void on_batch_end() override {
-    if (environment_.mailbox.claim_wake_up()) environment_.callbacks.run_loop();
+    if (environment_.mailbox.try_claim_wake_up()) environment_.callbacks.run_loop_iteration();
   }
   void on_hello(Hello hello, std::function<void(HelloReply)> answer) override {
     environment_.mailbox.push([this, hello = std::move(hello), answer = std::move(answer)] {
@@ -146,14 +148,14 @@ class Inbox final : public StoreEvents, public PeerEvents {
   void on_snapshot_offer(SnapshotOffer offer,
                          std::function<void(SnapshotOfferDecision)> answer) override {
     environment_.mailbox.push([this, offer = std::move(offer), answer = std::move(answer)] {
-      if (!environment_.lifecycle.failure)
+      if (!environment_.lifecycle.fatal_error)
         environment_.snapshot_exchange.on_snapshot_offered(offer, answer);
     });
   }
   void on_snapshot_received(GroupId group, std::shared_ptr<SnapshotWriter> writer,
                             std::function<void(SnapshotReply)> done) override {
     environment_.mailbox.push([this, group, writer = std::move(writer), done = std::move(done)] {
-      if (!environment_.lifecycle.failure)
+      if (!environment_.lifecycle.fatal_error)
         environment_.snapshot_exchange.on_snapshot_received(group, writer, done);
     });
   }
@@ -177,9 +179,9 @@ class Inbox final : public StoreEvents, public PeerEvents {
   // data directory, is outdated. A node that lost its disk rejoins with the same node id, and late
   // acknowledgements from its old process must not count.
   void dispatch(NodeId from, std::uint64_t incarnation, Frame& frame) {
-    if (!environment_.cluster.membership().has_peer_incarnation(from, incarnation)) return;
+    if (!environment_.cluster.membership().peer_incarnation_matches(from, incarnation)) return;
     for (const PeerMessage& message : frame.messages) {
-      environment_.round_trips.on_message_received(
+      environment_.round_trip_times.on_message_received(
           from, message, [this] { return environment_.clock.steady_now(); });
       if (const Group* group = environment_.groups.find(message.group))
         group->replica().receive(message.message);
@@ -190,10 +192,11 @@ class Inbox final : public StoreEvents, public PeerEvents {
     for (ForwardedReply& reply : frame.forwarded_replies) {
       environment_.forwarding.receive(from, std::move(reply));
     }
-    for (Published& each : frame.published) environment_.publishing.receive(from, std::move(each));
+    for (Published& each : frame.published)
+      environment_.pubsub_relay.receive(from, std::move(each));
     for (const EncodedMessage& message : frame.encoded) dispatch(from, message);
     if (!frame.status) return;
-    environment_.reports.update_listeners(from, *frame.status);
+    environment_.shard_change_notifier.update_listening_nodes(from, *frame.status);
     environment_.cluster.on_peer_status(from, *std::move(frame.status));
     environment_.refresh_placement();
   }
@@ -203,18 +206,19 @@ class Inbox final : public StoreEvents, public PeerEvents {
     for (const auto& [id, replica] : environment_.groups.replicas())
       replica->on_peer_unreachable(peer);
     environment_.forwarding.on_peer_down(peer);
-    environment_.publishing.on_peer_down(peer);
+    environment_.pubsub_relay.on_peer_down(peer);
     if (environment_.sql != nullptr) environment_.sql->on_peer_down(peer);
     environment_.refresh_placement();
   }
   void dispatch(NodeId from, const EncodedMessage& message) {
-    if (message.kind == MessageKind::kShardReport)
-      return environment_.reports.receive_report(message.bytes);
+    if (message.kind == EncodedMessageKind::kShardReport)
+      return environment_.shard_change_notifier.receive_report(message.bytes);
     if (!is_sql_message(message)) return environment_.forwarding.receive(from, message);
     if (environment_.sql != nullptr) environment_.sql->receive(from, message);
   }
   [[nodiscard]] static bool is_sql_message(const EncodedMessage& message) {
-    return message.kind == MessageKind::kSqlReport || message.kind == MessageKind::kSqlTunnel;
+    return message.kind == EncodedMessageKind::kSqlReport ||
+           message.kind == EncodedMessageKind::kSqlTunnel;
   }
 
   const Environment environment_;

@@ -36,22 +36,22 @@ struct NodeComponents {
   const NodeClock& clock;
   const Storage& storage;
   const ClusterMember& cluster;
-  const Groups& groups;
+  const LocalGroups& groups;
   const SnapshotExchange& snapshot_exchange;
-  const Forwarding& forwarding;
+  const RequestForwarder& forwarding;
   const BackgroundSave& background_save;
-  const RoundTripTimes& round_trips;
+  const RoundTripTimes& round_trip_times;
   const DivergenceDetector& divergence_detector;
 
   [[nodiscard]] bool has_replica(GroupId group) const {
-    return cluster.placement().has_replica(group);
+    return cluster.placement().has_local_replica(group);
   }
   // Returns whether this node has a replica of the group, and Redis clients depend on the group.
   // Clients do not depend on the SQL group or on shards that own no keys.
-  [[nodiscard]] bool is_needed_by_clients(GroupId group) const {
+  [[nodiscard]] bool hosts_group_needed_by_clients(GroupId group) const {
     const GroupInfo* info = cluster.routing().find_group(group);
-    const bool is_spare = info != nullptr && info->is_placed && !info->has_keys();
-    return groups.replica(group).kind() != GroupKind::kSql && has_replica(group) && !is_spare;
+    const bool is_spare = info != nullptr && info->is_placed && !info->owns_keys();
+    return groups.replica(group).group_kind() != GroupKind::kSql && has_replica(group) && !is_spare;
   }
 };
 
@@ -117,12 +117,12 @@ inline void append_replication_section(std::string& out, const NodeComponents& n
   append_field(out, "connected_slaves", raft.is_leader() ? cluster.connected_peer_count() : 0);
   append_field(out, "master_repl_offset", raft.commit_index().value);
   if (!raft.is_leader()) {
-    const auto leader = split_address(cluster.membership().client_addr(raft.leader()));
+    const auto leader = split_host_port(cluster.membership().client_addr(raft.leader()));
     append_field(out, "master_host", leader ? leader->host : "");
     append_field(out, "master_port", leader ? leader->port : 0);
     append_field(out, "master_link_status", leader ? "up" : "down");
     append_field(out, "master_sync_in_progress",
-                 node.snapshot_exchange.is_restoring(shard) ? 1 : 0);
+                 node.snapshot_exchange.has_incoming_snapshot(shard) ? 1 : 0);
     append_field(out, "slave_repl_offset", raft.last_applied().value);
     return append_field(out, "slave_read_only", 1);
   }
@@ -130,7 +130,7 @@ inline void append_replication_section(std::string& out, const NodeComponents& n
   // is a log index.
   std::size_t number = 0;
   for (const raft::PeerStatus& peer : raft.peers()) {
-    const auto address = split_address(cluster.membership().client_addr(peer.id));
+    const auto address = split_host_port(cluster.membership().client_addr(peer.id));
     if (!address || !cluster.is_connected(peer.id)) continue;
     append_field(out, "slave" + std::to_string(number++),
                  "ip=" + address->host + ",port=" + std::to_string(address->port) +
@@ -174,7 +174,7 @@ inline void append_memory_fields(std::string& out, const NodeComponents& node) {
   const StoreStats stats = node.storage.stats();
   append_field(out, "mem_row_cache", stats.row_cache_bytes);
   append_field(out, "mem_block_cache", stats.block_cache_bytes);
-  append_field(out, "mem_write_buffers", stats.write_buffers_bytes);
+  append_field(out, "mem_write_buffers", stats.memtable_bytes);
   append_field(out, "mem_write_behind", stats.write_behind_bytes);
   append_field(out, "mem_raft_log", log_memory_bytes(node));
 }
@@ -187,7 +187,7 @@ inline void append_storage_fields(std::string& out, const StoreStats& stats, boo
   append_field(out, "store_skipped_rows", stats.skipped_rows);
   append_field(out, "store_free_disk_bytes", stats.free_disk_bytes);
   append_field(out, "store_disk_low", disk_low ? 1 : 0);
-  append_field(out, "store_unsynced_age_ms", stats.unsynced_age_ms);
+  append_field(out, "store_unsynced_age_ms", stats.oldest_unsynced_write_age_ms);
   append_field(out, "store_batches", stats.log_write_batches);
   append_field(out, "store_syncs", stats.wal_syncs);
   append_field(out, "store_written_rows", stats.written_rows);
@@ -196,7 +196,7 @@ inline void append_storage_fields(std::string& out, const StoreStats& stats, boo
   append_field(out, "store_snapshots_built", stats.snapshots_built);
   append_field(out, "store_snapshots_received", stats.snapshots_received);
   append_field(out, "store_snapshots_installed", stats.snapshots_installed);
-  append_field(out, "store_last_snapshot_ms", stats.last_snapshot_build_ms);
+  append_field(out, "store_last_snapshot_ms", stats.last_snapshot_build_duration_ms);
 }
 
 // Appends the INFO section "raft".
@@ -204,14 +204,15 @@ inline void append_raft_section(std::string& out, const NodeComponents& node) {
   const Membership& membership = node.cluster.membership();
   append_field(out, "raft_node_id", node.cluster.id().value);
   append_field(out, "raft_cluster_id", membership.cluster_id());
-  append_field(out, "raft_cluster_version", version_text(membership.cluster_version()));
+  append_field(out, "raft_cluster_version",
+               cluster_version_to_string(membership.cluster_version()));
   append_field(out, "raft_shards", node.cluster.routing().shards().size());
   append_field(out, "raft_may_vote", node.cluster.may_vote() ? 1 : 0);
   append_field(out, "raft_wiped", membership.has_lost_own_data() ? 1 : 0);
   append_field(out, "raft_forwarded_waiting", node.forwarding.pending_request_count());
   const BatchingPolicy& batching = node.groups.batching_policy();
   append_field(out, "raft_short_of_cpu", batching.is_enabled() ? 1 : 0);
-  append_field(out, "raft_delayed_batches", batching.delayed_rounds());
+  append_field(out, "raft_delayed_batches", batching.delayed_round_count());
   for (const auto& [group, replica] : node.groups.replicas()) {
     if (!node.has_replica(group)) continue;
     append_raft_group_fields(out, *replica, node.storage.log_stats(group), node.clock.now_ms());
@@ -229,13 +230,13 @@ inline std::uint64_t last_backup_unix_secs(const NodeComponents& node) {
 
 inline void append_persistence_section(std::string& out, const NodeComponents& node) {
   const bool restoring = std::ranges::any_of(node.groups.replicas(), [&](const auto& group) {
-    return node.is_needed_by_clients(group.first) &&
-           node.snapshot_exchange.is_restoring(group.first);
+    return node.hosts_group_needed_by_clients(group.first) &&
+           node.snapshot_exchange.has_incoming_snapshot(group.first);
   });
   append_field(out, "loading", restoring ? 1 : 0);
   append_field(out, "last_backup_time", last_backup_unix_secs(node));
   append_storage_fields(out, node.storage.stats(), node.storage.disk_low());
-  const SaveStatus& save = node.background_save.status();
+  const BgsaveStatus& save = node.background_save.status();
   const auto seconds = [](bool is_known, std::uint64_t took_ms) {
     return is_known ? std::to_string(took_ms / 1000) : "-1";
   };
@@ -255,7 +256,7 @@ inline ShardUsage shard_usage(const NodeComponents& node, GroupId shard) {
   if (!node.has_replica(shard)) return node.cluster.placement().reported_usage(shard);
   const auto state = detail::read_machine_state(node.storage.cached(shard), kMachineStateRowKey);
   return {state ? state->key_count : 0, node.storage.size_bytes(shard),
-          node.groups[shard].entries_per_sec()};
+          node.groups[shard].applied_entries_per_sec()};
 }
 
 // Returns the status that the node sends to its peers.
@@ -279,9 +280,9 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
     group.log_size_bytes = log.size_bytes;
     if (snapshot) group.snapshot_index = snapshot->snapshot.last_included_index;
     group.has_forgotten = raft.has_forgotten();
-    group.restoring = node.snapshot_exchange.is_restoring(id);
+    group.restoring = node.snapshot_exchange.has_incoming_snapshot(id);
     node.groups.find(id)->fill_status(group);
-    if (replica->is_placed() && raft.is_leader()) group.usage = shard_usage(node, id);
+    if (replica->is_on_selected_nodes() && raft.is_leader()) group.usage = shard_usage(node, id);
   }
   node.cluster.placement().add_shard_state_to(status);
   return status;
@@ -295,7 +296,7 @@ inline ClusterStatus cluster_status_of(const NodeComponents& node) {
     MemberStatus& entry = status.members.emplace_back();
     entry.info = info;
     const bool is_draining =
-        info.state == MemberState::kActive && cluster.placement().is_leaving(member);
+        info.state == MemberState::kActive && cluster.placement().is_node_leaving(member);
     if (is_draining) entry.info.state = MemberState::kLeaving;
     entry.is_self = member == cluster.id();
     entry.connected = entry.is_self || cluster.is_connected(member);
@@ -315,12 +316,12 @@ inline Topology topology_of(const ClusterMember& cluster, const Config& config) 
   for (const auto& [member, addr] : cluster.membership().member_addrs()) {
     ClusterNode node;
     node.id = member;
-    if (const auto client = split_address(cluster.membership().client_addr(member))) {
+    if (const auto client = split_host_port(cluster.membership().client_addr(member))) {
       node.host = client->host;
       node.port = client->port;
       node.tls_port = cluster.membership().client_tls_port(member);
     }
-    if (const auto peer = split_address(addr)) node.peer_port = peer->port;
+    if (const auto peer = split_host_port(addr)) node.peer_port = peer->port;
     node.http_addr = cluster.membership().http_addr(member);
     node.connected = cluster.is_connected(member);
     topology.nodes.push_back(std::move(node));
@@ -349,7 +350,7 @@ inline GroupMetrics group_metrics(const NodeComponents& node, const Replica& rep
   if (const std::uint64_t now_ms = node.clock.now_ms(); raft.has_lease(now_ms)) {
     group.lease_left_ms = std::max(raft.lease_until_ms(), now_ms) - now_ms;
   }
-  if (group.id != kSystemGroup) group.keys = shard_usage(node, group.id).keys;
+  if (group.id != kSystemGroup) group.key_count = shard_usage(node, group.id).keys;
   return group;
 }
 
@@ -378,7 +379,7 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
   const std::string name = "group " + std::to_string(replica.group().value);
   if (node.cluster.is_joining() || !node.cluster.routing().has_shard_map())
     return "this node is joining the cluster";
-  if (node.snapshot_exchange.is_restoring(replica.group())) {
+  if (node.snapshot_exchange.has_incoming_snapshot(replica.group())) {
     return "this node is restoring a snapshot of " + name;
   }
   if (replica.raft().has_forgotten()) {
@@ -387,8 +388,9 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
   // If a stalled shard has its own replica set, only its leader reports "not ready". The followers
   // stay ready, so that they keep serving their other shards.
-  if (replica.kind() == GroupKind::kData && node.groups[replica.group()].is_commit_stalled() &&
-      (!replica.is_placed() || replica.raft().is_leader()) &&
+  if (replica.group_kind() == GroupKind::kData &&
+      node.groups[replica.group()].is_commit_stalled() &&
+      (!replica.is_on_selected_nodes() || replica.raft().is_leader()) &&
       node.cluster.can_reach_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
@@ -406,7 +408,8 @@ inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const T
                                              bool must_reach_voters) {
   const ClusterMember& cluster = node.cluster;
   const auto is_learner = [&](const auto& group) {
-    return !group.second->is_placed() && node.is_needed_by_clients(group.first) &&
+    return !group.second->is_on_selected_nodes() &&
+           node.hosts_group_needed_by_clients(group.first) &&
            !group.second->raft().configuration().is_voter(cluster.id());
   };
   if (node.config.cluster.auto_promote &&
@@ -419,9 +422,9 @@ inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const T
       return "this node does not reach node " + std::to_string(voter.value) + " yet";
   }
   const std::size_t wanted =
-      std::min<std::size_t>(voters.size(), cluster.routing().map().replication_factor);
+      std::min<std::size_t>(voters.size(), cluster.routing().shard_map().replication_factor);
   for (const ClusterShard& shard : topology.shards) {
-    if (shard.is_placed && shard.has_leader && shard.replicas.size() < wanted)
+    if (shard.is_on_selected_nodes && shard.has_leader && shard.replicas.size() < wanted)
       return "shard " + std::to_string(shard.id.value) + " is still being copied";
   }
   return {};
@@ -440,140 +443,146 @@ inline std::string format_unreachable_members(const ClusterMember& cluster) {
 // Reports this node's state for INFO, metrics and status requests.
 class LiveNodeView final : public NodeView {
  public:
-  explicit LiveNodeView(const NodeComponents& node) : node_(node) {}
+  explicit LiveNodeView(const NodeComponents& node) : components_(node) {}
 
-  [[nodiscard]] const NodeComponents& components() const { return node_; }
+  [[nodiscard]] const NodeComponents& components() const { return components_; }
 
   void for_each_group(const std::function<void(GroupId, const raft::Raft&)>& visit) const override {
-    for (const auto& [id, replica] : node_.groups.replicas()) {
-      if (node_.is_needed_by_clients(id)) visit(id, replica->raft());
+    for (const auto& [id, replica] : components_.groups.replicas()) {
+      if (components_.hosts_group_needed_by_clients(id)) visit(id, replica->raft());
     }
   }
-  [[nodiscard]] const Clock& clock() const override { return node_.clock; }
+  [[nodiscard]] const Clock& clock() const override { return components_.clock; }
   [[nodiscard]] Topology topology() const override {
-    return topology_of(node_.cluster, node_.config);
+    return topology_of(components_.cluster, components_.config);
   }
-  [[nodiscard]] ClusterStatus cluster_status() const override { return cluster_status_of(node_); }
+  [[nodiscard]] ClusterStatus cluster_status() const override {
+    return cluster_status_of(components_);
+  }
   [[nodiscard]] ShardUsage shard_usage(GroupId group) const override {
-    return node_info::shard_usage(node_, group);
+    return node_info::shard_usage(components_, group);
   }
   [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId group) const override {
-    return node_.groups[group].caught_up_replica_count();
+    return components_.groups[group].caught_up_replica_count();
   }
   void append_info_section(std::string_view section, std::string& out) const override {
-    if (section == "raft") return append_raft_section(out, node_);
+    if (section == "raft") return append_raft_section(out, components_);
     if (section == "clients")
-      return append_field(out, "cluster_connections", node_.cluster.connected_peer_count());
-    if (section == "memory") return append_memory_fields(out, node_);
-    if (section == "replication") return append_replication_section(out, node_);
-    if (section == "persistence") return append_persistence_section(out, node_);
-    if (section == "keyspace") return append_keyspace_section(out, node_);
+      return append_field(out, "cluster_connections", components_.cluster.connected_peer_count());
+    if (section == "memory") return append_memory_fields(out, components_);
+    if (section == "replication") return append_replication_section(out, components_);
+    if (section == "persistence") return append_persistence_section(out, components_);
+    if (section == "keyspace") return append_keyspace_section(out, components_);
   }
   // Returns whether this node is the cluster's only member, and has yet to elect itself in a group
   // other than the SQL group.
-  [[nodiscard]] bool is_starting_alone() const override {
-    return !node_.cluster.is_joining() && node_.cluster.membership().member_addrs().size() <= 1 &&
-           std::any_of(node_.groups.replicas().begin(), node_.groups.replicas().end(),
+  [[nodiscard]] bool is_awaiting_self_election() const override {
+    return !components_.cluster.is_joining() &&
+           components_.cluster.membership().member_addrs().size() <= 1 &&
+           std::any_of(components_.groups.replicas().begin(), components_.groups.replicas().end(),
                        [](const auto& entry) {
-                         return entry.second->kind() != GroupKind::kSql &&
+                         return entry.second->group_kind() != GroupKind::kSql &&
                                 entry.second->raft().leader() == NodeId{};
                        });
   }
   [[nodiscard]] bool is_partitioned() const override {
-    const raft::Raft& raft = node_.cluster.raft();
+    const raft::Raft& raft = components_.cluster.raft();
     return raft.leader() == NodeId{} &&
-           node_.clock.now_ms() >
+           components_.clock.now_ms() >
                raft.leaderless_since_ms() + 5 * raft.config().election_timeout_max_ms;
   }
   [[nodiscard]] NodeId leader(GroupId group) const override {
-    return node_.cluster.placement().leader(group);
+    return components_.cluster.placement().leader(group);
   }
-  [[nodiscard]] std::uint64_t keys_expired() const override {
-    return node_.groups.sum_over_shards(&Shard::keys_expired);
+  [[nodiscard]] std::uint64_t expired_key_count() const override {
+    return components_.groups.sum_over_shards(&Shard::expired_key_count);
   }
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
   [[nodiscard]] std::string startup_wait_reason() const override {
-    const ClusterMember& cluster = node_.cluster;
-    if (cluster.is_joining()) return cluster.join_attempt()->wait_reason();
+    const ClusterMember& cluster = components_.cluster;
+    if (cluster.is_joining()) return cluster.joiner()->wait_reason();
     const auto lacks_leader = [&](const auto& group) {
-      return group.second->kind() != GroupKind::kSql &&
+      return group.second->group_kind() != GroupKind::kSql &&
              cluster.placement().leader(group.first) == NodeId{};
     };
-    if (std::ranges::any_of(node_.groups.replicas(), lacks_leader)) {
+    if (std::ranges::any_of(components_.groups.replicas(), lacks_leader)) {
       const std::string missing = format_unreachable_members(cluster);
       const bool has_majority =
-          cluster.can_reach_majority(*node_.groups.replicas().at(kSystemGroup));
+          cluster.can_reach_majority(*components_.groups.replicas().at(kSystemGroup));
       return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
     }
     const auto state = cluster.membership().member_state(cluster.id());
-    const bool is_new = state ? *state == MemberState::kJoining && node_.config.cluster.auto_promote
-                              : node_.storage.identity().origin.has_join_address();
-    const bool is_behind = std::ranges::any_of(node_.groups.replicas(), [&](const auto& group) {
-      return node_.is_needed_by_clients(group.first) &&
-             !why_not_serving(node_, *group.second).empty();
-    });
+    const bool is_new =
+        state ? *state == MemberState::kJoining && components_.config.cluster.auto_promote
+              : components_.storage.identity().origin.has_join_address();
+    const bool is_behind =
+        std::ranges::any_of(components_.groups.replicas(), [&](const auto& group) {
+          return components_.hosts_group_needed_by_clients(group.first) &&
+                 !why_not_serving(components_, *group.second).empty();
+        });
     const std::string leader =
-        "node " + std::to_string(node_.groups[kFirstDataGroup].raft().leader().value);
+        "node " + std::to_string(components_.groups[kFirstDataGroup].raft().leader().value);
     if (is_behind || (is_new && !state)) return "the data of " + leader + ", the leader";
     return is_new ? leader + ", the leader, to make this node a voter" : "";
   }
   [[nodiscard]] NodeMetrics metrics() const override {
     NodeMetrics metrics;
-    metrics.id = node_.cluster.id();
-    const Topology topology = topology_of(node_.cluster, node_.config);
-    metrics.shards = topology.shards.size();
+    metrics.id = components_.cluster.id();
+    const Topology topology = topology_of(components_.cluster, components_.config);
+    metrics.shard_count = topology.shards.size();
     metrics.shards_with_leader =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::has_leader));
-    for (const auto& [id, replica] : node_.groups.replicas()) {
-      if (!node_.is_needed_by_clients(id)) continue;
-      metrics.groups.push_back(group_metrics(node_, *replica));
+    for (const auto& [id, replica] : components_.groups.replicas()) {
+      if (!components_.hosts_group_needed_by_clients(id)) continue;
+      metrics.groups.push_back(group_metrics(components_, *replica));
       // Ignore a leaderless shard while other shards have leaders. Otherwise a single shard could
       // make every node fail its readiness probe.
       const bool is_leaderless = replica->raft().leader() == NodeId{};
-      if (replica->is_placed() && is_leaderless && metrics.shards_with_leader > 0) continue;
+      if (replica->is_on_selected_nodes() && is_leaderless && metrics.shards_with_leader > 0)
+        continue;
       if (id != kSystemGroup) {
-        const Shard& shard = node_.groups[id];
+        const Shard& shard = components_.groups[id];
         metrics.apply_lag_ms = std::max(metrics.apply_lag_ms, shard.apply_lag_ms());
-        metrics.entries_behind += shard.known_commit_index() - shard.raft().last_applied();
+        metrics.unapplied_entry_count += shard.known_commit_index() - shard.raft().last_applied();
       }
       if (metrics.no_majority_reason.empty()) {
-        metrics.no_majority_reason = why_no_majority(node_.cluster, *replica);
+        metrics.no_majority_reason = why_no_majority(components_.cluster, *replica);
       }
       if (metrics.not_serving_reason.empty()) {
-        metrics.not_serving_reason = why_not_serving(node_, *replica);
+        metrics.not_serving_reason = why_not_serving(components_, *replica);
       }
     }
     if (metrics.not_serving_reason.empty() && !has_been_ready_) {
-      metrics.not_serving_reason =
-          why_unsafe_to_stop_a_peer(node_, topology, node_.clock.now_ms() < peer_wait_deadline_ms_);
+      metrics.not_serving_reason = why_unsafe_to_stop_a_peer(
+          components_, topology, components_.clock.now_ms() < voter_contact_deadline_ms_);
       has_been_ready_ = metrics.not_serving_reason.empty();
     }
-    metrics.members = topology.nodes.size();
-    metrics.moves = topology.moves;
-    metrics.last_backup_unix_secs = last_backup_unix_secs(node_);
-    for (const Shard* shard : node_.groups.shards())
+    metrics.member_count = topology.nodes.size();
+    metrics.move_status = topology.moves;
+    metrics.last_backup_unix_secs = last_backup_unix_secs(components_);
+    for (const Shard* shard : components_.groups.shards())
       metrics.prepared_transactions += shard->access_state().current()->prepared.size();
-    metrics.reachable_members = static_cast<std::size_t>(std::ranges::count_if(
+    metrics.reachable_member_count = static_cast<std::size_t>(std::ranges::count_if(
         topology.nodes,
-        [&](const ClusterNode& member) { return node_.cluster.can_reach(member.id); }));
-    metrics.keys_expired = node_.groups.sum_over_shards(&Shard::keys_expired);
-    metrics.state_differences = node_.divergence_detector.difference_count();
-    metrics.store = node_.storage.stats();
-    metrics.disk_low = node_.storage.disk_low();
-    metrics.round_trips = node_.round_trips.histograms_by_peer();
+        [&](const ClusterNode& member) { return components_.cluster.can_reach(member.id); }));
+    metrics.keys_expired = components_.groups.sum_over_shards(&Shard::expired_key_count);
+    metrics.digest_mismatch_count = components_.divergence_detector.mismatch_count();
+    metrics.store_stats = components_.storage.stats();
+    metrics.disk_low = components_.storage.disk_low();
+    metrics.round_trip_times = components_.round_trip_times.histograms_by_peer();
     return metrics;
   }
-  [[nodiscard]] std::uint64_t data_memory_bytes() const override {
-    const StoreStats stats = node_.storage.stats();
-    return stats.row_cache_bytes + stats.block_cache_bytes + stats.write_buffers_bytes +
-           stats.write_behind_bytes + log_memory_bytes(node_);
+  [[nodiscard]] std::uint64_t storage_memory_bytes() const override {
+    const StoreStats stats = components_.storage.stats();
+    return stats.row_cache_bytes + stats.block_cache_bytes + stats.memtable_bytes +
+           stats.write_behind_bytes + log_memory_bytes(components_);
   }
 
  private:
-  const NodeComponents node_;
+  const NodeComponents components_;
   // Until this deadline, the node reports "not ready" if it can't reach a voter that other nodes
   // reach. The wait is two minutes, so that cached DNS records can expire.
-  const std::uint64_t peer_wait_deadline_ms_ = node_.clock.now_ms() + 120'000;
+  const std::uint64_t voter_contact_deadline_ms_ = components_.clock.now_ms() + 120'000;
   mutable bool has_been_ready_ = false;
 };
 

@@ -38,9 +38,9 @@ inline constexpr std::uint64_t kMinTickIntervalMs = 25;
 // Whether a node is shutting down or has had a fatal error.
 struct NodeLifecycle {
   bool is_stopping = false;
-  std::optional<std::string> failure;  // the fatal error, such as a failed disk
+  std::optional<std::string> fatal_error;  // the fatal error, such as a failed disk
 
-  [[nodiscard]] bool is_serving() const { return !is_stopping && !failure; }
+  [[nodiscard]] bool is_serving() const { return !is_stopping && !fatal_error; }
 };
 
 // Read-only information about a node and its cluster. node/info.hpp implements it.
@@ -48,7 +48,7 @@ class NodeView {
  public:
   virtual ~NodeView() = default;
   // Returns whether this node is the only member and is about to elect itself.
-  [[nodiscard]] virtual bool is_starting_alone() const = 0;
+  [[nodiscard]] virtual bool is_awaiting_self_election() const = 0;
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
   [[nodiscard]] virtual std::string startup_wait_reason() const = 0;
   // Returns whether this node seems partitioned from the cluster: it has known no leader of the
@@ -65,11 +65,11 @@ class NodeView {
   // node is not the group's leader.
   [[nodiscard]] virtual std::optional<std::size_t> caught_up_replica_count(GroupId group) const = 0;
   // Returns how many expired keys this node has removed as the leader.
-  [[nodiscard]] virtual std::uint64_t keys_expired() const = 0;
+  [[nodiscard]] virtual std::uint64_t expired_key_count() const = 0;
   virtual void append_info_section(std::string_view section, std::string& out) const = 0;
   [[nodiscard]] virtual NodeMetrics metrics() const = 0;
   // Returns the memory used by caches, write buffers and Raft logs.
-  [[nodiscard]] virtual std::uint64_t data_memory_bytes() const = 0;
+  [[nodiscard]] virtual std::uint64_t storage_memory_bytes() const = 0;
   virtual void for_each_group(
       const std::function<void(GroupId, const raft::Raft&)>& visit) const = 0;
 };
@@ -79,10 +79,10 @@ class LocalNode {
  public:
   // Callbacks that notify the event loop. The node calls one of them when process_events() has
   // work.
-  struct Callbacks {
+  struct EventLoopCallbacks {
     std::function<void()> wake;  // wakes the event loop from any thread; must not block
     // Called instead of wake() on a thread that can run an iteration of the event loop itself.
-    std::function<void()> run_loop;
+    std::function<void()> run_loop_iteration;
   };
 
   virtual ~LocalNode() = default;
@@ -92,7 +92,7 @@ class LocalNode {
 
   // ---- the event loop
   // Returns whether some shard has no reachable leader now, but should elect one soon.
-  [[nodiscard]] virtual bool check_pending_elections() = 0;
+  [[nodiscard]] virtual bool update_pending_elections() = 0;
   // Runs the node's periodic work.
   virtual void tick() = 0;
   // Returns the time until the next tick() is due. The interval is long while the node is idle.
@@ -110,17 +110,17 @@ class LocalNode {
   // Ends the pauses of client requests that are no longer needed, for example because the log has
   // room again or an election is over. Returns true if a pause has ended; the caller should then
   // resume the requests.
-  [[nodiscard]] virtual bool end_write_pause() = 0;
+  [[nodiscard]] virtual bool try_end_write_pause() = 0;
 
   // Sets the handler for remote reads, which come from nodes that have no replica of a shard.
   // Without a handler, these reads are refused. `reader` must outlive the node's requests.
-  virtual void set_remote_reader(RemoteReader* reader) = 0;
+  virtual void set_remote_reader(RemoteReadHandler* reader) = 0;
 
   // Returns the SQL group, or null if sql.enabled is off.
-  [[nodiscard]] virtual sql::Group* sql_group() = 0;
+  [[nodiscard]] virtual sql::RaftGroup* sql_group() = 0;
 
   // ---- publish/subscribe
-  [[nodiscard]] virtual PubSubRelay& publishing() = 0;
+  [[nodiscard]] virtual PubSubRelay& pubsub_relay() = 0;
   // Sets which keyspace notifications this node's subscribers get.
   virtual void set_key_event_classes(KeyEventClasses classes) = 0;
 
@@ -147,13 +147,13 @@ class LocalNode {
   // Fails all requests that wait for the disk or for other nodes. Writes fail as "outcome unknown".
   virtual void fail_pending_requests() = 0;
   // Returns the node's fatal error, if any, such as a failed disk. The process must then exit.
-  [[nodiscard]] virtual const std::optional<std::string>& failure() const = 0;
+  [[nodiscard]] virtual const std::optional<std::string>& fatal_error() const = 0;
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] virtual bool was_removed() const = 0;
 
   // Starts a BGSAVE. No other BGSAVE may be running.
   virtual void start_background_save() = 0;
-  [[nodiscard]] virtual const SaveStatus& save_status() const = 0;
+  [[nodiscard]] virtual const BgsaveStatus& save_status() const = 0;
 };
 
 }  // namespace seshat

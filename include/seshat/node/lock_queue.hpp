@@ -41,13 +41,13 @@ class LockQueue {
 
   // Returns whether `operation` must be proposed through this queue.
   [[nodiscard]] static bool is_required_for(const Operation& operation) {
-    return operation.awaits_locks || is_commit_step(operation.type);
+    return operation.awaits_locks || is_two_phase_commit_step(operation.type);
   }
   [[nodiscard]] bool is_idle() const { return queue_.empty() && unapplied_lock_entries_.empty(); }
 
   // Appends the operation to the log if its keys are neither locked nor moving, and returns its log
   // index. Returns 0 if the operation was queued or refused.
-  Index propose(Operation operation, Waiter& waiter) {
+  Index append_or_enqueue(Operation operation, Waiter& waiter) {
     const std::optional<MoveStep> move_step = decode_move_step(operation);
     QueuedOperation next{
         move_step ? read_write_set_of(move_step->keys) : read_write_set_of(operation),
@@ -56,12 +56,12 @@ class LockQueue {
         operation.routing_epoch,
         &waiter,
         clock_.now_ms() + kMaxWaitMs};
-    const ShardAccessState::Admission verdict = check_key_access(next, queue_.end());
-    if (verdict == ShardAccessState::Admission::kAllowed)
+    const ShardAccessState::AccessDecision verdict = check_key_access(next, queue_.end());
+    if (verdict == ShardAccessState::AccessDecision::kAllowed)
       return append_to_log(std::move(operation), next);
-    next.operation = codec::encode(operation);
-    const bool waits = verdict == ShardAccessState::Admission::kWait && operation.awaits_locks &&
-                       queue_.size() < kMaxQueuedOperations;
+    next.encoded_operation = codec::encode(operation);
+    const bool waits = verdict == ShardAccessState::AccessDecision::kWait &&
+                       operation.awaits_locks && queue_.size() < kMaxQueuedOperations;
     if (waits) {
       queue_.push_back(std::move(next));
     } else {
@@ -72,7 +72,7 @@ class LockQueue {
 
   // Appends the queued operations that can run now, and fails those that can't wait any longer.
   // Call it in each iteration of the event loop, unless is_idle().
-  void update(bool leads, Index applied) {
+  void recheck_queued_operations(bool leads, Index applied) {
     if (!leads) {
       unapplied_lock_entries_.clear();
       for (QueuedOperation& each : std::exchange(queue_, {}))
@@ -95,12 +95,12 @@ class LockQueue {
 
   struct QueuedOperation {
     ReadWriteSet read_write_set;
-    std::optional<CommitStep> step;  // set if the operation is part of a two-phase commit
+    std::optional<CommitStep> commit_step;  // set if the operation is part of a two-phase commit
     bool is_move_step;
     std::uint64_t routing_epoch;
     Waiter* waiter;
     std::uint64_t deadline_ms;
-    std::string operation = {};
+    std::string encoded_operation = {};
     bool waits_for_lock = false;  // the operation waits for a lock, not for a move of keys
 
     [[nodiscard]] Waiter& take_waiter() {
@@ -113,38 +113,40 @@ class LockQueue {
   // Returns whether the operation `next`, queued at `position`, can run (kAllowed), must wait
   // (kWait) or must be retried from the start (kMoved). The prepare step of a two-phase commit
   // never overtakes earlier operations that wait for the same locks.
-  [[nodiscard]] ShardAccessState::Admission check_key_access(QueuedOperation& next,
-                                                             Queue::iterator position) const {
+  [[nodiscard]] ShardAccessState::AccessDecision check_key_access(QueuedOperation& next,
+                                                                  Queue::iterator position) const {
     const ShardAccessState& guard = *access_state_.current();
-    const ShardAccessState::Admission verdict =
-        next.is_move_step ? ShardAccessState::Admission::kAllowed
+    const ShardAccessState::AccessDecision verdict =
+        next.is_move_step ? ShardAccessState::AccessDecision::kAllowed
                           : guard.check_ownership(next.read_write_set, next.routing_epoch);
     next.waits_for_lock = false;
     // A transaction over all shards must not wait for a move of keys. It would keep the move's
     // target shard locked, which blocks the move.
-    if (verdict == ShardAccessState::Admission::kWait && next.step && next.step->is_broadcast)
-      return ShardAccessState::Admission::kMoved;
-    if (verdict != ShardAccessState::Admission::kAllowed) return verdict;
+    if (verdict == ShardAccessState::AccessDecision::kWait && next.commit_step &&
+        next.commit_step->is_broadcast)
+      return ShardAccessState::AccessDecision::kMoved;
+    if (verdict != ShardAccessState::AccessDecision::kAllowed) return verdict;
     bool gives_up = false;
     const auto check_conflict = [&](const ReadWriteSet& read_write_set, const CommitStep* other) {
       if (!read_write_set.conflicts_with(next.read_write_set) ||
           (other != nullptr && has_pending_unlock(other->id)))
         return;
       next.waits_for_lock = true;
-      gives_up =
-          gives_up || (other != nullptr && next.step && has_higher_priority(*other, *next.step));
+      gives_up = gives_up || (other != nullptr && next.commit_step &&
+                              has_higher_priority(*other, *next.commit_step));
     };
     for (const OpenTransaction& other : unapplied_lock_entries_)
       check_conflict(other.locks, &other.step);
     for (const auto& other : guard.prepared) check_conflict(other->locks, &other->step);
-    const bool takes_locks = next.step && next.step->kind == CommitStep::Kind::kPrepare;
+    const bool takes_locks =
+        next.commit_step && next.commit_step->kind == CommitStep::Kind::kPrepare;
     for (auto other = queue_.begin(); takes_locks && other != position; ++other) {
       if (other->waits_for_lock)
-        check_conflict(other->read_write_set, other->step ? &*other->step : nullptr);
+        check_conflict(other->read_write_set, other->commit_step ? &*other->commit_step : nullptr);
     }
-    if (gives_up) return ShardAccessState::Admission::kMoved;
-    return next.waits_for_lock ? ShardAccessState::Admission::kWait
-                               : ShardAccessState::Admission::kAllowed;
+    if (gives_up) return ShardAccessState::AccessDecision::kMoved;
+    return next.waits_for_lock ? ShardAccessState::AccessDecision::kWait
+                               : ShardAccessState::AccessDecision::kAllowed;
   }
 
   // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank
@@ -163,28 +165,30 @@ class LockQueue {
   // entries that take or release locks until they are applied.
   Index append_to_log(Operation operation, QueuedOperation& next) {
     const Index index = append_to_log_(std::move(operation), next.take_waiter());
-    if (index == Index{} || !next.step || next.step->kind > CommitStep::Kind::kFinish) return index;
-    have_locks_changed_ = have_locks_changed_ || next.step->kind == CommitStep::Kind::kFinish;
-    unapplied_lock_entries_.push_back({*next.step, index, std::move(next.read_write_set)});
+    if (index == Index{} || !next.commit_step || next.commit_step->kind > CommitStep::Kind::kFinish)
+      return index;
+    have_locks_changed_ =
+        have_locks_changed_ || next.commit_step->kind == CommitStep::Kind::kFinish;
+    unapplied_lock_entries_.push_back({*next.commit_step, index, std::move(next.read_write_set)});
     return index;
   }
   // Returns a queued operation to its proposer, unexecuted, with the outcome kRetry.
   static void reply_with_retry(QueuedOperation& next) {
-    next.take_waiter().on_done({Outcome::Kind::kRetry, 0, std::move(next.operation)});
+    next.take_waiter().on_done({Outcome::Kind::kRetry, 0, std::move(next.encoded_operation)});
   }
   // Appends each queued operation that can run now, and refuses those that must be retried or have
   // timed out. The operations' callbacks may add to the queue during the loop.
   void process_queue() {
     for (auto at = queue_.begin(); at != queue_.end();) {
-      const ShardAccessState::Admission verdict = check_key_access(*at, at);
-      if (verdict == ShardAccessState::Admission::kWait && clock_.now_ms() < at->deadline_ms) {
+      const ShardAccessState::AccessDecision verdict = check_key_access(*at, at);
+      if (verdict == ShardAccessState::AccessDecision::kWait && clock_.now_ms() < at->deadline_ms) {
         ++at;
         continue;
       }
       QueuedOperation next = std::move(*at);
       at = queue_.erase(at);
-      if (verdict == ShardAccessState::Admission::kAllowed) {
-        append_to_log(*codec::decode_operation(next.operation), next);
+      if (verdict == ShardAccessState::AccessDecision::kAllowed) {
+        append_to_log(*codec::decode_operation(next.encoded_operation), next);
       } else {
         reply_with_retry(next);
       }
@@ -196,7 +200,8 @@ class LockQueue {
   const AppendToLog append_to_log_;
   Queue queue_;
   std::deque<OpenTransaction> unapplied_lock_entries_;  // entries that lock or unlock keys
-  std::uint64_t last_access_state_version_ = 0;  // version of `access_state_` at the last update()
+  std::uint64_t last_access_state_version_ =
+      0;  // version of `access_state_` at the last recheck_queued_operations()
   bool have_locks_changed_ = false;
 };
 

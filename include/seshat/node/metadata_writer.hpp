@@ -29,11 +29,11 @@ class ClusterMetadataWriter {
     const NodeClock& clock;
     const Membership& membership;
     const Placement& placement;
-    const ClusterChanges::OtherNodes& other_nodes;
-    ClusterChanges& changes;
+    const ClusterChangeCoordinator::OtherNodes& other_nodes;
+    ClusterChangeCoordinator& cluster_changes;
     Replica& system_replica;  // this node's replica of the system group
     std::function<bool(NodeId)> can_reach;
-    std::string fresh_cluster_id;  // the cluster id to propose if the cluster has none yet
+    std::string new_cluster_id;  // the cluster id to propose if the cluster has none yet
   };
 
   explicit ClusterMetadataWriter(Environment node) : environment_(std::move(node)) {}
@@ -43,15 +43,15 @@ class ClusterMetadataWriter {
   // every tick while this node leads the system group and has loaded the latest applied records.
   void propose_next_change() {
     const raft::Raft& raft = environment_.system_replica.raft();
-    if (is_proposing_ || raft.last_applied() != raft.log().last_index()) return;
+    if (is_proposal_in_flight_ || raft.last_applied() != raft.log().last_index()) return;
     std::optional<ClusterMembership> next =
-        membership_.membership_proposal(environment_.fresh_cluster_id, next_timestamp_ms());
+        membership_.next_record_to_propose(environment_.new_cluster_id, next_timestamp_ms());
     if (next && environment_.config.sql.is_restored) next->has_restored_sql = true;
     // The first shard map must exist before any node joins.
     if (!next && !environment_.placement.shard_map()) return propose_shard_map_if_changed();
-    if (!next) next = membership_.upgraded_record(environment_.can_reach);
-    if (!next) next = environment_.changes.next_membership_record(next_timestamp_ms());
-    if (!next) next = membership_with_sql_founder();
+    if (!next) next = membership_.record_with_upgraded_version(environment_.can_reach);
+    if (!next) next = environment_.cluster_changes.next_membership_record(next_timestamp_ms());
+    if (!next) next = sql_founder_proposal();
     if (!next) return propose_shard_map_if_changed();
     propose_record(OperationType::kSetMembership, codec::encode(*next));
   }
@@ -67,8 +67,9 @@ class ClusterMetadataWriter {
 
  private:
   void propose_shard_map_if_changed() {
-    Placement::Overrides overrides = environment_.changes.placement_overrides();
-    overrides.wants_sql = environment_.config.sql.enabled && membership_.has_seen_all_founders();
+    Placement::OperatorOverrides overrides = environment_.cluster_changes.placement_overrides();
+    overrides.wants_sql =
+        environment_.config.sql.enabled && membership_.have_all_founders_started();
     const ShardMap wanted = environment_.placement.desired_shard_map(overrides);
     if (environment_.placement.shard_map() != wanted)
       propose_record(OperationType::kSetShardMap, codec::encode(wanted));
@@ -78,7 +79,7 @@ class ClusterMetadataWriter {
     return std::ranges::all_of(membership_.member_addrs(), [this](const auto& member) {
       if (member.first == membership_.self().node_id) return true;
       const NodeStatus status =
-          environment_.other_nodes.fresh_status(member.first).value_or(NodeStatus{});
+          environment_.other_nodes.recent_status_of(member.first).value_or(NodeStatus{});
       const auto sql = std::ranges::find(status.groups, sql_replica_->group(), &GroupStatus::group);
       return sql != status.groups.end() && sql->last_index == Index{};
     });
@@ -90,7 +91,7 @@ class ClusterMetadataWriter {
   }
   // Returns a membership record that names this node as the founder of the SQL group. Returns
   // nullopt if the group may already have log entries, or if its founder is still a member.
-  [[nodiscard]] std::optional<ClusterMembership> membership_with_sql_founder() const {
+  [[nodiscard]] std::optional<ClusterMembership> sql_founder_proposal() const {
     if (!sql_group_lacks_voters() || !others_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next = *membership_.record();
     for (const auto& [member, info] : next.members) {
@@ -103,22 +104,23 @@ class ClusterMetadataWriter {
   }
   // Proposes the encoded `record` to the system group's Raft log.
   void propose_record(OperationType type, const std::string& record) {
-    is_proposing_ = true;
+    is_proposal_in_flight_ = true;
     (void)environment_.system_replica.propose(
         codec::encode(Operation{type, next_timestamp_ms(), {record}}),
-        waiters_.add([this](const Outcome*) { is_proposing_ = false; }));
+        proposal_waiters_.create_waiter(
+            [this](const Outcome*) { is_proposal_in_flight_ = false; }));
   }
   // Returns the time of day, but never less than in an earlier call.
   [[nodiscard]] std::uint64_t next_timestamp_ms() {
-    last_timestamp_ms_ = std::max(last_timestamp_ms_, environment_.clock.wall_ms());
+    last_timestamp_ms_ = std::max(last_timestamp_ms_, environment_.clock.wall_clock_ms());
     return last_timestamp_ms_;
   }
 
   const Environment environment_;
   const Membership& membership_ = environment_.membership;
   Replica* sql_replica_ = nullptr;
-  CallbackWaiters waiters_;
-  bool is_proposing_ = false;
+  CallbackWaiters proposal_waiters_;
+  bool is_proposal_in_flight_ = false;
   // The latest Unix time used as a timestamp. It keeps timestamps from going backwards.
   std::uint64_t last_timestamp_ms_ = 0;
 };

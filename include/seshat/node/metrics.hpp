@@ -35,16 +35,16 @@ struct GroupMetrics {
   std::uint64_t failed_proposals = 0;
   std::uint64_t leader_changes = 0;
   std::uint64_t lease_left_ms = 0;
-  std::uint64_t keys = 0;
+  std::uint64_t key_count = 0;
 
   // Adds the metrics of another group. Keeps the higher term, and leaves lease_left_ms unchanged.
   void add(const GroupMetrics& other) {
     term = std::max(term, other.term);
-    for (const auto value :
-         {&GroupMetrics::is_leader, &GroupMetrics::has_leader, &GroupMetrics::commit_index,
-          &GroupMetrics::applied_index, &GroupMetrics::log_size_bytes,
-          &GroupMetrics::log_memory_bytes, &GroupMetrics::pending_proposals,
-          &GroupMetrics::failed_proposals, &GroupMetrics::leader_changes, &GroupMetrics::keys}) {
+    for (const auto value : {&GroupMetrics::is_leader, &GroupMetrics::has_leader,
+                             &GroupMetrics::commit_index, &GroupMetrics::applied_index,
+                             &GroupMetrics::log_size_bytes, &GroupMetrics::log_memory_bytes,
+                             &GroupMetrics::pending_proposals, &GroupMetrics::failed_proposals,
+                             &GroupMetrics::leader_changes, &GroupMetrics::key_count}) {
       this->*value += other.*value;
     }
   }
@@ -55,26 +55,27 @@ struct NodeMetrics {
   NodeId id;
   std::vector<GroupMetrics> groups;
   // The number of nodes in the cluster.
-  std::size_t members = 0;
-  std::size_t reachable_members = 0;  // members that this node reaches, including itself
-  std::size_t shards = 0;             // number of shards that own keys
+  std::size_t member_count = 0;
+  std::size_t reachable_member_count = 0;  // members that this node reaches, including itself
+  std::size_t shard_count = 0;             // number of shards that own keys
   std::size_t shards_with_leader = 0;
-  MoveStatus moves;
+  MoveStatus move_status;
   std::size_t prepared_transactions = 0;
   std::uint64_t keys_expired = 0;
   // Mismatches between replicas (node/divergence_detector.hpp).
-  std::uint64_t state_differences = 0;
+  std::uint64_t digest_mismatch_count = 0;
   // The round-trip times to each peer.
-  std::map<NodeId, Histogram> round_trips;
-  StoreStats store;
+  std::map<NodeId, Histogram> round_trip_times;
+  StoreStats store_stats;
   bool disk_low = false;
   std::uint64_t last_backup_unix_secs = 0;  // Unix time of the last backup; 0 if there was none
 
   // The health probes in admin/pages.hpp use the remaining fields.
   std::string no_majority_reason;  // empty if every group has a reachable majority
   std::string not_serving_reason;  // why this node can't serve or redirect clients; empty if it can
-  std::uint64_t entries_behind = 0;  // committed entries not applied yet, summed over the shards
-  std::uint64_t apply_lag_ms = 0;    // delay from commit to apply in the slowest shard
+  std::uint64_t unapplied_entry_count =
+      0;                           // committed entries not applied yet, summed over the shards
+  std::uint64_t apply_lag_ms = 0;  // delay from commit to apply in the slowest shard
 };
 
 namespace node_info {

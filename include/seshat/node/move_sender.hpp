@@ -19,7 +19,7 @@
 // 2. kComplete follows kClose and all changes made before kClose. The keys then stay blocked.
 // 3. The state of the MoveReport changes only once.
 //
-// Memory:  one batch of rows, plus the changed rows (see ChangeRecorder).
+// Memory:  one batch of rows, plus the changed rows (see MoveChangeRecorder).
 // Threads: the event loop. During a background read, a storage thread uses the scanners.
 #ifndef SESHAT_NODE_MOVE_SENDER_HPP
 #define SESHAT_NODE_MOVE_SENDER_HPP
@@ -51,13 +51,14 @@ class MoveHost {
   [[nodiscard]] virtual std::uint64_t usable_disk_bytes(GroupId shard) const = 0;
 
   // The next four functions act on this node's replica of the shard.
-  [[nodiscard]] virtual std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const = 0;
+  [[nodiscard]] virtual std::uint64_t estimate_keys_size_bytes(GroupId shard,
+                                                               const KeySet& keys) const = 0;
   // Returns the object that records changes to the moving keys while they are copied.
-  [[nodiscard]] virtual ChangeRecorder& change_recorder(GroupId shard) = 0;
+  [[nodiscard]] virtual MoveChangeRecorder& change_recorder(GroupId shard) = 0;
   // Returns the index of the last applied log entry.
   [[nodiscard]] virtual Index applied_index(GroupId shard) const = 0;
   // Asks the local replica of `shard` to catch up with its leader. Does not wait.
-  virtual void catch_up(GroupId shard) = 0;
+  virtual void request_catch_up(GroupId shard) = 0;
 
  protected:
   ~MoveHost() = default;
@@ -71,14 +72,14 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     ReplicatedStore& store;
     MoveHost& host;
     CallbackWaiters& waiters;
-    std::size_t entry_size_bytes;  // target size of the rows in one log entry
+    std::size_t chunk_size_bytes;  // target size of the rows in one log entry
   };
 
   MoveTask(const Environment& environment, std::uint64_t move)
       : store_(environment.store),
         host_(environment.host),
-        entry_size_bytes_(environment.entry_size_bytes),
-        waiters_(environment.waiters),
+        chunk_size_bytes_(environment.chunk_size_bytes),
+        proposal_waiters_(environment.waiters),
         move_number_(move) {}
   MoveTask(const MoveTask&) = delete;
   MoveTask& operator=(const MoveTask&) = delete;
@@ -90,40 +91,40 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   // Proposes the task's next log entry, or retries the current entry. Does nothing while the task
   // is busy, paused or stopped, so the owner must call this function repeatedly.
   void run_next_step() {
-    if (is_busy_ || is_stopped_ || now_ms() < paused_until_ms_) return;
-    pending_step_.empty() ? advance() : propose_pending_step();
+    if (is_step_in_flight_ || is_stopped_ || now_ms() < paused_until_ms_) return;
+    pending_step_.empty() ? start_next_action() : propose_pending_step();
   }
 
  protected:
   using Kind = MoveStep::Kind;
 
   // Chooses and starts the task's next action, such as a proposal or a disk read.
-  virtual void advance() = 0;
+  virtual void start_next_action() = 0;
   // Handles the outcome of the proposed log entry. `outcome` is null if the proposal was refused or
   // its result is unknown. Returns false to have the proposal retried a little later.
-  virtual bool on_outcome(GroupId shard, const Outcome* outcome) = 0;
+  virtual bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) = 0;
 
   [[nodiscard]] std::uint64_t now_ms() const { return host_.now_ms(); }
   void pause_for_ms(std::uint64_t ms) { paused_until_ms_ = now_ms() + ms; }
   // Returns the record of which keys `shard` owns.
-  [[nodiscard]] const Ownership& ownership(GroupId shard) const {
+  [[nodiscard]] const Ownership& key_ownership_of(GroupId shard) const {
     return *store_.access_state(shard).current()->ownership;
   }
   // Proposes `step` to the log of `shard`. The previous step must have completed.
   void propose_step(GroupId shard, MoveStep step) {
-    raft::require(!is_busy_ && pending_step_.empty(), "a move has two steps under way");
+    raft::require(!is_step_in_flight_ && pending_step_.empty(), "a move has two steps under way");
     step.move = move_number_;
     pending_step_shard_ = shard;
-    step_awaits_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
+    step_may_wait_for_locks_ = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     pending_step_ = protobuf::encode<proto::MoveStep>(step);
-    rate_limiter_.record_sent_bytes(pending_step_.size());
+    throttle_.record_sent_bytes(pending_step_.size());
     propose_pending_step();
   }
   // Removes as many rows from the front of `rows` as fit into one log entry, and encodes them.
   [[nodiscard]] std::string take_encoded_rows(MovedRows& rows) const {
     std::string piece;
     for (; !rows.empty() &&
-           (piece.empty() || piece.size() + rows.front().size_bytes() <= entry_size_bytes_);
+           (piece.empty() || piece.size() + rows.front().size_bytes() <= chunk_size_bytes_);
          rows.pop_front())
       rows.front().append_to(piece);
     return piece;
@@ -132,12 +133,12 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   // returns false on a read error.
   void read_in_background(GroupId shard, DiskReadKind how,
                           std::function<bool(const OrderedMap&)> work) {
-    is_busy_ = true;
+    is_step_in_flight_ = true;
     store_.read_from_disk(
         shard, how, [self = shared_from_this(), work = std::move(work)](const OrderedMap& map) {
           self->store_.post([self, ok = work(map)] {
             self->has_read_failed_ = !ok;
-            self->is_busy_ = false;
+            self->is_step_in_flight_ = false;
             self->run_next_step();
           });
         });
@@ -145,37 +146,37 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   // Returns whether the rate limit delays the next batch of rows. If `mb_per_sec` is 0, the limit
   // adapts to client latency.
   [[nodiscard]] bool is_rate_limited(std::uint64_t mb_per_sec) {
-    return rate_limiter_.must_pause(now_ms(), mb_per_sec,
-                                    [this] { return host_.client_activity(); });
+    return throttle_.must_pause(now_ms(), mb_per_sec, [this] { return host_.client_activity(); });
   }
 
   ReplicatedStore& store_;
   MoveHost& host_;
-  const std::size_t entry_size_bytes_;
-  CallbackWaiters& waiters_;
+  const std::size_t chunk_size_bytes_;
+  CallbackWaiters& proposal_waiters_;
   bool has_read_failed_ = false;
 
  private:
-  // Proposes `pending_step_` to the shard's log. Retries after a pause if on_outcome() returns
+  // Proposes `pending_step_` to the shard's log. Retries after a pause if try_accept_step_outcome() returns
   // false.
   void propose_pending_step() {
     constexpr std::uint64_t kRetryDelayMs = 50;
-    if (store_.replica_generation(pending_step_shard_) != 0) rate_limiter_.record_move_entry();
-    is_busy_ = true;
-    Waiter& waiter = waiters_.add([self = shared_from_this()](const Outcome* outcome) {
-      self->is_busy_ = false;
-      if (self->is_stopped_) return;
-      if (self->on_outcome(self->pending_step_shard_, outcome)) {
-        self->pending_step_.clear();
-      } else {
-        self->pause_for_ms(kRetryDelayMs);
-      }
-      self->run_next_step();
-    });
+    if (store_.replica_generation(pending_step_shard_) != 0) throttle_.count_migration_log_entry();
+    is_step_in_flight_ = true;
+    Waiter& waiter =
+        proposal_waiters_.create_waiter([self = shared_from_this()](const Outcome* outcome) {
+          self->is_step_in_flight_ = false;
+          if (self->is_stopped_) return;
+          if (self->try_accept_step_outcome(self->pending_step_shard_, outcome)) {
+            self->pending_step_.clear();
+          } else {
+            self->pause_for_ms(kRetryDelayMs);
+          }
+          self->run_next_step();
+        });
     (void)store_.propose(pending_step_shard_,
                          {.type = OperationType::kMoveStep,
                           .arguments = {pending_step_},
-                          .awaits_locks = step_awaits_locks_},
+                          .awaits_locks = step_may_wait_for_locks_},
                          waiter);
   }
 
@@ -183,13 +184,13 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   GroupId pending_step_shard_;
   std::string pending_step_;  // the encoded MoveStep that is being proposed; empty if there is none
   // Whether the leader may delay `pending_step_` until key locks are released.
-  bool step_awaits_locks_ = false;
+  bool step_may_wait_for_locks_ = false;
   // Whether a proposal or a disk read is in flight.
-  bool is_busy_ = false;
+  bool is_step_in_flight_ = false;
   bool is_stopped_ = false;
   std::uint64_t paused_until_ms_ = 0;
   // Decides when to pause the sending of keys, so that clients are not slowed too much.
-  MoveThrottle rate_limiter_;
+  MoveThrottle throttle_;
 };
 
 // Copies the keys of one move from the source shard to the target shard, while clients use them.
@@ -199,39 +200,39 @@ class MoveSender final : public MoveTask {
   // random id of this process.
   MoveSender(const Environment& environment, const Move& move, std::uint64_t token)
       : MoveTask(environment, move.number),
-        plan_(move),
+        move_(move),
         process_token_(token),
         change_recorder_(host_.change_recorder(move.from)),
         is_target_new_(move.to != kFirstDataGroup &&
-                       !store_.routing().find_group(move.to)->has_keys()) {
-    change_recorder_.set_recorded_move(move.number);
+                       !store_.routing_table().find_group(move.to)->owns_keys()) {
+    change_recorder_.set_move_to_record(move.number);
   }
 
-  [[nodiscard]] const MoveReport& report() const { return report_; }
+  [[nodiscard]] const MoveReport& progress_report() const { return progress_report_; }
   // Stops recording the writes to the moving keys.
-  void stop_recording() { change_recorder_.set_recorded_move(0); }
+  void stop_recording_changes() { change_recorder_.set_move_to_record(0); }
   // Fails the move if it is stuck or its sender has restarted. Call it every tick.
   void fail_if_stuck() {
     constexpr std::uint64_t kMaxKeysBlockedMs = 2'000;
     constexpr std::uint64_t kMaxStuckMs = 10'000;
-    const Ownership& own = ownership(plan_.from);
+    const Ownership& own = key_ownership_of(move_.from);
     if (own.move == move_number() && own.token != process_token_)
       return fail("its sender has restarted");
-    const std::uint64_t stuck_ms = now_ms() - last_progress_ms_;
+    const std::uint64_t stuck_ms = now_ms() - last_progress_at_ms_;
     const bool may_be_closed = moving_keys_state_ != MovingKeysState::kOpen ||
                                (own.move == move_number() && own.is_closed);
     if (may_be_closed && stuck_ms > kMaxKeysBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
-    if (stuck_ms > kMaxStuckMs && store_.is_leader_of(plan_.from) == false)
+    if (stuck_ms > kMaxStuckMs && store_.is_leader_of(move_.from) == false)
       fail("its sender was stuck");
   }
 
  private:
   // One scan reads enough rows to fill this many log entries.
-  static constexpr std::size_t kEntriesPerScan = 4;
+  static constexpr std::size_t kChunksPerScan = 4;
   // Access to the moving keys is blocked once their unsent changes would fill this many log
   // entries.
-  static constexpr std::size_t kMaxBacklogEntries = 8;
+  static constexpr std::size_t kMaxBacklogChunks = 8;
   // The limit on rounds of copying newly changed rows. After that, client access to the moving keys
   // is blocked even if changes remain.
   static constexpr int kMaxCatchUpRounds = 8;
@@ -240,51 +241,52 @@ class MoveSender final : public MoveTask {
   // or completely copied to the target shard.
   enum class MovingKeysState : std::uint8_t { kOpen, kBlocked, kComplete };
 
-  void advance() override {
+  void start_next_action() override {
     if (const std::string_view why = failure_reason(); !why.empty()) return fail(why);
     // Before the move starts, wait for disk space on the target. The size estimate is rough, so
     // only half of it is required.
-    if (last_sequence_by_shard_[plan_.to] == 0 &&
-        pause_for_disk_space(host_.estimate_bytes(plan_.from, plan_.keys) / 2))
+    if (last_sequence_by_shard_[move_.to] == 0 &&
+        pause_if_target_lacks_space(host_.estimate_keys_size_bytes(move_.from, move_.keys) / 2))
       return;
-    if (last_sequence_by_shard_[plan_.to] == 0)
-      return propose_sequenced_step(plan_.to, {.kind = Kind::kReceive,
-                                               .keys = plan_.keys,
-                                               .target = plan_.to,
+    if (last_sequence_by_shard_[move_.to] == 0)
+      return propose_sequenced_step(move_.to, {.kind = Kind::kReceive,
+                                               .keys = move_.keys,
+                                               .target = move_.to,
                                                .is_new_shard = is_target_new_});
-    if (last_sequence_by_shard_[plan_.from] == 0)
-      return propose_sequenced_step(plan_.from,
-                                    {.kind = Kind::kSend,
-                                     .keys = plan_.keys,
-                                     .routing_epoch = store_.routing().map().rules_since});
+    if (last_sequence_by_shard_[move_.from] == 0)
+      return propose_sequenced_step(
+          move_.from, {.kind = Kind::kSend,
+                       .keys = move_.keys,
+                       .routing_epoch = store_.routing_table().shard_map().rules_since});
     if (moving_keys_state_ == MovingKeysState::kComplete)
       return finish(MoveReport::State::kComplete, {});
     if (!is_source_caught_up()) return;
     const bool is_closed = moving_keys_state_ == MovingKeysState::kBlocked;
-    if (!is_closed && !pending_rows_.empty() && pause_for_disk_space(0)) return;
-    const std::size_t backlog = change_recorder_.size_bytes() / entry_size_bytes_;
-    if (!is_closed && backlog >= kMaxBacklogEntries) return set_keys_blocked(true);
-    if (pending_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
-    if (!pending_rows_.empty())
-      return propose_sequenced_step(
-          plan_.to, {.kind = Kind::kRows, .rows = take_encoded_rows(pending_rows_)});
-    if (!script_scanner_.is_finished()) return read_scripts_and_functions();
+    if (!is_closed && !unsent_rows_.empty() && pause_if_target_lacks_space(0)) return;
+    const std::size_t backlog = change_recorder_.size_bytes() / chunk_size_bytes_;
+    if (!is_closed && backlog >= kMaxBacklogChunks) return set_keys_blocked(true);
+    if (unsent_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
+    if (!unsent_rows_.empty())
+      return propose_sequenced_step(move_.to,
+                                    {.kind = Kind::kRows, .rows = take_encoded_rows(unsent_rows_)});
+    if (!lua_code_scanner_.is_finished()) return read_scripts_and_functions();
     if (!row_scanner_.has_read_all_values() || !row_scanner_.has_read_all_pages()) {
       if (is_closed) return set_keys_blocked(false);
       if (!is_rate_limited(host_.rate_limit_mb_per_sec())) return read_next_rows();
       has_queued_changed_rows_ = backlog == 0;
     } else if (is_closed) {
-      raft::require(ownership(plan_.from).is_closed || !ownership(plan_.from).has_undecided_move(),
+      raft::require(key_ownership_of(move_.from).is_closed ||
+                        !key_ownership_of(move_.from).has_undecided_move(),
                     "a move is completed while its keys are open");
       if (!can_source_release_keys()) return;
       moving_keys_state_ = MovingKeysState::kComplete;
-      propose_sequenced_step(plan_.to,
-                             {.kind = Kind::kComplete,
-                              .keys = plan_.keys,
-                              .time_ms = store_.read_times(plan_.from, false).applied_time_ms});
+      propose_sequenced_step(
+          move_.to, {.kind = Kind::kComplete,
+                     .keys = move_.keys,
+                     .time_ms = store_.expiry_check_times(move_.from, false).applied_time_ms});
     } else if (backlog != 0 && ++catch_up_rounds_ < kMaxCatchUpRounds) {
       has_queued_changed_rows_ = false;
-      advance();
+      start_next_action();
     } else if (host_.has_cluster_leader()) {
       set_keys_blocked(true);
     }
@@ -293,17 +295,17 @@ class MoveSender final : public MoveTask {
   // shard that has no keys. So the source must keep its last keys while it stores two-phase commit
   // decisions that other shards need.
   [[nodiscard]] bool can_source_release_keys() const {
-    return store_.access_state(plan_.from).current()->committed.empty() ||
-           !(store_.routing().find_group(plan_.from)->keys() - plan_.keys).empty();
+    return store_.access_state(move_.from).current()->committed.empty() ||
+           !(store_.routing_table().find_group(move_.from)->owned_keys() - move_.keys).empty();
   }
   // Pauses the move briefly if the target shard has no room for `needed_bytes`. Returns whether it
   // paused.
-  [[nodiscard]] bool pause_for_disk_space(std::uint64_t needed_bytes) {
+  [[nodiscard]] bool pause_if_target_lacks_space(std::uint64_t needed_bytes) {
     constexpr std::uint64_t kPauseMs = 200;
-    if (!store_.is_disk_full(plan_.to) &&
-        host_.usable_disk_bytes(plan_.to) > needed_bytes + entry_size_bytes_)
+    if (!store_.is_disk_full(move_.to) &&
+        host_.usable_disk_bytes(move_.to) > needed_bytes + chunk_size_bytes_)
       return false;
-    report_.problem =
+    progress_report_.problem =
         "the disks of the target are too full for a copy: enlarge them, delete keys, or cancel the "
         "move";
     pause_for_ms(kPauseMs);
@@ -311,39 +313,39 @@ class MoveSender final : public MoveTask {
   }
 
   [[nodiscard]] std::string_view failure_reason() const {
-    if (store_.replica_generation(plan_.from) == 0) return "its sender has lost its replica";
+    if (store_.replica_generation(move_.from) == 0) return "its sender has lost its replica";
     if (!change_recorder_.is_recording(move_number())) return "its sender has missed changes";
-    if (row_scanner_.was_flushed()) return "a database was emptied";
+    if (row_scanner_.was_database_flushed()) return "a database was emptied";
     return has_read_failed_ ? "its sender can't read the keys" : "";
   }
   // Returns whether the source shard's local replica has caught up. It must have applied this
   // task's last log entry, and every write that the last scan saw. `change_recorder_` has then
   // recorded these writes.
   [[nodiscard]] bool is_source_caught_up() const {
-    const Ownership& own = ownership(plan_.from);
-    return own.move == move_number() && own.sequence == last_sequence_by_shard_.at(plan_.from) &&
-           host_.applied_index(plan_.from) >= row_scanner_.last_read_index();
+    const Ownership& own = key_ownership_of(move_.from);
+    return own.move == move_number() && own.sequence == last_sequence_by_shard_.at(move_.from) &&
+           host_.applied_index(move_.from) >= row_scanner_.last_seen_applied_index();
   }
 
   // Sends `step` to `shard`, with that shard's next sequence number.
   void propose_sequenced_step(GroupId shard, MoveStep step) {
     step.token = process_token_;
     step.sequence = ++last_sequence_by_shard_[shard];
-    report_.sent_bytes += step.rows.size();
-    last_progress_ms_ = now_ms();
+    progress_report_.sent_bytes += step.rows.size();
+    last_progress_at_ms_ = now_ms();
     propose_step(shard, std::move(step));
   }
-  bool on_outcome(GroupId shard, const Outcome* outcome) override {
-    report_.problem.clear();
+  bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) override {
+    progress_report_.problem.clear();
     // Count any answer from a shard as progress, even a refusal. A refusal does not stall clients:
     // while the source refuses to block the moving keys, clients can still use them.
     if (outcome != nullptr && moving_keys_state_ != MovingKeysState::kComplete)
-      last_progress_ms_ = now_ms();
+      last_progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
       const char* why = last_sequence_by_shard_[shard] == 1
                             ? " is busy with `seshat import --follow`, or deletes old keys"
                             : " has locked keys";
-      report_.problem =
+      progress_report_.problem =
           "shard " + std::to_string(shard.value) + (outcome == nullptr ? " does not answer" : why);
       return false;
     }
@@ -351,7 +353,7 @@ class MoveSender final : public MoveTask {
       fail("a database was emptied, or its sender has restarted");
     // Make a local follower apply the entry now. It would otherwise learn of the commit only with
     // the next heartbeat.
-    if (shard == plan_.from && store_.is_leader_of(shard) != true) host_.catch_up(shard);
+    if (shard == move_.from && store_.is_leader_of(shard) != true) host_.request_catch_up(shard);
     return true;
   }
   // Tells the source shard to block or unblock client requests for the moving keys.
@@ -360,37 +362,39 @@ class MoveSender final : public MoveTask {
                   "the keys of a complete move are reopened");
     moving_keys_state_ = is_closed ? MovingKeysState::kBlocked : MovingKeysState::kOpen;
     if (is_closed) has_queued_changed_rows_ = false;
-    if (is_closed) script_scanner_.begin_pass();
-    propose_sequenced_step(plan_.from,
-                           {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = plan_.keys});
+    if (is_closed) lua_code_scanner_.restart_scan();
+    propose_sequenced_step(move_.from,
+                           {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = move_.keys});
   }
 
   // Reads the next batch of rows from a snapshot of the source shard. Changes that were already
   // sent are older than this snapshot, and the changes sent next are at least as new. So the target
   // shard gets the versions of each row in order.
   void read_next_rows() {
-    report_.percent = row_scanner_.progress_percent();
+    progress_report_.percent = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
-    read_in_background(plan_.from, DiskReadKind::kSnapshotScan, [this](const OrderedMap& map) {
-      return row_scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_) &&
-             row_scanner_.read_garbage_rows(map, pending_rows_, garbage_rows_);
+    read_in_background(move_.from, DiskReadKind::kSnapshotScan, [this](const OrderedMap& map) {
+      return row_scanner_.read_next_chunk(map, kChunksPerScan * chunk_size_bytes_, unsent_rows_) &&
+             row_scanner_.read_page_deletion_lists(map, unsent_rows_, page_deletion_markers_);
     });
   }
-  // Adds the changed rows to `pending_rows_`, and then the garbage rows. A garbage row tells the
+  // Adds the changed rows to `unsent_rows_`, and then the garbage rows. A garbage row tells the
   // target to delete pages of a collection. The target finds these pages by following their links,
   // so it needs their final contents first.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
-    ChangeRecorder::Changes changes = change_recorder_.take_changes();
-    for (auto& [key, row] : changes.rows) pending_rows_.push_back(std::move(row));
-    for (MovedRow& row : std::exchange(garbage_rows_, {})) pending_rows_.push_back(std::move(row));
-    if (std::exchange(knows_all_collections_, row_scanner_.has_read_all_values())) return;
+    MoveChangeRecorder::Changes changes = change_recorder_.take_changes();
+    for (auto& [key, row] : changes.rows) unsent_rows_.push_back(std::move(row));
+    for (MovedRow& row : std::exchange(page_deletion_markers_, {}))
+      unsent_rows_.push_back(std::move(row));
+    if (std::exchange(has_found_all_collections_, row_scanner_.has_read_all_values())) return;
     for (const std::string& collection : changes.renamed_collections)
-      row_scanner_.add_renamed_collection(collection);
+      row_scanner_.queue_renamed_collection(collection);
   }
   void read_scripts_and_functions() {
-    read_in_background(plan_.from, DiskReadKind::kFewLookups, [this](const OrderedMap& map) {
-      return script_scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_);
+    read_in_background(move_.from, DiskReadKind::kFewLookups, [this](const OrderedMap& map) {
+      return lua_code_scanner_.read_next_chunk(map, kChunksPerScan * chunk_size_bytes_,
+                                               unsent_rows_);
     });
   }
 
@@ -399,31 +403,32 @@ class MoveSender final : public MoveTask {
   }
   // Stops copying, and records the result in the progress report. Only the first result counts.
   void finish(MoveReport::State state, std::string problem) {
-    if (report_.state != MoveReport::State::kCopying) return;
-    report_.state = state;
-    report_.problem = std::move(problem);
+    if (progress_report_.state != MoveReport::State::kCopying) return;
+    progress_report_.state = state;
+    progress_report_.problem = std::move(problem);
     stop();
   }
 
-  const Move plan_;
+  const Move move_;
   const std::uint64_t process_token_;
-  ChangeRecorder& change_recorder_;
+  MoveChangeRecorder& change_recorder_;
   const bool is_target_new_;
-  MovedRowScanner row_scanner_{plan_.keys};
-  LuaCodeScanner script_scanner_{is_target_new_};
-  MovedRows pending_rows_;  // rows waiting to be sent
-  MovedRows garbage_rows_;  // deletion markers of collection pages; not in pending_rows_ yet
+  MovedRowScanner row_scanner_{move_.keys};
+  ScriptAndFunctionScanner lua_code_scanner_{is_target_new_};
+  MovedRows unsent_rows_;  // rows waiting to be sent
+  MovedRows
+      page_deletion_markers_;  // deletion markers of collection pages; not in unsent_rows_ yet
   std::map<GroupId, std::uint64_t> last_sequence_by_shard_;
   // The progress of the move, and its current problem, if any.
-  MoveReport report_{plan_.number};
-  std::uint64_t last_progress_ms_ = now_ms();
+  MoveReport progress_report_{move_.number};
+  std::uint64_t last_progress_at_ms_ = now_ms();
   // The number of passes over the rows that clients changed during the copy.
   int catch_up_rounds_ = 0;
   // Whether queue_changed_rows() has run for the current batch of rows. Blocking access to the
   // moving keys also resets this flag.
   bool has_queued_changed_rows_ = false;
   // Whether the scan has found all collections, so that later renames need no extra reads.
-  bool knows_all_collections_ = false;
+  bool has_found_all_collections_ = false;
   MovingKeysState moving_keys_state_ = MovingKeysState::kOpen;
 };
 

@@ -5,7 +5,7 @@
 //   the sender named in the shard map  MoveSender         copies the keys (node/move_sender.hpp)
 //   the leader of the system group     MoveFinisher       tells both shards the move's result
 //   each replica of the two shards     MoveFinisher       the same after 1 s, as a fallback
-//   the leader of the shard that ends  OldRowsReleaser    allows the old rows to be deleted
+//   the leader of the shard that ends  MovedRowsRetentionTask    allows the old rows to be deleted
 //   up without the keys                UnownedRowsPurger  then deletes them
 //
 // A node may replicate both shards, and lag behind in the target. If the source deleted its rows at
@@ -49,21 +49,21 @@ class MoveFinisher final : public MoveTask {
 
  private:
   // Sends the move's final log entry to the next shard, or stops the task if it is done.
-  void advance() override {
+  void start_next_action() override {
     is_done() ? stop() : propose_step(shards_to_notify_.front(), finish_step_);
   }
   // Handles a shard's reply to the step that finishes the move. Returns false to retry the step.
-  bool on_outcome(GroupId shard, const Outcome* outcome) override {
+  bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) override {
     constexpr std::uint64_t kMaxLaggingNodeWaitMs = 3'000;
     MoveStep reply;
-    if (!store_.routing().find_group(shard)->is_abandoned) {
+    if (!store_.routing_table().find_group(shard)->is_abandoned) {
       if (outcome == nullptr || !protobuf::decode<proto::MoveStep>(outcome->reply, reply))
         return false;
       const auto old_rows = is_fallback_ ? Outcome::UnownedRowsState::kGone
                                          : outcome->detail_as<Outcome::UnownedRowsState>();
       if (old_rows == Outcome::UnownedRowsState::kPurging ||
           (old_rows == Outcome::UnownedRowsState::kKept &&
-           now_ms() < wait_started_ms_ + kMaxLaggingNodeWaitMs))
+           now_ms() < wait_started_at_ms_ + kMaxLaggingNodeWaitMs))
         return false;
     }
     finish_step_.counts = reply.counts;
@@ -73,7 +73,7 @@ class MoveFinisher final : public MoveTask {
 
   // The log entry that tells both shards how the key move has ended.
   MoveStep finish_step_;
-  const std::uint64_t wait_started_ms_ = now_ms();
+  const std::uint64_t wait_started_at_ms_ = now_ms();
   std::deque<GroupId> shards_to_notify_;  // the owner of the keys comes first
   const bool is_fallback_;
 };
@@ -81,12 +81,12 @@ class MoveFinisher final : public MoveTask {
 // Cleans up a shard after keys have moved to another shard. Once no node needs the shard's old copy
 // of those keys, this task lets the shard delete it. If the shard has missed the cancellation of a
 // move, this task repeats the cancellation.
-class OldRowsReleaser final : public MoveTask {
+class MovedRowsRetentionTask final : public MoveTask {
  public:
   // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the
   // moved keys in shard `target`.
-  OldRowsReleaser(const Environment& environment, GroupId shard, const Ownership& own,
-                  std::function<bool(GroupId)> are_old_rows_needed)
+  MovedRowsRetentionTask(const Environment& environment, GroupId shard, const Ownership& own,
+                         std::function<bool(GroupId)> are_old_rows_needed)
       : MoveTask(environment, own.move),
         shard_(shard),
         are_old_rows_needed_(std::move(are_old_rows_needed)) {}
@@ -95,20 +95,21 @@ class OldRowsReleaser final : public MoveTask {
   // The longest time for which a shard keeps the rows of moved keys for a lagging node.
   static constexpr std::uint64_t kMaxRowRetentionMs = 600'000;
 
-  void advance() override {
-    const Ownership& own = ownership(shard_);
-    const ShardMap& map = store_.routing().map();
+  void start_next_action() override {
+    const Ownership& own = key_ownership_of(shard_);
+    const ShardMap& map = store_.routing_table().shard_map();
     if (own.role == Ownership::Role::kKeeping) {
       const bool is_in_next_move = map.move && map.move->number > move_number() &&
                                    (map.move->from == shard_ || map.move->to == shard_);
-      if (is_in_next_move || now_ms() > wait_started_ms_ + kMaxRowRetentionMs ||
+      if (is_in_next_move || now_ms() > wait_started_at_ms_ + kMaxRowRetentionMs ||
           !are_old_rows_needed_(own.kept_for))
         propose_step(shard_, {.kind = Kind::kRelease});
       return;
     }
-    wait_started_ms_ = now_ms();
-    if (own.role == Ownership::Role::kSending && store_.routing().find_group(shard_)->is_abandoned)
-      return finish_abandoned_source();
+    wait_started_at_ms_ = now_ms();
+    if (own.role == Ownership::Role::kSending &&
+        store_.routing_table().find_group(shard_)->is_abandoned)
+      return finish_abandoned_shard_move();
     // Treat the move as cancelled if it has ended but this shard never got the result. This is safe
     // because only `seshat recover --shards` can lose the result's log entry, and that command
     // refuses to run if the keys have moved.
@@ -119,11 +120,11 @@ class OldRowsReleaser final : public MoveTask {
 
   // Tells an abandoned source shard (one that the cluster has given up for good) that its move has
   // succeeded. This is safe because a shard is abandoned only after all its keys have moved.
-  void finish_abandoned_source() {
+  void finish_abandoned_shard_move() {
     const auto state = detail::read_machine_state(store_.cached_rows(shard_), kMachineStateRowKey);
     if (!state) return;
     MoveStep step{.kind = Kind::kFinish,
-                  .routing_epoch = store_.routing().map().routing_epoch,
+                  .routing_epoch = store_.routing_table().shard_map().routing_epoch,
                   .has_moved = true};
     state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
       const DatabaseState had = database_state_of(*state, database);
@@ -131,14 +132,14 @@ class OldRowsReleaser final : public MoveTask {
     });
     propose_step(shard_, step);
   }
-  bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
+  bool try_accept_step_outcome(GroupId /*shard*/, const Outcome* outcome) override {
     if (outcome != nullptr) pause_for_ms(kMinTickIntervalMs);
     return outcome != nullptr;
   }
 
   const GroupId shard_;
   const std::function<bool(GroupId)> are_old_rows_needed_;
-  std::uint64_t wait_started_ms_ = now_ms();
+  std::uint64_t wait_started_at_ms_ = now_ms();
 };
 
 // Deletes the rows of keys that the shard does not own.
@@ -149,11 +150,12 @@ class UnownedRowsPurger final : public MoveTask {
 
  private:
   // Each disk scan reads enough rows to fill this many log entries.
-  static constexpr std::size_t kEntriesPerScan = 8;
+  static constexpr std::size_t kChunksPerScan = 8;
 
-  void advance() override {
-    if (!pending_rows_.empty())
-      return propose_step(shard_, {.kind = Kind::kPurge, .rows = take_encoded_rows(pending_rows_)});
+  void start_next_action() override {
+    if (!rows_to_delete_.empty())
+      return propose_step(shard_,
+                          {.kind = Kind::kPurge, .rows = take_encoded_rows(rows_to_delete_)});
     if (has_read_failed_) return stop();
     if (scanner_.is_finished()) return propose_step(shard_, {.kind = Kind::kPurged});
     // Use the adaptive rate. A purge sends keys without values, so a limit in MB/s would hardly
@@ -162,16 +164,16 @@ class UnownedRowsPurger final : public MoveTask {
     read_in_background(
         shard_, scanner_.has_begun() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
         [this](const OrderedMap& map) {
-          return scanner_.read(map, kEntriesPerScan * entry_size_bytes_, pending_rows_);
+          return scanner_.read_next_chunk(map, kChunksPerScan * chunk_size_bytes_, rows_to_delete_);
         });
   }
-  bool on_outcome(GroupId /*shard*/, const Outcome* outcome) override {
+  bool try_accept_step_outcome(GroupId /*shard*/, const Outcome* outcome) override {
     if (outcome != nullptr && outcome->kind != Outcome::Kind::kOk) stop();
     return outcome != nullptr;
   }
   const GroupId shard_;
-  PurgeScanner scanner_;
-  MovedRows pending_rows_;  // rows waiting to be deleted
+  LeftoverRowScanner scanner_;
+  MovedRows rows_to_delete_;  // rows waiting to be deleted
 };
 
 // Runs this node's tasks for moving keys between shards.
@@ -180,20 +182,20 @@ class MoveRunner final : private MoveHost {
   struct Environment {
     const Clock& clock;
     const Storage& storage;
-    const Groups& groups;
+    const LocalGroups& groups;
     ClusterMember& cluster;
     Logger logger;
     std::uint64_t min_free_disk_bytes;    // disk space to keep free (limits.min_free_disk_mb)
-    std::size_t entry_size_bytes;         // target size of the rows in one log entry
+    std::size_t chunk_size_bytes;         // target size of the rows in one log entry
     std::uint64_t rate_limit_mb_per_sec;  // rate limit (cluster.move_mb_per_sec)
   };
 
   // Creates the runner of this node's key moves. `token` is a random id of this process; a changed
   // token shows that the sending node has restarted during a move.
   MoveRunner(Environment node, ClientStore& store, std::uint64_t token)
-      : node_(std::move(node)),
+      : environment_(std::move(node)),
         store_(store),
-        task_environment_{store, *this, waiters_, node_.entry_size_bytes},
+        task_environment_{store, *this, callback_waiters_, environment_.chunk_size_bytes},
         process_token_(token) {}
 
   // Sets the rate limit for moves; see LocalNode::set_move_rate_limit.
@@ -204,30 +206,30 @@ class MoveRunner final : private MoveHost {
 
   [[nodiscard]] bool is_idle() const {
     return !sender_ && !finisher_ && !fallback_finisher_ && purgers_.empty() &&
-           old_rows_releasers_.empty() && !has_pending_key_moves(shard_map());
+           row_retention_tasks_.empty() && !has_pending_key_moves(shard_map());
   }
   // Returns the progress of the key move that this node is sending, or nullopt if there is none.
-  [[nodiscard]] std::optional<MoveReport> sender_report() const {
-    return sender_ ? std::optional(sender_->report()) : std::nullopt;
+  [[nodiscard]] std::optional<MoveReport> outgoing_move_report() const {
+    return sender_ ? std::optional(sender_->progress_report()) : std::nullopt;
   }
 
   // Returns how many bytes a key move between shards may write to this node's disk, or 0 if that is
   // unknown. A move leaves 1.5 times `min_free_disk_bytes` free, so that clients can still write.
   [[nodiscard]] std::uint64_t local_usable_disk_bytes() const {
-    const std::uint64_t free_bytes = node_.storage.stats().free_disk_bytes;
-    const std::uint64_t kept_bytes = node_.min_free_disk_bytes / 2 * 3;
+    const std::uint64_t free_bytes = environment_.storage.stats().free_disk_bytes;
+    const std::uint64_t kept_bytes = environment_.min_free_disk_bytes / 2 * 3;
     return free_bytes == 0 ? 0 : std::max(free_bytes, kept_bytes + 1) - kept_bytes;
   }
 
   // Checks the progress of the outgoing key move, and starts or stops each shard's cleanup tasks.
   void tick() {
     if (sender_) sender_->fail_if_stuck();
-    for (const Shard* shard : node_.groups.shards()) {
+    for (const Shard* shard : environment_.groups.shards()) {
       const std::shared_ptr<const ShardAccessState> guard = shard->access_state().current();
       const Ownership& own = *guard->ownership;
       const bool leads = shard->raft().is_leader();
       reconcile_task(purgers_, *shard, leads && own.role == Ownership::Role::kPurging);
-      reconcile_task(old_rows_releasers_, *shard,
+      reconcile_task(row_retention_tasks_, *shard,
                      leads && (own.role == Ownership::Role::kKeeping || own.has_undecided_move()),
                      [this, shard, move = own.move](GroupId target) {
                        return any_node_lacks_moved_keys(*shard, target, move);
@@ -241,43 +243,48 @@ class MoveRunner final : private MoveHost {
     const Move& move = shard_map().move ? *shard_map().move : default_instance<Move>();
     const bool is_undecided = move.decision == Move::Decision::kNone;
     const std::uint64_t move_to_send =
-        is_undecided && move.sender == node_.cluster.id() ? move.number : 0;
-    if (sender_ && sender_->move_number() != move_to_send) sender_->stop_recording();
-    reconcile_task(sender_, move_to_send, move, process_token_);
-    const bool leads = node_.cluster.raft().is_leader();
-    reconcile_task(finisher_, !is_undecided && leads ? move.number : 0, shard_map(), false);
+        is_undecided && move.sender == environment_.cluster.id() ? move.number : 0;
+    if (sender_ && sender_->move_number() != move_to_send) sender_->stop_recording_changes();
+    run_or_stop_task(sender_, move_to_send, move, process_token_);
+    const bool leads = environment_.cluster.raft().is_leader();
+    run_or_stop_task(finisher_, !is_undecided && leads ? move.number : 0, shard_map(), false);
     const bool needs_fallback =
         !is_undecided && !leads &&
-        (awaits_move_decision(move.from, move) || awaits_move_decision(move.to, move));
-    reconcile_task(fallback_finisher_, needs_fallback ? move.number : 0, shard_map(), true);
+        (is_awaiting_move_result(move.from, move) || is_awaiting_move_result(move.to, move));
+    run_or_stop_task(fallback_finisher_, needs_fallback ? move.number : 0, shard_map(), true);
     if (leads && std::exchange(announced_map_epoch_, shard_map().epoch) != shard_map().epoch)
       announce_shard_map(move);
-    if (finisher_ && finisher_->is_done()) node_.cluster.placement().on_move_finished(move.number);
+    if (finisher_ && finisher_->is_done())
+      environment_.cluster.placement().on_move_finished(move.number);
     for (const auto& [shard, purger] : purgers_) purger->run_next_step();
-    const bool has_received = move.decision == Move::Decision::kMoved &&
-                              node_.groups[move.to].last_received_move() == move.number;
-    if (has_received && std::exchange(last_received_move_, move.number) != move.number) return true;
+    const bool has_received =
+        move.decision == Move::Decision::kMoved &&
+        environment_.groups[move.to].last_received_move_number() == move.number;
+    if (has_received && std::exchange(last_received_move_number_, move.number) != move.number)
+      return true;
     if (!sender_) return false;
-    const MoveReport& report = sender_->report();
-    node_.cluster.placement().on_move_report(report);
+    const MoveReport& report = sender_->progress_report();
+    environment_.cluster.placement().on_move_report(report);
     if (report.state == MoveReport::State::kCopying ||
-        std::exchange(last_reported_move_, move_to_send) == move_to_send)
+        std::exchange(last_reported_move_number_, move_to_send) == move_to_send)
       return false;
     if (!report.problem.empty())
-      node_.logger.warn("a move will be repeated",
-                        {{"move", move_to_send}, {"reason", report.problem}});
+      environment_.logger.warn("a move will be repeated",
+                               {{"move", move_to_send}, {"reason", report.problem}});
     return true;
   }
 
  private:
-  [[nodiscard]] const ShardMap& shard_map() const { return node_.cluster.routing().map(); }
+  [[nodiscard]] const ShardMap& shard_map() const {
+    return environment_.cluster.routing().shard_map();
+  }
   // ---- MoveHost
 
-  [[nodiscard]] std::uint64_t now_ms() const override { return node_.clock.now_ms(); }
+  [[nodiscard]] std::uint64_t now_ms() const override { return environment_.clock.now_ms(); }
   [[nodiscard]] ClientActivity client_activity() const override {
     const Histogram latencies = get_client_latencies_ ? get_client_latencies_() : Histogram();
     ClientActivity activity{store_.read_count(), latencies.count(), latencies.sum_us()};
-    for (const Shard* shard : node_.groups.shards())
+    for (const Shard* shard : environment_.groups.shards())
       activity.requests += shard->raft().last_applied().value;
     return activity;
   }
@@ -286,19 +293,19 @@ class MoveRunner final : private MoveHost {
     return rate_limit_mb_per_sec_;
   }
   [[nodiscard]] bool has_cluster_leader() const override {
-    return node_.cluster.placement().leader(kSystemGroup) != NodeId{};
+    return environment_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
   // Returns how much disk space a majority of the shard's replicas has for moved keys. A node whose
   // space is unknown counts as having unlimited space.
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId shard) const override {
-    std::vector<NodeId> nodes = store_.routing().find_group(shard)->replicas;
-    if (nodes.empty()) nodes = node_.cluster.raft().configuration().voters;
+    std::vector<NodeId> nodes = store_.routing_table().find_group(shard)->replicas;
+    if (nodes.empty()) nodes = environment_.cluster.raft().configuration().voters;
     std::vector<std::uint64_t> room_per_node;
     for (const NodeId node : nodes) {
       const PeerStatuses::StatusReport* last_report =
-          node_.cluster.peer_statuses().last_status_report(node);
+          environment_.cluster.peer_statuses().last_status_report(node);
       std::uint64_t bytes = last_report != nullptr ? last_report->status.move_room_bytes : 0;
-      if (node == node_.cluster.id()) bytes = local_usable_disk_bytes();
+      if (node == environment_.cluster.id()) bytes = local_usable_disk_bytes();
       room_per_node.push_back(bytes != 0 ? bytes : UINT64_MAX);
     }
     std::ranges::sort(room_per_node, std::greater<>());
@@ -306,33 +313,35 @@ class MoveRunner final : private MoveHost {
   }
   // Estimates the size of `keys` on disk. Assumes that all keys have the same size, and all slots
   // the same number of keys.
-  [[nodiscard]] std::uint64_t estimate_bytes(GroupId shard, const KeySet& keys) const override {
+  [[nodiscard]] std::uint64_t estimate_keys_size_bytes(GroupId shard,
+                                                       const KeySet& keys) const override {
     const auto state = detail::read_machine_state(store_.cached_rows(shard), kMachineStateRowKey);
     if (!state || state->key_count == 0) return 0;
-    const std::size_t slots = KeySet{store_.routing().find_group(shard)->slots}.to_bitset().count();
+    const std::size_t slots =
+        KeySet{store_.routing_table().find_group(shard)->slots}.to_bitset().count();
     std::uint64_t count = database_state_of(*state, 0).key_count *
                           KeySet{keys.slots}.to_bitset().count() / std::max<std::size_t>(slots, 1);
     for (const std::uint32_t database : keys.databases)
       count += database_state_of(*state, database).key_count;
-    return node_.storage.size_bytes(shard) / state->key_count * count;
+    return environment_.storage.size_bytes(shard) / state->key_count * count;
   }
   // Returns the object that records writes to the shard's keys while they are being moved.
-  [[nodiscard]] ChangeRecorder& change_recorder(GroupId shard) override {
-    return node_.groups[shard].change_recorder();
+  [[nodiscard]] MoveChangeRecorder& change_recorder(GroupId shard) override {
+    return environment_.groups[shard].change_recorder();
   }
   // Returns the last applied log index of this node's replica of the shard.
   [[nodiscard]] Index applied_index(GroupId shard) const override {
-    return node_.groups[shard].raft().last_applied();
+    return environment_.groups[shard].raft().last_applied();
   }
   // Asks the local replica of `shard` to catch up with its leader, without waiting for the result.
-  void catch_up(GroupId shard) override {
-    store_.catch_up(shard, waiters_.add([](const Outcome*) {}));
+  void request_catch_up(GroupId shard) override {
+    store_.notify_when_caught_up(shard, callback_waiters_.create_waiter([](const Outcome*) {}));
   }
 
   // ---- Tasks
 
   // Returns whether `shard` takes part in `move` and has not yet learned the move's result.
-  [[nodiscard]] bool awaits_move_decision(GroupId shard, const Move& move) const {
+  [[nodiscard]] bool is_awaiting_move_result(GroupId shard, const Move& move) const {
     const Ownership& own = *store_.access_state(shard).current()->ownership;
     return own.move == move.number && own.has_undecided_move();
   }
@@ -341,14 +350,14 @@ class MoveRunner final : private MoveHost {
   // node and the reachable followers of the source shard, `shard`.
   [[nodiscard]] bool any_node_lacks_moved_keys(const Shard& shard, GroupId target,
                                                std::uint64_t move) const {
-    if (node_.groups.find(target) == nullptr) return true;
-    if (node_.cluster.placement().has_replica(target) &&
-        node_.groups[target].last_received_move() < move)
+    if (environment_.groups.find(target) == nullptr) return true;
+    if (environment_.cluster.placement().has_local_replica(target) &&
+        environment_.groups[target].last_received_move_number() < move)
       return true;
     return std::ranges::any_of(shard.raft().peers(), [&](const raft::PeerStatus& peer) {
       const PeerStatuses::StatusReport* last_report =
-          node_.cluster.peer_statuses().last_status_report(peer.id);
-      if (last_report == nullptr || !node_.cluster.can_reach(peer.id)) return false;
+          environment_.cluster.peer_statuses().last_status_report(peer.id);
+      if (last_report == nullptr || !environment_.cluster.can_reach(peer.id)) return false;
       const auto found = std::ranges::find(last_report->status.groups, target, &GroupStatus::group);
       return found == last_report->status.groups.end() ||
              (!found->lacks_replica && found->received_move < move);
@@ -358,8 +367,8 @@ class MoveRunner final : private MoveHost {
   // Runs `task` for the key move with the id `move`, and creates the task if needed. First stops
   // and removes a task that belongs to another move. If `move` is 0, it only removes the task.
   template <class Task, class... Arguments>
-  void reconcile_task(std::shared_ptr<Task>& task, std::uint64_t move,
-                      const Arguments&... arguments) {
+  void run_or_stop_task(std::shared_ptr<Task>& task, std::uint64_t move,
+                        const Arguments&... arguments) {
     if (task && task->move_number() != move) std::exchange(task, nullptr)->stop();
     if (!task && move != 0) task = std::make_shared<Task>(task_environment_, arguments...);
     if (task) task->run_next_step();
@@ -371,17 +380,17 @@ class MoveRunner final : private MoveHost {
                       bool is_wanted, const Arguments&... arguments) {
     if (!is_wanted && tasks.empty()) return;
     const Ownership& own = *shard.access_state().current()->ownership;
-    reconcile_task(tasks[shard.id()], is_wanted ? own.move : 0, shard.id(), own, arguments...);
+    run_or_stop_task(tasks[shard.id()], is_wanted ? own.move : 0, shard.id(), own, arguments...);
     if (!is_wanted) tasks.erase(shard.id());
   }
 
   // Sends the system group's commit index to all peers, and logs the move's result, if any. The
   // peers need the index at once, because their clients wait until the new shard map is applied.
   void announce_shard_map(const Move& move) {
-    for (const raft::PeerStatus& peer : node_.cluster.raft().peers())
-      node_.cluster.replica().send_commit_index(peer.id);
+    for (const raft::PeerStatus& peer : environment_.cluster.raft().peers())
+      environment_.cluster.replica().send_commit_index(peer.id);
     if (move.decision == Move::Decision::kNone) return;
-    node_.logger.info(
+    environment_.logger.info(
         move.decision == Move::Decision::kMoved ? "keys have moved" : "a move was cancelled",
         {{"move", move.number},
          {"keys", move.keys.to_string()},
@@ -389,12 +398,12 @@ class MoveRunner final : private MoveHost {
          {"to", move.to}});
   }
 
-  const Environment node_;
+  const Environment environment_;
   ClientStore& store_;
-  CallbackWaiters waiters_;
+  CallbackWaiters callback_waiters_;
   const MoveTask::Environment task_environment_;
   const std::uint64_t process_token_;
-  std::uint64_t rate_limit_mb_per_sec_ = node_.rate_limit_mb_per_sec;
+  std::uint64_t rate_limit_mb_per_sec_ = environment_.rate_limit_mb_per_sec;
   std::function<Histogram()> get_client_latencies_;  // empty without a Redis server
   // The task that copies moving keys to their target shard; null unless this node sends them.
   std::shared_ptr<MoveSender> sender_;
@@ -406,13 +415,13 @@ class MoveRunner final : private MoveHost {
   // For each shard, the task that deletes the rows of keys that the shard does not own.
   std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;
   // For each shard, the task that lets it delete its old rows after keys have moved.
-  std::map<GroupId, std::shared_ptr<OldRowsReleaser>> old_rows_releasers_;
+  std::map<GroupId, std::shared_ptr<MovedRowsRetentionTask>> row_retention_tasks_;
   // The last move for which this node has reported that it has the moved keys.
-  std::uint64_t last_received_move_ = 0;
+  std::uint64_t last_received_move_number_ = 0;
   // The shard map's epoch at the last call of announce_shard_map().
   std::uint64_t announced_map_epoch_ = 0;
   // The last move for which `sender_` has reported success or failure.
-  std::uint64_t last_reported_move_ = 0;
+  std::uint64_t last_reported_move_number_ = 0;
 };
 
 }  // namespace seshat

@@ -31,7 +31,7 @@ template <class = void>
 [[nodiscard]] Result<std::unique_ptr<LocalNode>> open_node(const Config& config,
                                                            const PeerSecurity& security,
                                                            const Logger& logger,
-                                                           LocalNode::Callbacks callbacks,
+                                                           LocalNode::EventLoopCallbacks callbacks,
                                                            std::string http_addr);
 
 }  // namespace seshat

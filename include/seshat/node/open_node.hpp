@@ -63,14 +63,15 @@ inline raft::Config make_raft_config(const Config& config) {
 
 template <class>
 Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSecurity& security,
-                                             const Logger& logger, LocalNode::Callbacks callbacks,
+                                             const Logger& logger,
+                                             LocalNode::EventLoopCallbacks callbacks,
                                              std::string http_addr) {
   static const SystemClock clock;
   if (node_detail::uses_fused_multiply_add()) return Error{node_detail::kFusedMultiplyAddError};
   // Six threads can run scripts: the apply thread, two pool threads, and the three that run
   // iterations of the event loop (the loop, storage and network threads).
   constexpr std::size_t kScriptThreadCount = 6;
-  if (!script::reserve_arenas(kScriptThreadCount))
+  if (!script::try_reserve_arenas(kScriptThreadCount))
     return Error{node_detail::kScriptAddressSpaceError};
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();
@@ -80,7 +81,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                               .raft = node_detail::make_raft_config(config),
                               .http_addr = std::move(http_addr)};
   environment.reserve_script_memory = [](std::size_t appliers) -> Result<void> {
-    if (script::reserve_arenas(kScriptThreadCount + appliers)) return {};
+    if (script::try_reserve_arenas(kScriptThreadCount + appliers)) return {};
     return Error{node_detail::kScriptAddressSpaceError};
   };
   if (config.listens_for_peers()) {

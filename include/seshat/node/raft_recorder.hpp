@@ -62,8 +62,8 @@ namespace seshat {
 // A completed client request, from which a trace is built.
 struct AnsweredRequest {
   std::string_view command = {};
-  std::uint64_t began_us = 0;  // start of the request, by this node's steady clock
-  std::uint64_t ended_us = 0;
+  std::uint64_t began_at_us = 0;  // start of the request, by this node's steady clock
+  std::uint64_t ended_at_us = 0;
   bool has_failed = false;
   bool is_read = false;
   GroupId group = {};
@@ -76,29 +76,29 @@ struct AnsweredRequest {
 // When a message was sent to a peer, and when the peer's reply arrived.
 struct PeerRoundTrip {
   NodeId id;
-  std::uint64_t sent_us = 0;
+  std::uint64_t sent_at_us = 0;
   // When the peer's reply arrived. For a write, a reply counts only once the entry is on the peer's
   // disk.
-  std::uint64_t answered_us = 0;
+  std::uint64_t answered_at_us = 0;
   // How long the peer took to sync the entries and to reply, by its own clock. Both durations are 0
   // if the peer runs an older release that does not report them.
-  raft::FollowerTimes follower = {};
+  raft::FollowerTimes follower_times = {};
 };
 
 // When one log entry was proposed, written, synced, committed and applied.
 struct EntryTimes {
-  std::uint64_t proposed_us = 0;
-  std::uint64_t write_started_us = 0;
-  std::uint64_t synced_us = 0;
-  std::uint64_t committed_us = 0;
-  std::uint64_t applied_us = 0;
+  std::uint64_t proposed_at_us = 0;
+  std::uint64_t write_started_at_us = 0;
+  std::uint64_t synced_at_us = 0;
+  std::uint64_t committed_at_us = 0;
+  std::uint64_t applied_at_us = 0;
   std::vector<PeerRoundTrip> peers;
 };
 
 // One phase of a traced request, such as forwarding it or reading from disk.
 struct RequestStep {
   RequestEvent::Kind kind = RequestEvent::Kind::kReply;
-  std::uint64_t began_us = 0;
+  std::uint64_t began_at_us = 0;
   GroupId group = {};
   std::uint64_t round = 0;  // the heartbeat round that confirms a ReadIndex read
   // Send and reply times of that heartbeat, for each peer.
@@ -113,8 +113,8 @@ struct RequestTimes {
 
   [[nodiscard]] bool have_all_peers_replied() const {
     const auto have_answered = [](const std::vector<PeerRoundTrip>& peers) {
-      return std::ranges::all_of(peers,
-                                 [](const PeerRoundTrip& peer) { return peer.answered_us != 0; });
+      return std::ranges::all_of(
+          peers, [](const PeerRoundTrip& peer) { return peer.answered_at_us != 0; });
     };
     return have_answered(entry.peers) && std::ranges::all_of(steps, [&](const RequestStep& step) {
              return have_answered(step.peers);
@@ -157,20 +157,20 @@ inline std::string_view step_name(RequestEvent::Kind kind) {
 class TraceBuilder {
  public:
   TraceBuilder(const AnsweredRequest& request, NodeId self)
-      : request_(request), self_(self), last_step_end_us_(request.began_us) {
-    add_step(request.command, self, 0, request.began_us, request.ended_us);
+      : request_(request), own_node_id_(self), last_step_ended_at_us_(request.began_at_us) {
+    add_step(request.command, self, 0, request.began_at_us, request.ended_at_us);
   }
 
   // Adds a top-level step to the trace, from the end of the previous top-level step to `until_us`.
   // If `until_us` is 0 (unknown), the step has length 0.
   void add_top_level_step(std::string_view name, std::uint64_t until_us) {
-    const std::uint64_t end_us = std::clamp(until_us, last_step_end_us_, request_.ended_us);
-    add_step(name, self_, 1, last_step_end_us_, end_us);
-    last_step_end_us_ = end_us;
+    const std::uint64_t end_us = std::clamp(until_us, last_step_ended_at_us_, request_.ended_at_us);
+    add_step(name, own_node_id_, 1, last_step_ended_at_us_, end_us);
+    last_step_ended_at_us_ = end_us;
   }
   // Adds a step that ran on this node, as a child of the last top-level step.
-  void add_local_step(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
-    add_step(name, self_, 2, from_us, to_us);
+  void add_local_child_step(std::string_view name, std::uint64_t from_us, std::uint64_t to_us) {
+    add_step(name, own_node_id_, 2, from_us, to_us);
   }
   void add_peer_round_trip(const PeerRoundTrip& peer);
   void add_leader_steps(const std::vector<TraceStep>& steps, std::uint64_t sent_us);
@@ -182,12 +182,12 @@ class TraceBuilder {
   void add_step(std::string_view name, NodeId node, std::uint32_t depth, std::uint64_t from_us,
                 std::uint64_t to_us) {
     steps_.push_back(
-        {std::string(name), node, depth, from_us - request_.began_us, to_us - from_us});
+        {std::string(name), node, depth, from_us - request_.began_at_us, to_us - from_us});
   }
 
   const AnsweredRequest& request_;
-  NodeId self_;
-  std::uint64_t last_step_end_us_;
+  NodeId own_node_id_;
+  std::uint64_t last_step_ended_at_us_;
   std::vector<TraceStep> steps_;
 };
 
@@ -195,17 +195,17 @@ class TraceBuilder {
 // the network delay is the same in both directions.
 inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& peer) {
   const std::string name = "to node " + std::to_string(peer.id.value);
-  if (peer.answered_us == 0) {
-    return add_local_step(name + " (no answer yet)", peer.sent_us,
-                          std::max(peer.sent_us, request_.ended_us));
+  if (peer.answered_at_us == 0) {
+    return add_local_child_step(name + " (no answer yet)", peer.sent_at_us,
+                                std::max(peer.sent_at_us, request_.ended_at_us));
   }
-  add_local_step(name, peer.sent_us, peer.answered_us);
-  const std::uint64_t round_trip_us = peer.answered_us - peer.sent_us;
-  const std::uint64_t held_us = std::min<std::uint64_t>(peer.follower.held_us, round_trip_us);
-  const std::uint64_t sync_us = std::min<std::uint64_t>(peer.follower.sync_us, held_us);
+  add_local_child_step(name, peer.sent_at_us, peer.answered_at_us);
+  const std::uint64_t round_trip_us = peer.answered_at_us - peer.sent_at_us;
+  const std::uint64_t held_us = std::min<std::uint64_t>(peer.follower_times.held_us, round_trip_us);
+  const std::uint64_t sync_us = std::min<std::uint64_t>(peer.follower_times.sync_us, held_us);
   if (sync_us == 0) return;
   const std::uint64_t from_us =
-      peer.sent_us + (round_trip_us - held_us) / 2 + (held_us - sync_us) / 2;
+      peer.sent_at_us + (round_trip_us - held_us) / 2 + (held_us - sync_us) / 2;
   add_step("write and fsync", peer.id, 3, from_us, from_us + sync_us);
 }
 
@@ -215,7 +215,7 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
                                            std::uint64_t sent_us) {
   constexpr std::uint32_t kMaxDepth = 8;
   if (steps.empty()) return;
-  const std::uint64_t round_trip_us = last_step_end_us_ - sent_us;
+  const std::uint64_t round_trip_us = last_step_ended_at_us_ - sent_us;
   const std::uint64_t held_us = std::min(steps.front().took_us, round_trip_us);
   const std::uint64_t from_us = sent_us + (round_trip_us - held_us) / 2;
   for (const TraceStep& step : steps) {
@@ -228,21 +228,21 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
 
 // Adds the phases of a write request, from execution to reply, to its trace.
 inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::uint64_t ended_us) {
-  steps.add_top_level_step("execute", times.proposed_us);
-  std::uint64_t sent_us = times.write_started_us;
+  steps.add_top_level_step("execute", times.proposed_at_us);
+  std::uint64_t sent_us = times.write_started_at_us;
   for (const PeerRoundTrip& peer : times.peers) {
-    sent_us = sent_us == 0 ? peer.sent_us : std::min(sent_us, peer.sent_us);
+    sent_us = sent_us == 0 ? peer.sent_at_us : std::min(sent_us, peer.sent_at_us);
   }
   steps.add_top_level_step("wait for other writes", sent_us);
-  steps.add_top_level_step("replicate", times.committed_us);
-  if (times.synced_us != 0) {
-    steps.add_local_step("write and fsync", times.write_started_us, times.synced_us);
-  } else if (times.write_started_us != 0) {
-    steps.add_local_step("write and fsync (not complete yet)", times.write_started_us,
-                         std::max(times.write_started_us, ended_us));
+  steps.add_top_level_step("replicate", times.committed_at_us);
+  if (times.synced_at_us != 0) {
+    steps.add_local_child_step("write and fsync", times.write_started_at_us, times.synced_at_us);
+  } else if (times.write_started_at_us != 0) {
+    steps.add_local_child_step("write and fsync (not complete yet)", times.write_started_at_us,
+                               std::max(times.write_started_at_us, ended_us));
   }
   for (const PeerRoundTrip& peer : times.peers) steps.add_peer_round_trip(peer);
-  steps.add_top_level_step("apply", times.applied_us);
+  steps.add_top_level_step("apply", times.applied_at_us);
   steps.add_top_level_step("reply", ended_us);
 }
 
@@ -251,23 +251,23 @@ inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::u
 inline std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request, NodeId self,
                                                 const RequestTimes& times) {
   trace_detail::TraceBuilder steps(request, self);
-  if (times.entry.proposed_us != 0) {
-    trace_detail::add_write_steps(steps, times.entry, request.ended_us);
+  if (times.entry.proposed_at_us != 0) {
+    trace_detail::add_write_steps(steps, times.entry, request.ended_at_us);
     return steps.take_steps();
   }
   if (times.steps.empty()) {
     const bool was_read = request.is_read && !request.has_failed;
-    steps.add_top_level_step(was_read ? "read from memory" : "execute", request.ended_us);
+    steps.add_top_level_step(was_read ? "read from memory" : "execute", request.ended_at_us);
     return steps.take_steps();
   }
-  steps.add_top_level_step("execute", times.steps.front().began_us);
+  steps.add_top_level_step("execute", times.steps.front().began_at_us);
   for (std::size_t i = 0; i < times.steps.size(); ++i) {
     const RequestStep& step = times.steps[i];
     const bool is_last = i + 1 == times.steps.size();
     steps.add_top_level_step(trace_detail::step_name(step.kind),
-                             is_last ? request.ended_us : times.steps[i + 1].began_us);
+                             is_last ? request.ended_at_us : times.steps[i + 1].began_at_us);
     for (const PeerRoundTrip& peer : step.peers) steps.add_peer_round_trip(peer);
-    steps.add_leader_steps(step.leader_steps, step.began_us);
+    steps.add_leader_steps(step.leader_steps, step.began_at_us);
   }
   return steps.take_steps();
 }
@@ -282,12 +282,12 @@ class RaftRecorder final : public RaftListener {
 
   // The source of time. It is called only while events are recorded.
   using Clock = std::function<std::chrono::steady_clock::time_point()>;
-  RaftRecorder(Clock clock, NodeId self) : clock_(std::move(clock)), self_(self) {}
+  RaftRecorder(Clock clock, NodeId self) : clock_(std::move(clock)), own_node_id_(self) {}
 
   // Starts recording Raft events. Recording stops once stop_recording() has been called for each
   // start_recording().
   void start_recording() {
-    ++active_recordings_;
+    ++active_recording_count_;
     update_is_listening();
   }
   // Undoes one start_recording(). The last call stops the recording and discards the recorded
@@ -303,7 +303,7 @@ class RaftRecorder final : public RaftListener {
   [[nodiscard]] RequestTimes recorded_times(std::uint64_t id, const AnsweredRequest& request) const;
   [[nodiscard]] std::vector<TraceStep> build_trace_steps(const AnsweredRequest& request,
                                                          const RequestTimes& times) const {
-    return seshat::build_trace_steps(request, self_, times);
+    return seshat::build_trace_steps(request, own_node_id_, times);
   }
   // Discards the recorded steps of a request. Call it for each id from new_trace_id(), after the
   // last event of the request.
@@ -312,27 +312,27 @@ class RaftRecorder final : public RaftListener {
   // ---- Other listeners
   // Forwards all Raft events to `listener` as well. Null ends the forwarding.
   void forward_events_to(RaftListener* listener) {
-    listener_ = listener;
+    downstream_listener_ = listener;
     update_is_listening();
   }
 
   // ---- RaftListener
-  void on_event(const RaftEvent& event) override {
-    if (listener_ != nullptr) listener_->on_event(event);
-    if (!timed_appends_.empty()) update_append_times(event);
-    if (active_recordings_ == 0) return;
+  void on_raft_event(const RaftEvent& event) override {
+    if (downstream_listener_ != nullptr) downstream_listener_->on_raft_event(event);
+    if (!append_timings_.empty()) update_append_times(event);
+    if (active_recording_count_ == 0) return;
     record_event({event.kind, now_us(), event.group, event.first, event.last, event.write_id});
   }
-  void on_request(const RequestEvent& event) override;
+  void on_request_event(const RequestEvent& event) override;
   void on_step(GroupId group, const raft::Raft& raft) override {
-    if (listener_ != nullptr) listener_->on_step(group, raft);
+    if (downstream_listener_ != nullptr) downstream_listener_->on_step(group, raft);
   }
-  void on_received(GroupId group, const raft::Message& message) override;
-  void on_sending(GroupId group, raft::Message& message) override;
+  void on_message_received(GroupId group, const raft::Message& message) override;
+  void before_message_sent(GroupId group, raft::Message& message) override;
   [[nodiscard]] TraceHandle begin_forwarded_trace(std::uint32_t min_us) override {
     start_recording();
     const TraceHandle request{new_trace_id(), min_us};
-    traced_requests_[request.id].began_us = now_us();
+    traced_requests_[request.id].began_at_us = now_us();
     return request;
   }
   [[nodiscard]] std::vector<TraceStep> end_forwarded_trace(const TraceHandle& request,
@@ -340,7 +340,7 @@ class RaftRecorder final : public RaftListener {
 
  private:
   // The maximum number of received AppendEntries for which a follower keeps timings.
-  static constexpr std::size_t kMaxTimedAppends = 256;
+  static constexpr std::size_t kMaxAppendTimings = 256;
 
   struct RecordedEvent {
     RaftEvent::Kind kind{};
@@ -350,30 +350,30 @@ class RaftRecorder final : public RaftListener {
     Index last = {};
     std::uint64_t write_id = 0;
     NodeId peer = {};
-    raft::FollowerTimes follower = {};
+    raft::FollowerTimes follower_times = {};
     std::uint64_t round = 0;  // heartbeat round, if the event is a message
   };
   // The timings recorded so far for one traced request.
   struct RequestTimeline {
-    std::uint64_t began_us = 0;  // arrival time; set only for requests forwarded to this node
+    std::uint64_t began_at_us = 0;  // arrival time; set only for requests forwarded to this node
     std::vector<RequestStep> steps;
   };
   // A received AppendEntries for which the leader wants this follower's timings.
-  struct TimedAppend {
+  struct AppendEntriesTiming {
     GroupId group;
     Index last;
-    std::uint64_t received_us = 0;
+    std::uint64_t received_at_us = 0;
     std::uint64_t write_id = 0;
-    std::uint64_t write_started_us = 0;
-    std::uint64_t synced_us = 0;
+    std::uint64_t write_started_at_us = 0;
+    std::uint64_t synced_at_us = 0;
   };
 
   [[nodiscard]] std::uint64_t now_us() const { return to_us(clock_().time_since_epoch()); }
   // Records when an AppendEntries arrived, so that the reply can tell how long this follower took.
   void start_timing_append(GroupId group, const raft::AppendEntries& append) {
     if (append.entries.empty()) return;
-    if (timed_appends_.size() >= kMaxTimedAppends) timed_appends_.pop_front();
-    timed_appends_.push_back({group, append.entries.back().index, now_us()});
+    if (append_timings_.size() >= kMaxAppendTimings) append_timings_.pop_front();
+    append_timings_.push_back({group, append.entries.back().index, now_us()});
     update_is_listening();
   }
   // Records when this follower starts writing and finishes syncing each traced AppendEntries.
@@ -388,25 +388,26 @@ class RaftRecorder final : public RaftListener {
   }
   [[nodiscard]] std::vector<PeerRoundTrip> heartbeat_times_of(const RequestStep& step) const;
   // Stores the time of `event` in `times` if the event concerns the log entry `index`.
-  static void add_event_time(const RecordedEvent& event, Index index, std::uint64_t& write_id,
-                             EntryTimes& times);
+  static void update_entry_times(const RecordedEvent& event, Index index, std::uint64_t& write_id,
+                                 EntryTimes& times);
   // Sets `is_listening` to whether any recording, timed append or listener needs Raft events.
   void update_is_listening() {
-    is_listening = active_recordings_ != 0 || !timed_appends_.empty() || listener_ != nullptr;
+    is_listening =
+        active_recording_count_ != 0 || !append_timings_.empty() || downstream_listener_ != nullptr;
   }
 
   Clock clock_;
-  NodeId self_;
-  RaftListener* listener_ = nullptr;
+  NodeId own_node_id_;
+  RaftListener* downstream_listener_ = nullptr;
   // The number of recordings in progress. Raft events are stored only while it is above 0.
-  std::size_t active_recordings_ = 0;
+  std::size_t active_recording_count_ = 0;
   std::vector<RecordedEvent> event_ring_;
   std::size_t oldest_event_position_ = 0;  // an index into `event_ring_`
-  std::deque<TimedAppend> timed_appends_;
+  std::deque<AppendEntriesTiming> append_timings_;
 
   std::map<std::uint64_t, RequestTimeline> traced_requests_;  // traced requests, by id
   std::uint64_t next_trace_id_ = 1;
-  RateLimiter trace_rate_limit_{kMaxTracesPerSecond};
+  RateLimiter trace_rate_limiter_{kMaxTracesPerSecond};
 };
 
 // =================================================================================================
@@ -414,7 +415,7 @@ class RaftRecorder final : public RaftListener {
 // =================================================================================================
 
 inline void RaftRecorder::stop_recording() {
-  if (--active_recordings_ == 0) {
+  if (--active_recording_count_ == 0) {
     event_ring_.clear();
     oldest_event_position_ = 0;
     traced_requests_.clear();
@@ -422,32 +423,32 @@ inline void RaftRecorder::stop_recording() {
   update_is_listening();
 }
 
-inline void RaftRecorder::on_received(GroupId group, const raft::Message& message) {
-  if (listener_ != nullptr) listener_->on_received(group, message);
+inline void RaftRecorder::on_message_received(GroupId group, const raft::Message& message) {
+  if (downstream_listener_ != nullptr) downstream_listener_->on_message_received(group, message);
   if (const auto* append = std::get_if<raft::AppendEntries>(&message.body)) {
     if (append->asks_for_times) start_timing_append(group, *append);
     return;
   }
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body);
-  if (reply == nullptr || active_recordings_ == 0) return;
+  if (reply == nullptr || active_recording_count_ == 0) return;
   record_event({.kind = RaftEvent::Kind::kAnswered,
                 .at_us = now_us(),
                 .group = group,
                 .last = reply->success ? reply->match_index : Index{},
                 .peer = message.from,
-                .follower = reply->times,
+                .follower_times = reply->times,
                 .round = reply->round});
 }
 
-inline void RaftRecorder::on_sending(GroupId group, raft::Message& message) {
-  if (listener_ != nullptr) listener_->on_sending(group, message);
+inline void RaftRecorder::before_message_sent(GroupId group, raft::Message& message) {
+  if (downstream_listener_ != nullptr) downstream_listener_->before_message_sent(group, message);
   if (auto* reply = std::get_if<raft::AppendEntriesReply>(&message.body)) {
-    if (timed_appends_.empty() || !reply->success) return;
+    if (append_timings_.empty() || !reply->success) return;
     reply->times = take_follower_times(group, reply->match_index).value_or(raft::FollowerTimes{});
     return;
   }
   auto* append = std::get_if<raft::AppendEntries>(&message.body);
-  if (append == nullptr || active_recordings_ == 0) return;
+  if (append == nullptr || active_recording_count_ == 0) return;
   RecordedEvent sent{.kind = RaftEvent::Kind::kSent,
                      .at_us = now_us(),
                      .group = group,
@@ -470,15 +471,15 @@ inline EntryTimes RaftRecorder::recorded_times(GroupId group, Index index,
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
     const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
     if (event.group == group && event.at_us >= since_us)
-      add_event_time(event, index, write_id, times);
+      update_entry_times(event, index, write_id, times);
   }
   return times;
 }
 
 // Adds the event's time to `times` if it concerns entry `index`. Only the first event of each kind
 // counts. `write_id` remembers, between calls, which disk write contains the entry.
-inline void RaftRecorder::add_event_time(const RecordedEvent& event, Index index,
-                                         std::uint64_t& write_id, EntryTimes& times) {
+inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index index,
+                                             std::uint64_t& write_id, EntryTimes& times) {
   const auto set = [&](std::uint64_t& at_us, bool includes) {
     if (at_us == 0 && includes) at_us = event.at_us;
   };
@@ -486,24 +487,24 @@ inline void RaftRecorder::add_event_time(const RecordedEvent& event, Index index
   const auto peer = std::ranges::find(times.peers, event.peer, &PeerRoundTrip::id);
   switch (event.kind) {
     case RaftEvent::Kind::kProposed:
-      return set(times.proposed_us, event.last == index);
+      return set(times.proposed_at_us, event.last == index);
     case RaftEvent::Kind::kWriting:
-      if (includes && times.write_started_us == 0) write_id = event.write_id;
-      return set(times.write_started_us, includes);
+      if (includes && times.write_started_at_us == 0) write_id = event.write_id;
+      return set(times.write_started_at_us, includes);
     case RaftEvent::Kind::kSynced:
-      return set(times.synced_us, times.write_started_us != 0 && event.write_id >= write_id);
+      return set(times.synced_at_us, times.write_started_at_us != 0 && event.write_id >= write_id);
     case RaftEvent::Kind::kSent:
       if (includes && peer == times.peers.end()) times.peers.push_back({event.peer, event.at_us});
       return;
     case RaftEvent::Kind::kAnswered:
-      if (peer == times.peers.end() || peer->answered_us != 0 || event.last < index) return;
-      peer->answered_us = event.at_us;
-      peer->follower = event.follower;
+      if (peer == times.peers.end() || peer->answered_at_us != 0 || event.last < index) return;
+      peer->answered_at_us = event.at_us;
+      peer->follower_times = event.follower_times;
       return;
     case RaftEvent::Kind::kCommitted:
-      return set(times.committed_us, includes);
+      return set(times.committed_at_us, includes);
     case RaftEvent::Kind::kApplied:
-      return set(times.applied_us, event.last >= index);
+      return set(times.applied_at_us, event.last >= index);
     case RaftEvent::Kind::kLeaderChanged:
       return;
   }
@@ -511,9 +512,9 @@ inline void RaftRecorder::add_event_time(const RecordedEvent& event, Index index
 
 // ---- Requests -----------------------------------------------------------------------------------
 
-inline void RaftRecorder::on_request(const RequestEvent& event) {
-  if (event.request == 0 || active_recordings_ == 0) return;
-  std::vector<RequestStep>& steps = traced_requests_[event.request].steps;
+inline void RaftRecorder::on_request_event(const RequestEvent& event) {
+  if (event.trace_id == 0 || active_recording_count_ == 0) return;
+  std::vector<RequestStep>& steps = traced_requests_[event.trace_id].steps;
   const bool updates_last_step =
       event.kind == RequestEvent::Kind::kConfirmed || event.kind == RequestEvent::Kind::kAnswered;
   if (!updates_last_step) {
@@ -529,7 +530,7 @@ inline RequestTimes RaftRecorder::recorded_times(std::uint64_t id,
                                                  const AnsweredRequest& request) const {
   RequestTimes times;
   if (request.index != Index{}) {
-    times.entry = recorded_times(request.group, request.index, request.began_us);
+    times.entry = recorded_times(request.group, request.index, request.began_at_us);
   }
   const auto found = traced_requests_.find(id);
   if (found == traced_requests_.end()) return times;
@@ -546,15 +547,16 @@ inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const Request
   std::vector<PeerRoundTrip> peers;
   for (std::size_t i = 0; i < event_ring_.size(); ++i) {
     const RecordedEvent& event = event_ring_[(oldest_event_position_ + i) % event_ring_.size()];
-    if (event.group != step.group || event.at_us < step.began_us || event.round < step.round) {
+    if (event.group != step.group || event.at_us < step.began_at_us || event.round < step.round) {
       continue;
     }
     const auto peer = std::ranges::find(peers, event.peer, &PeerRoundTrip::id);
     if (event.kind == RaftEvent::Kind::kSent && peer == peers.end()) {
       peers.push_back({event.peer, event.at_us});
     }
-    if (event.kind == RaftEvent::Kind::kAnswered && peer != peers.end() && peer->answered_us == 0) {
-      peer->answered_us = event.at_us;
+    if (event.kind == RaftEvent::Kind::kAnswered && peer != peers.end() &&
+        peer->answered_at_us == 0) {
+      peer->answered_at_us = event.at_us;
     }
   }
   return peers;
@@ -566,17 +568,18 @@ inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const Request
 inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& request,
                                                                 GroupId group, Index index) {
   const AnsweredRequest answered{.command = "on the leader",
-                                 .began_us = traced_requests_[request.id].began_us,
-                                 .ended_us = now_us(),
+                                 .began_at_us = traced_requests_[request.id].began_at_us,
+                                 .ended_at_us = now_us(),
                                  .group = group,
                                  .index = index};
-  const std::uint64_t took_us = answered.ended_us - answered.began_us;
+  const std::uint64_t took_us = answered.ended_at_us - answered.began_at_us;
   const bool has_steps = index != Index{} || !traced_requests_[request.id].steps.empty();
   std::vector<TraceStep> steps;
-  if (has_steps && took_us >= request.min_us && trace_rate_limit_.try_acquire(answered.ended_us)) {
+  if (has_steps && took_us >= request.min_duration_us &&
+      trace_rate_limiter_.try_acquire(answered.ended_at_us)) {
     steps = build_trace_steps(answered, recorded_times(request.id, answered));
   } else {
-    steps.push_back({std::string(answered.command), self_, 0, 0, took_us});
+    steps.push_back({std::string(answered.command), own_node_id_, 0, 0, took_us});
   }
   discard_trace(request.id);
   stop_recording();
@@ -587,20 +590,20 @@ inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandl
 
 inline void RaftRecorder::update_append_times(const RaftEvent& event) {
   if (event.kind == RaftEvent::Kind::kLeaderChanged) {
-    std::erase_if(timed_appends_,
-                  [&](const TimedAppend& each) { return each.group == event.group; });
+    std::erase_if(append_timings_,
+                  [&](const AppendEntriesTiming& each) { return each.group == event.group; });
     return update_is_listening();
   }
-  for (TimedAppend& rpc : timed_appends_) {
+  for (AppendEntriesTiming& rpc : append_timings_) {
     if (rpc.group != event.group) continue;
-    if (event.kind == RaftEvent::Kind::kWriting && rpc.write_started_us == 0 &&
+    if (event.kind == RaftEvent::Kind::kWriting && rpc.write_started_at_us == 0 &&
         event.last >= rpc.last) {
-      rpc.write_started_us = now_us();
+      rpc.write_started_at_us = now_us();
       rpc.write_id = event.write_id;
     }
-    if (event.kind == RaftEvent::Kind::kSynced && rpc.write_started_us != 0 && rpc.synced_us == 0 &&
-        event.write_id >= rpc.write_id) {
-      rpc.synced_us = now_us();
+    if (event.kind == RaftEvent::Kind::kSynced && rpc.write_started_at_us != 0 &&
+        rpc.synced_at_us == 0 && event.write_id >= rpc.write_id) {
+      rpc.synced_at_us = now_us();
     }
   }
 }
@@ -615,11 +618,11 @@ inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(Grou
   const auto duration = [](std::uint64_t begin_us, std::uint64_t end_us) {
     return static_cast<std::uint32_t>(std::min<std::uint64_t>(end_us - begin_us, UINT32_MAX));
   };
-  std::erase_if(timed_appends_, [&](const TimedAppend& rpc) {
+  std::erase_if(append_timings_, [&](const AppendEntriesTiming& rpc) {
     if (rpc.group != group || rpc.last > match_index) return false;
     times.emplace();
-    times->held_us = std::max(duration(rpc.received_us, now), 1U);
-    if (rpc.synced_us != 0) times->sync_us = duration(rpc.write_started_us, rpc.synced_us);
+    times->held_us = std::max(duration(rpc.received_at_us, now), 1U);
+    if (rpc.synced_at_us != 0) times->sync_us = duration(rpc.write_started_at_us, rpc.synced_at_us);
     return true;
   });
   update_is_listening();

@@ -83,12 +83,12 @@ namespace recovery_detail {
 
   ShardReconciler shards(map, plan);
   Result<void> done;
-  for (const GroupInfo& info : groups_of(map)) {
+  for (const GroupInfo& info : all_groups_of(map)) {
     if (done && info.kind == GroupKind::kData && has_replica(info.id))
       done = shards.load_and_replay_shard(info.id, survivor.groups.at(info.id));
   }
   if (done) done = shards.resolve_transactions();
-  if (done) done = shards.assign_keys();
+  if (done) done = shards.assign_keys_to_shards();
   for (const GroupInfo& shard : map.shards) {
     if (!has_replica(shard.id)) map.retired.push_back(shard.id);
   }
@@ -128,12 +128,13 @@ namespace recovery_detail {
   const sql::CopyRole role = has_copy ? eligible_role(*copy, log) : sql::CopyRole::kNone;
   if (role == sql::CopyRole::kReplica || role == sql::CopyRole::kPrimary) return {};
   if (has_copy) {
-    if (role != sql::CopyRole::kUnknown) plan.losses.sql = RecoveryLosses::SqlLoss::kLaterCommits;
+    if (role != sql::CopyRole::kUnknown)
+      plan.losses.sql = RecoveryLosses::SqlLossExtent::kLaterCommits;
     const sql::RandomId token = fnv1a(record.cluster_id) | 1;
     plan.sql_metadata =
         sql::encode(sql::LocalCopyMetadata{sql::LocalCopyMetadata::Kind::kPrimary, token, token});
   } else if (had_database || log.is_established) {
-    plan.losses.sql = RecoveryLosses::SqlLoss::kAll;
+    plan.losses.sql = RecoveryLosses::SqlLossExtent::kAll;
   }
 
   if (!has_log) return {};
@@ -144,7 +145,8 @@ namespace recovery_detail {
 
 // Plans to make this node the group's only voter. All entries in the node's log then become
 // committed.
-inline void plan_sole_voter(GroupId id, const SurvivingNode::Group& group, RecoveryPlan& plan) {
+inline void plan_sole_voter_configuration(GroupId id, const SurvivingNode::Group& group,
+                                          RecoveryPlan& plan) {
   const raft::Configuration alone{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};
   const auto restart = plan.recovered_groups.find(id);
@@ -159,7 +161,7 @@ inline void plan_sole_voter(GroupId id, const SurvivingNode::Group& group, Recov
       std::max(state.applied_index, group.last_index()) + 1;
   state.applied_term = term;
   state.configuration = alone;
-  rows[std::string(id == kSystemGroup ? kSystemStateKey : kMachineStateRowKey)] =
+  rows[std::string(id == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey)] =
       codec::encode(state);
 }
 
@@ -197,7 +199,7 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
   // A node that has only just joined has no shard map yet, so all keys are reported as lost.
   if (const auto known = read_shard_map(records);
       survivor.identity.origin.has_join_address() && known && !*known)
-    plan.losses.keys = initial_shard_map(1).shards[0].keys();
+    plan.losses.keys = initial_shard_map(1).shards[0].owned_keys();
   map->leaving.clear();
   for (GroupInfo& shard : map->shards) {
     shard.replicas = {self};
@@ -207,9 +209,9 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
                                          {{std::string(kMembershipKey), codec::encode(record)},
                                           {std::string(kShardMapKey), codec::encode(*map)}}};
   plan.recovered_groups[kSystemGroup].state.applied_index = Index{map->epoch - 1};
-  for (const GroupInfo& info : groups_of(*map)) {
+  for (const GroupInfo& info : all_groups_of(*map)) {
     if (survivor.groups.contains(info.id))
-      recovery_detail::plan_sole_voter(info.id, survivor.groups.at(info.id), plan);
+      recovery_detail::plan_sole_voter_configuration(info.id, survivor.groups.at(info.id), plan);
   }
   return plan;
 }

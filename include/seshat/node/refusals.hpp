@@ -20,7 +20,7 @@ inline std::string moved_error_text(const Membership& membership, Config::MovedR
   // Never redirect to this node or to an unknown leader: clients follow MOVED without checking it.
   if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
   if (form == Config::MovedReplyFormat::kRedis) {
-    const HostPort address = split_address(addr).value_or(HostPort{});
+    const HostPort address = split_host_port(addr).value_or(HostPort{});
     const std::uint16_t tls_port = by_tls ? membership.client_tls_port(leader) : 0;
     // As in Redis, an IPv6 address gets no brackets: clients split the address at the last colon.
     return "MOVED " + std::to_string(slot) + " " + address.host + ":" +
@@ -31,7 +31,7 @@ inline std::string moved_error_text(const Membership& membership, Config::MovedR
 
 inline std::string not_voting_error_text(const Membership& membership) {
   std::string text = "CLUSTERDOWN no leader, and this node may not vote yet";
-  const std::optional<NodeId> vote_blocked_by = membership.vote_blocked_by();
+  const std::optional<NodeId> vote_blocked_by = membership.peer_blocking_our_vote();
   if (!vote_blocked_by) return text + ": the cluster has not accepted it";
   return text + ": it is new, and node " + std::to_string(vote_blocked_by->value) +
          " has data; if you do not need that data, start that node with an empty data directory";
@@ -42,8 +42,8 @@ struct RefusalContext {
   const ClusterMember& cluster;
   const Replica& replica;  // this node's replica of the group that refused the request
   Config::MovedReplyFormat moved_format;  // the format of MOVED errors
-  bool is_restoring = false;              // the replica is restoring a snapshot
-  bool has_failed = false;                // this node's storage has failed
+  bool is_restoring_snapshot = false;     // the replica is restoring a snapshot
+  bool has_storage_failed = false;        // this node's storage has failed
 };
 
 // Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt
@@ -55,14 +55,14 @@ inline std::string error_text(const RefusalContext& node, std::optional<Slot> sl
   switch (refusal) {
     case Refusal::kTimeout:
       return "ERR timeout";
-    case Refusal::kUnknown:
+    case Refusal::kOutcomeUnknown:
       return std::string("ERR outcome unknown: ") +
-             (node.has_failed ? "storage failed" : "leadership was lost") +
+             (node.has_storage_failed ? "storage failed" : "leadership was lost") +
              " while this write was in flight; it may or may not have happened";
     case Refusal::kLogFull:
       return "ERR busy: the Raft log is full, because the disk or other nodes are too slow "
              "(limits.max_memory_per_raft_log_mb); nothing was done";
-    case Refusal::kStorage:
+    case Refusal::kDiskFailed:
       return "ERR storage failure";
     case Refusal::kBusy:
       return "ERR busy: too many requests wait for the leader; nothing was done";
@@ -74,12 +74,14 @@ inline std::string error_text(const RefusalContext& node, std::optional<Slot> sl
     case Refusal::kRetry:
       return std::string(kv::kTryAgain);
     case Refusal::kNoQuorum:
-      if (placement.has_replica(group) ? !node.cluster.can_reach_majority(node.replica)
-                                       : placement.remote_leader(group)->lacks_quorum) {
+      if (placement.has_local_replica(group)
+              ? !node.cluster.can_reach_majority(node.replica)
+              : placement.leader_if_no_local_replica(group)->lacks_quorum) {
         // Clients do not retry after NOQUORUM, so send it only when this node can be sure.
         if (!node.cluster.knows_peer_liveness()) break;
-        const std::string nodes =
-            !placement.is_placed(group) ? "nodes" : "nodes of shard " + std::to_string(group.value);
+        const std::string nodes = !placement.is_on_selected_nodes(group)
+                                      ? "nodes"
+                                      : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
       }
       if (!node.cluster.may_vote()) return not_voting_error_text(node.cluster.membership());
@@ -92,7 +94,7 @@ inline std::string error_text(const RefusalContext& node, std::optional<Slot> sl
       slot ? moved_error_text(node.cluster.membership(), node.moved_format, *slot, leader, by_tls)
            : "";
   if (!moved.empty()) return moved;
-  if (placement.has_replica(group) && node.is_restoring) {
+  if (placement.has_local_replica(group) && node.is_restoring_snapshot) {
     return "LOADING this node is restoring a snapshot and does not know the leader";
   }
   return "CLUSTERDOWN no leader, election in progress";

@@ -54,7 +54,7 @@ class Shard final : public Group {
   Shard(GroupId id, Environment environment)
       : id_(id),
         environment_(std::move(environment)),
-        leader_clock_([&clock = environment_.clock] { return clock.wall_ms(); }) {
+        leader_clock_([&clock = environment_.clock] { return clock.wall_clock_ms(); }) {
     state_machine_.set_key_event_handler([this](std::vector<KeyEvent> events) {
       environment_.post([this, events = std::move(events)] { publish_key_events(events); });
     });
@@ -68,29 +68,33 @@ class Shard final : public Group {
     const bool is_new =
         with.restored.base_index == Index{} && with.restored.entries.empty() && with.is_joining;
     with.restored.is_empty =
-        state_machine_.is_replica_dropped() || (is_new && with.environment.is_placed);
+        state_machine_.is_replica_dropped() || (is_new && with.dependencies.is_on_selected_nodes);
     Group::start(std::move(with));
-    last_restored_index_ = raft().log().last_index();
-    started_at_ms_ = caught_up_at_ms_ = load_measured_at_ms_ = environment_.clock.now_ms();
-    last_measured_index_ = raft().last_applied();
+    last_index_at_startup_ = raft().log().last_index();
+    started_at_ms_ = caught_up_at_ms_ = apply_rate_sampled_at_ms_ = environment_.clock.now_ms();
+    last_sampled_applied_index_ = raft().last_applied();
   }
-  void set_key_event_classes(KeyEventClasses classes) { state_machine_.set_event_classes(classes); }
-  [[nodiscard]] KeyEventClasses key_event_classes() const { return state_machine_.event_classes(); }
+  void set_key_event_classes(KeyEventClasses classes) {
+    state_machine_.set_enabled_event_classes(classes);
+  }
+  [[nodiscard]] KeyEventClasses key_event_classes() const {
+    return state_machine_.enabled_event_classes();
+  }
 
   [[nodiscard]] GroupId id() const { return id_; }
 
   // ---- the event loop
   void tick() override {
     state_machine_.key_access_times().set_current_time(environment_.clock.now_ms());
-    apply_lag_.record_sample(environment_.clock.now_ms(), raft().leader() != NodeId{},
-                             known_commit_index(), raft().last_applied());
-    if (apply_lag_ms() <= kMaxLagMs) caught_up_at_ms_ = environment_.clock.now_ms();
+    apply_lag_tracker_.record_sample(environment_.clock.now_ms(), raft().leader() != NodeId{},
+                                     known_commit_index(), raft().last_applied());
+    if (apply_lag_ms() <= kMaxCaughtUpLagMs) caught_up_at_ms_ = environment_.clock.now_ms();
     commit_stall_detector_.record_sample(
         environment_.clock.now_ms(),
         raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
         raft().commit_index());
-    remove_expired_keys();
-    measure_load();
+    start_expiry_scan_if_due();
+    update_apply_rate();
   }
   void end_loop_iteration(bool holds_proposals) override {
     if (!lock_queue_.is_idle()) update_lock_queue();
@@ -99,25 +103,27 @@ class Shard final : public Group {
       update_lock_queue();
       replica_->process_ready(holds_proposals);
     }
-    if (expiry_scheduler_.has_more_expired_keys()) remove_expired_keys();
+    if (expiry_scheduler_.has_more_expired_keys()) start_expiry_scan_if_due();
     if (raft().is_leader()) last_term_as_leader_ = raft().current_term();
-    if (!std::exchange(was_leader_, raft().is_leader()) || was_leader_) return;
+    if (!std::exchange(was_leader_last_iteration_, raft().is_leader()) ||
+        was_leader_last_iteration_)
+      return;
     leadership_ended_at_ms_ = environment_.clock.now_ms();
-    had_writes_at_step_down_ = last_applied_time_ms() != 0;
+    had_data_at_step_down_ = last_applied_time_ms() != 0;
   }
-  // Adds the shard's state hashes and last_received_move() to the status that is sent to peers.
+  // Adds the shard's state hashes and last_received_move_number() to the status that is sent to peers.
   void fill_status(GroupStatus& status) const override {
-    status.digests = state_machine_.digests().recent_digests();
-    status.received_move = last_received_move();
+    status.digests = state_machine_.digest_tracker().recent_digests();
+    status.received_move = last_received_move_number();
   }
   // Returns the number of the latest key move for which this replica has received all rows.
-  [[nodiscard]] std::uint64_t last_received_move() const {
+  [[nodiscard]] std::uint64_t last_received_move_number() const {
     const Ownership& own = *access_state().current()->ownership;
     return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
   }
 
   // Returns whether this node was the leader that appended the entry at `index`.
-  [[nodiscard]] bool appended_as_leader(Index index) const {
+  [[nodiscard]] bool was_leader_at_index(Index index) const {
     return raft().log().knows(index) ? raft().log().term_at(index) == last_term_as_leader_
                                      : raft().is_leader();
   }
@@ -125,15 +131,15 @@ class Shard final : public Group {
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
   // Returns whether this node may have led the shard in the last `ms` milliseconds. A client's SCAN
   // may outlast the leadership. So `ms` is raised to at least kMaxScanDurationMs, unless the shard
-  // had no writes before this node stepped down. See ReplicatedStore::was_master_within.
-  [[nodiscard]] bool has_led_within(std::uint64_t ms) const {
+  // had no writes before this node stepped down. See ReplicatedStore::was_announced_master_within.
+  [[nodiscard]] bool may_have_led_within_ms(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader, so it assumes so for a minute.
     const bool may_have_led =
-        last_restored_index_ != Index{} && environment_.clock.now_ms() < started_at_ms_ + 60'000;
-    return was_leader_ || may_have_led ||
+        last_index_at_startup_ != Index{} && environment_.clock.now_ms() < started_at_ms_ + 60'000;
+    return was_leader_last_iteration_ || may_have_led ||
            (leadership_ended_at_ms_ != 0 &&
-            ago_ms <= std::max(ms, had_writes_at_step_down_ ? kMaxScanDurationMs : 0));
+            ago_ms <= std::max(ms, had_data_at_step_down_ ? kMaxScanDurationMs : 0));
   }
 
   // ---- clients
@@ -144,7 +150,9 @@ class Shard final : public Group {
     return state_machine_.access_state();
   }
   // Returns the recorder of writes to keys that are moving to another shard.
-  [[nodiscard]] ChangeRecorder& change_recorder() { return state_machine_.change_recorder(); }
+  [[nodiscard]] MoveChangeRecorder& change_recorder() {
+    return state_machine_.move_change_recorder();
+  }
   // Returns the highest timestamp of the entries that this node has applied.
   [[nodiscard]] std::uint64_t last_applied_time_ms() const {
     return state_machine_.applied_time_ms();
@@ -159,7 +167,7 @@ class Shard final : public Group {
   // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP).
   // Returns false if the log entries that are being applied right now will be missed.
   [[nodiscard]] bool start_tracking_ready_keys() {
-    return state_machine_.ready_key_reports().enable_reporting();
+    return state_machine_.ready_key_reports().try_enable_reporting();
   }
   // Returns and clears the collected ready keys.
   [[nodiscard]] ReadyKeys take_ready_keys() {
@@ -168,21 +176,21 @@ class Shard final : public Group {
   // Starts to collect changed keys, for client-side caching. Returns false if the changes of the
   // log entries that are being applied right now will be missed.
   [[nodiscard]] bool start_tracking_changed_keys() {
-    return state_machine_.change_reports().enable_reporting();
+    return state_machine_.changed_key_reports().try_enable_reporting();
   }
   [[nodiscard]] ChangedKeys take_changed_keys();
-  void stop_tracking_changed_keys() { state_machine_.change_reports().disable_reporting(); }
+  void stop_tracking_changed_keys() { state_machine_.changed_key_reports().disable_reporting(); }
   [[nodiscard]] ChangedUsers take_changed_users() {
-    return state_machine_.user_changes().take_changes();
+    return state_machine_.user_change_queue().take_changes();
   }
   // Returns the storage number of each Redis database. RocksDB keys contain this number instead of
   // the index that SELECT uses.
-  [[nodiscard]] const DatabaseStorageNumbers& database_numbers() const {
-    return state_machine_.database_numbers();
+  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
+    return state_machine_.database_storage_numbers();
   }
   // Returns the last access times of keys, for OBJECT IDLETIME.
   [[nodiscard]] KeyAccessTimes& key_access_times() { return state_machine_.key_access_times(); }
-  // Pauses writes and returns true if the in-memory log is full. See end_write_pause().
+  // Pauses writes and returns true if the in-memory log is full. See try_end_write_pause().
   [[nodiscard]] bool pause_if_log_full() {
     if (!raft().log_is_full()) return false;
     writes_paused_ = true;
@@ -191,7 +199,7 @@ class Shard final : public Group {
   // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns
   // whether they resumed. A quarter of the log's memory must be free, so that the next write does
   // not pause them again.
-  [[nodiscard]] bool end_write_pause() {
+  [[nodiscard]] bool try_end_write_pause() {
     if (!writes_paused_) return false;
     writes_paused_ = raft().is_leader() &&
                      raft().log().size_bytes() > raft().config().max_log_memory_size_bytes / 4 * 3;
@@ -199,16 +207,18 @@ class Shard final : public Group {
   }
   // Returns the size of the largest change by a single log entry since this function last ran.
   [[nodiscard]] std::uint64_t take_largest_change_bytes() {
-    return state_machine_.take_largest_change_bytes();
+    return state_machine_.take_peak_entry_written_bytes();
   }
   // Returns how many other voters have all committed entries, or nullopt if this node does not
   // lead.
   [[nodiscard]] std::optional<std::size_t> caught_up_replica_count() const;
 
   // Returns how many expired keys this node has removed as the leader.
-  [[nodiscard]] std::uint64_t keys_expired() const { return expiry_scheduler_.removed_key_count(); }
+  [[nodiscard]] std::uint64_t expired_key_count() const {
+    return expiry_scheduler_.removed_key_count();
+  }
   // Returns how many entries were applied in about the last second.
-  [[nodiscard]] std::uint64_t entries_per_sec() const { return entries_per_sec_; }
+  [[nodiscard]] std::uint64_t applied_entries_per_sec() const { return applied_entries_per_sec_; }
   // Returns the highest commit index that this node knows. It may be beyond the end of its log.
   [[nodiscard]] Index known_commit_index() const {
     return std::max(raft().commit_index(), raft().leader_commit_index());
@@ -219,46 +229,48 @@ class Shard final : public Group {
   }
   // Returns how far this node lags behind the leader; see node/delays.hpp.
   [[nodiscard]] std::uint64_t apply_lag_ms() const {
-    return apply_lag_.lag_ms(environment_.clock.now_ms(), raft().last_applied());
+    return apply_lag_tracker_.lag_ms(environment_.clock.now_ms(), raft().last_applied());
   }
 
  private:
-  // A node invalidates its clients' caches once its replication lag has stayed above kMaxLagMs for
-  // the duration kMaxStaleCacheMs.
-  static constexpr std::uint64_t kMaxLagMs = 1000;
-  static constexpr std::uint64_t kMaxStaleCacheMs = 2000;
+  // A node invalidates its clients' caches once its replication lag has stayed above kMaxCaughtUpLagMs for
+  // the duration kMaxClientCacheStalenessMs.
+  static constexpr std::uint64_t kMaxCaughtUpLagMs = 1000;
+  static constexpr std::uint64_t kMaxClientCacheStalenessMs = 2000;
 
   // Passes key events to Environment::on_key_events. It skips the events of entries that were
   // already in the log at startup, because the node may have published them before it restarted.
   void publish_key_events(const std::vector<KeyEvent>& events) const {
-    const auto first = std::ranges::upper_bound(events, last_restored_index_, {}, &KeyEvent::index);
+    const auto first =
+        std::ranges::upper_bound(events, last_index_at_startup_, {}, &KeyEvent::index);
     environment_.on_key_events(id_, {first, events.end()});
   }
   // Sets the timestamp and cluster version of `operation`, and proposes it to Raft.
   Index stamp_and_propose(Operation&& operation, Waiter& waiter);
   // Tells the lock queue whether this node is an active leader, and which index it has applied.
   void update_lock_queue() {
-    lock_queue_.update(raft().is_leader() && !is_stopping_, raft().last_applied());
+    lock_queue_.recheck_queued_operations(raft().is_leader() && !is_stopping_,
+                                          raft().last_applied());
   }
-  // Updates entries_per_sec_, the rate of applied log entries, at most once a second.
-  void measure_load() {
-    const std::uint64_t passed_ms = environment_.clock.now_ms() - load_measured_at_ms_;
+  // Updates applied_entries_per_sec_, the rate of applied log entries, at most once a second.
+  void update_apply_rate() {
+    const std::uint64_t passed_ms = environment_.clock.now_ms() - apply_rate_sampled_at_ms_;
     if (passed_ms < 1000) return;
-    load_measured_at_ms_ += passed_ms;
-    const Index before = std::exchange(last_measured_index_, raft().last_applied());
-    entries_per_sec_ = (last_measured_index_ - before) * 1000 / passed_ms;
+    apply_rate_sampled_at_ms_ += passed_ms;
+    const Index before = std::exchange(last_sampled_applied_index_, raft().last_applied());
+    applied_entries_per_sec_ = (last_sampled_applied_index_ - before) * 1000 / passed_ms;
   }
-  void remove_expired_keys() {
-    if (!raft().is_leader() || is_stopping_ || !state_machine_.can_keys_expire()) return;
-    if (std::exchange(expiry_term_, raft().current_term()) != raft().current_term())
-      expiry_scheduler_.rescan_from_start();
+  void start_expiry_scan_if_due() {
+    if (!raft().is_leader() || is_stopping_ || !state_machine_.may_have_expiring_keys()) return;
+    if (std::exchange(last_expiry_scan_term_, raft().current_term()) != raft().current_term())
+      expiry_scheduler_.request_full_rescan();
     expiry_scheduler_.on_index_rows_added(state_machine_.take_earliest_new_expiry_ms(),
                                           state_machine_.take_new_expiry_count());
-    const std::optional<ExpiryScan> scan =
+    const std::optional<ExpiryScanRequest> scan =
         expiry_scheduler_.begin_scan_if_due(environment_.clock.now_ms(), leader_time_ms());
     if (!scan) return;
     environment_.storage.read_from_disk(
-        id_, scan->read_mode, [this, scan = *scan](const OrderedMap& map) {
+        id_, scan->disk_read_kind, [this, scan = *scan](const OrderedMap& map) {
           environment_.post(
               [this, found = find_expired_keys(map, scan)] { propose_expired_key_removal(found); });
         });
@@ -266,7 +278,7 @@ class Shard final : public Group {
   void propose_expired_key_removal(const ExpiredKeys& found) {
     expiry_scheduler_.on_scan_result(found);
     std::vector<std::string> numbers;
-    for (std::size_t entry = 0; entry < found.log_entry_count(); ++entry)
+    for (std::size_t entry = 0; entry < found.removal_entry_count(); ++entry)
       (void)propose(make_removal_operation(found, numbers, entry), expiry_scheduler_);
   }
 
@@ -277,23 +289,23 @@ class Shard final : public Group {
                         std::bind_front(&Shard::stamp_and_propose, this)};
   mutable LeaderClock leader_clock_;
   ExpiryScheduler expiry_scheduler_;
-  Term expiry_term_;  // the term in which expiry_scheduler_ was last used
-  ApplyLag apply_lag_;
+  Term last_expiry_scan_term_;  // the term in which expiry_scheduler_ was last used
+  ApplyLagTracker apply_lag_tracker_;
   CommitStallDetector commit_stall_detector_;
-  Index last_restored_index_;  // the end of the log when this node started
+  Index last_index_at_startup_;  // the end of the log when this node started
   // The time at which this node last was caught up with the leader, or last invalidated its
   // clients' caches.
   std::uint64_t caught_up_at_ms_ = 0;
-  std::uint64_t load_measured_at_ms_ = 0;
-  // The applied index when entries_per_sec_ was last computed.
-  Index last_measured_index_;
-  std::uint64_t entries_per_sec_ = 0;
+  std::uint64_t apply_rate_sampled_at_ms_ = 0;
+  // The applied index when applied_entries_per_sec_ was last computed.
+  Index last_sampled_applied_index_;
+  std::uint64_t applied_entries_per_sec_ = 0;
   Term last_term_as_leader_;
   std::uint64_t started_at_ms_ = 0;
   std::uint64_t leadership_ended_at_ms_ = 0;
-  bool was_leader_ = false;
+  bool was_leader_last_iteration_ = false;
   // Whether the shard had ever applied a write when this node last lost its leadership.
-  bool had_writes_at_step_down_ = false;
+  bool had_data_at_step_down_ = false;
   bool writes_paused_ = false;
 };
 
@@ -302,12 +314,12 @@ class Shard final : public Group {
 // =================================================================================================
 
 inline Index Shard::propose(Operation operation, Waiter& waiter) {
-  if (is_stopping_ && !ends_transaction(operation)) {
+  if (is_stopping_ && !is_transaction_cleanup_step(operation)) {
     waiter.on_failed(Refusal::kNotLeader);
     return {};
   }
   if (LockQueue::is_required_for(operation) && raft().is_leader())
-    return lock_queue_.propose(std::move(operation), waiter);
+    return lock_queue_.append_or_enqueue(std::move(operation), waiter);
   return stamp_and_propose(std::move(operation), waiter);
 }
 
@@ -321,11 +333,12 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
 // ---- Clients that cache values ------------------------------------------------------------------
 
 // Returns the keys that have changed since the last call. A node that is cut off does not learn of
-// changes, so it reports all keys as changed every kMaxStaleCacheMs until it has caught up.
+// changes, so it reports all keys as changed every kMaxClientCacheStalenessMs until it has caught up.
 inline ChangedKeys Shard::take_changed_keys() {
-  ChangedKeys changed = state_machine_.change_reports().take_reports_up_to(raft().last_applied());
+  ChangedKeys changed =
+      state_machine_.changed_key_reports().take_reports_up_to(raft().last_applied());
   const std::uint64_t now_ms = environment_.clock.now_ms();
-  if (now_ms - caught_up_at_ms_ <= kMaxStaleCacheMs) return changed;
+  if (now_ms - caught_up_at_ms_ <= kMaxClientCacheStalenessMs) return changed;
   caught_up_at_ms_ = now_ms;
   changed.mark_all_changed();
   return changed;

@@ -44,7 +44,7 @@ namespace seshat {
 // A message in which a shard's leader tells another node what applied entries have changed.
 struct ShardReport {
   // A key that has gained elements, and so may unblock a client (BLPOP).
-  struct Gain {
+  struct ReportedReadyKey {
     std::uint32_t database = 0;
     std::string key;
     KeyReadiness gain;
@@ -54,59 +54,62 @@ struct ShardReport {
   // The report's sequence number, counted from 1 for each receiver. A report that contains only
   // keyspace events has the number 0.
   std::uint64_t number = 0;
-  bool has_all_gained = false;            // any key may have gained elements
-  bool has_all_changed = false;           // any key may have changed
-  std::vector<Gain> gained = {};          // keys that have gained elements
-  std::vector<std::string> changed = {};  // keys that have changed
+  bool has_all_gained = false;                // any key may have gained elements
+  bool has_all_changed = false;               // any key may have changed
+  std::vector<ReportedReadyKey> gained = {};  // keys that have gained elements
+  std::vector<std::string> changed = {};      // keys that have changed
   // The keyspace events. The events of one log entry are never split between reports.
   std::vector<KeyEvent> events = {};
 };
 
 // Tells this node's clients which keys a shard has changed, even if the node has no replica of it.
-class ShardChangeNotifier final : public KeyChangeReports {
+class ShardChangeNotifier final : public KeyChangeTracker {
  public:
   // Creates the notifier for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
   // Such clients subscribe on every master, so only the shard's leader delivers the keyspace events
   // of a sharded database.
-  ShardChangeNotifier(Groups& shards, ClusterMember& cluster, PubSubRelay& publishing,
+  ShardChangeNotifier(LocalGroups& shards, ClusterMember& cluster, PubSubRelay& publishing,
                       const Clock& clock, bool redirects)
-      : shards_(shards),
+      : groups_(shards),
         placement_(cluster.placement()),
-        publishing_(publishing),
+        pubsub_relay_(publishing),
         cluster_(cluster),
         clock_(clock),
         redirects_clients_(redirects) {}
 
   // ---- for the clients of this node
   [[nodiscard]] bool start_tracking_ready_keys(GroupId id) override {
-    set_report_wanted(id, &WantedReports::gained, true);
-    return shards_[id].start_tracking_ready_keys();
+    set_report_wanted(id, &WantedReports::ready_keys, true);
+    return groups_[id].start_tracking_ready_keys();
   }
   // Turns on the reporting of changed keys. Returns false while changes could still be missed.
   [[nodiscard]] bool start_tracking_changed_keys(GroupId id) override {
-    ShardState& group = state_of(id);
-    if (!group.wanted_locally.changed && !placement_.has_replica(id)) {
+    ShardReportingState& group = state_of(id);
+    if (!group.wanted_locally.changed_keys && !placement_.has_local_replica(id)) {
       group.first_report_deadline_ms = clock_.now_ms() + kFirstReportTimeoutMs;
     }
-    set_report_wanted(id, &WantedReports::changed, true);
-    return shards_[id].start_tracking_changed_keys() && !awaits_first_report(group);
+    set_report_wanted(id, &WantedReports::changed_keys, true);
+    return groups_[id].start_tracking_changed_keys() && !is_awaiting_first_report(group);
   }
   void stop_tracking_changed_keys(GroupId id) override {
-    ShardState& group = state_of(id);
-    if (group.wanted_locally.changed) group.changed = {};
-    set_report_wanted(id, &WantedReports::changed, false);
-    const auto wants = [](const auto& listener) { return listener.second.wants.changed; };
-    if (std::ranges::none_of(group.listeners, wants)) shards_[id].stop_tracking_changed_keys();
+    ShardReportingState& group = state_of(id);
+    if (group.wanted_locally.changed_keys) group.changed_keys = {};
+    set_report_wanted(id, &WantedReports::changed_keys, false);
+    const auto wants = [](const auto& listener) {
+      return listener.second.wanted_reports.changed_keys;
+    };
+    if (std::ranges::none_of(group.listening_nodes, wants))
+      groups_[id].stop_tracking_changed_keys();
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId id) override {
-    if (!placement_.is_placed(id)) return shards_[id].take_ready_keys();
+    if (!placement_.is_on_selected_nodes(id)) return groups_[id].take_ready_keys();
     distribute_collected_keys(id);
-    return std::exchange(state_of(id).gained, {});
+    return std::exchange(state_of(id).ready_keys, {});
   }
   [[nodiscard]] ChangedKeys take_changed_keys(GroupId id) override {
-    if (!placement_.is_placed(id)) return shards_[id].take_changed_keys();
+    if (!placement_.is_on_selected_nodes(id)) return groups_[id].take_changed_keys();
     distribute_collected_keys(id);
-    return std::exchange(state_of(id).changed, {});
+    return std::exchange(state_of(id).changed_keys, {});
   }
 
   // ---- events
@@ -116,36 +119,37 @@ class ShardChangeNotifier final : public KeyChangeReports {
   // Handles an encoded ShardReport from a shard's leader.
   void receive_report(std::string_view body);
   // Records which reports the node `from` requests in its status.
-  void update_listeners(NodeId from, const NodeStatus& status);
+  void update_listening_nodes(NodeId from, const NodeStatus& status);
   // Handles a change of the shard's replicas or leader. Call it when
   // Placement::refresh_shard_states() has returned `id`.
   void on_placement_changed(GroupId id) {
-    ShardState& group = state_of(id);
-    const std::uint64_t number = placement_.replica_generation(id);
-    if (std::exchange(group.replica_number, number) != number) group.has_missed_reports = true;
+    ShardReportingState& group = state_of(id);
+    const std::uint64_t number = placement_.local_replica_generation(id);
+    if (std::exchange(group.replica_generation, number) != number) group.has_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
-    is_status_dirty_ = is_status_dirty_ || (number == 0 && group.wanted_locally != WantedReports{});
+    must_resend_status_ =
+        must_resend_status_ || (number == 0 && group.wanted_locally != WantedReports{});
   }
   void tick();
   // Distributes the key changes of this loop iteration, for each shard that other nodes listen to.
   void end_loop_iteration() {
-    if (!has_listeners_) return;
-    for (const auto& shard : shards_.shards()) {
-      if (!state_of(shard->id()).listeners.empty()) distribute_collected_keys(shard->id());
+    if (!has_listening_nodes_) return;
+    for (const auto& shard : groups_.shards()) {
+      if (!state_of(shard->id()).listening_nodes.empty()) distribute_collected_keys(shard->id());
     }
   }
 
   // ---- this node's status
-  void fill_status(NodeStatus& own) {
+  void add_wanted_reports_to(NodeStatus& own) {
     for (GroupStatus& status : own.groups) {
       status.wants_gained_keys =
-          status.lacks_replica && state_of(status.group).wanted_locally.gained;
+          status.lacks_replica && state_of(status.group).wanted_locally.ready_keys;
       status.wants_changed_keys =
-          status.lacks_replica && state_of(status.group).wanted_locally.changed;
+          status.lacks_replica && state_of(status.group).wanted_locally.changed_keys;
     }
   }
   // Returns whether this node's status must be sent again, and clears that flag.
-  [[nodiscard]] bool take_status_changed() { return std::exchange(is_status_dirty_, false); }
+  [[nodiscard]] bool take_status_resend_flag() { return std::exchange(must_resend_status_, false); }
 
  private:
   static constexpr std::uint64_t kKeepaliveIntervalMs = 500;
@@ -160,57 +164,57 @@ class ShardChangeNotifier final : public KeyChangeReports {
 
   // Which kinds of key reports a node wants from a shard.
   struct WantedReports {
-    bool gained = false;   // keys that have gained elements, for blocked clients
-    bool changed = false;  // changed keys, for client-side caching
+    bool ready_keys = false;    // keys that have gained elements, for blocked clients
+    bool changed_keys = false;  // changed keys, for client-side caching
     friend bool operator==(const WantedReports&, const WantedReports&) = default;
   };
   // Another node that has asked this leader for reports.
   struct ListeningNode {
-    WantedReports wants;
-    WantedReports last_sent_kinds = {};  // the kinds of keys that the last report covered
-    std::uint64_t number = 0;            // sequence number of the last report
+    WantedReports wanted_reports;
+    WantedReports last_sent_kinds = {};    // the kinds of keys that the last report covered
+    std::uint64_t last_report_number = 0;  // sequence number of the last report
     std::uint64_t last_sent_at_ms = 0;
   };
   // The state of the reports about one shard's ready keys and changed keys.
-  struct ShardState {
+  struct ShardReportingState {
     WantedReports wanted_locally;  // the reports that the clients of this node need
-    ReadyKeys gained;     // keys that have gained elements, until take_ready_keys() takes them
-    ChangedKeys changed;  // changed keys, until take_changed_keys() takes them
+    ReadyKeys ready_keys;      // keys that have gained elements, until take_ready_keys() takes them
+    ChangedKeys changed_keys;  // changed keys, until take_changed_keys() takes them
     bool has_missed_reports = false;
-    std::uint64_t replica_number = 1;  // changes when this node gains or loses its replica
-    Index last_delivered_index;        // the last entry whose events were delivered
+    std::uint64_t replica_generation = 1;  // changes when this node gains or loses its replica
+    Index last_delivered_index;            // the last entry whose events were delivered
     // The next two fields are used only on the shard's leader.
-    std::map<NodeId, ListeningNode> listeners;
+    std::map<NodeId, ListeningNode> listening_nodes;
     std::uint64_t sends_events_until_ms = 0;
     // The remaining fields are used only on a node without a replica. `term` and `number` identify
     // the last report that the node has received.
-    Term term;
-    std::uint64_t number = 0;
-    std::uint64_t last_report_ms = 0;
+    Term last_report_term;
+    std::uint64_t last_report_number = 0;
+    std::uint64_t last_report_at_ms = 0;
     std::uint64_t first_report_deadline_ms = 0;
   };
 
-  [[nodiscard]] ShardState& state_of(GroupId id) { return shard_states_.at(id.value); }
+  [[nodiscard]] ShardReportingState& state_of(GroupId id) { return shard_states_.at(id.value); }
   // Sets whether this node wants one kind of key report from shard `id`. A node without a
   // replica of the shard announces the change in its next status.
   void set_report_wanted(GroupId id, bool WantedReports::* what, bool is_wanted) {
     const bool has_changed =
         std::exchange(state_of(id).wanted_locally.*what, is_wanted) != is_wanted;
-    if (!has_changed || placement_.has_replica(id)) return;
-    is_status_dirty_ = true;
-    state_of(id).last_report_ms = clock_.now_ms();
+    if (!has_changed || placement_.has_local_replica(id)) return;
+    must_resend_status_ = true;
+    state_of(id).last_report_at_ms = clock_.now_ms();
   }
   // Returns whether client-side caching has just begun on this node and still waits for the
   // leader's first report. No client has cached anything yet, so that report need not invalidate
   // any key.
-  [[nodiscard]] bool awaits_first_report(const ShardState& group) const {
+  [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& group) const {
     return clock_.now_ms() < group.first_report_deadline_ms;
   }
   // Makes the shard record which keys change or gain elements, as `wants` selects. Returns false if
   // the recording misses the log entries that are being applied right now.
-  [[nodiscard]] bool start_collecting_keys(GroupId id, WantedReports wants) {
-    const bool has_gains = !wants.gained || shards_[id].start_tracking_ready_keys();
-    return (!wants.changed || shards_[id].start_tracking_changed_keys()) && has_gains;
+  [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wants) {
+    const bool has_gains = !wants.ready_keys || groups_[id].start_tracking_ready_keys();
+    return (!wants.changed_keys || groups_[id].start_tracking_changed_keys()) && has_gains;
   }
   // Takes the key changes that the shard has collected, and passes them to the nodes that want
   // them.
@@ -218,26 +222,29 @@ class ShardChangeNotifier final : public KeyChangeReports {
   [[nodiscard]] static ShardReport make_key_report(const ReadyKeys& gained,
                                                    const ChangedKeys& changed, WantedReports wants);
   // Stores the reported keys if this node's blocked or caching clients need them.
-  void keep_for_local_clients(ShardState& group, ReadyKeys&& gained, ChangedKeys&& changed) {
-    if (group.wanted_locally.gained && !gained.empty()) group.gained.add(std::move(gained));
-    if (group.wanted_locally.changed && !changed.empty()) group.changed.add(std::move(changed));
+  void queue_keys_for_local_clients(ShardReportingState& group, ReadyKeys&& gained,
+                                    ChangedKeys&& changed) {
+    if (group.wanted_locally.ready_keys && !gained.empty()) group.ready_keys.add(std::move(gained));
+    if (group.wanted_locally.changed_keys && !changed.empty())
+      group.changed_keys.add(std::move(changed));
   }
   void send_report(NodeId to, const ShardReport& report) {
-    cluster_.send(to, {MessageKind::kShardReport, protobuf::encode<proto::ShardReport>(report)});
+    cluster_.send(to,
+                  {EncodedMessageKind::kShardReport, protobuf::encode<proto::ShardReport>(report)});
   }
   void deliver_events_locally(GroupId id, std::span<const KeyEvent> events);
 
-  Groups& shards_;
+  LocalGroups& groups_;
   const Placement& placement_;
-  PubSubRelay& publishing_;
+  PubSubRelay& pubsub_relay_;
   ClusterMember& cluster_;
   const Clock& clock_;
   const bool redirects_clients_;
-  std::array<ShardState, kMaxGroups> shard_states_;
+  std::array<ShardReportingState, kMaxGroups> shard_states_;
   // Whether another node has asked this node to report the key changes of some shard.
-  bool has_listeners_ = false;
+  bool has_listening_nodes_ = false;
   // Whether this node must resend its status, which tells the leaders which reports it wants.
-  bool is_status_dirty_ = false;
+  bool must_resend_status_ = false;
 };
 
 // =================================================================================================
@@ -247,37 +254,39 @@ class ShardChangeNotifier final : public KeyChangeReports {
 // ---- Keys ---------------------------------------------------------------------------------------
 
 inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
-  ShardState& group = state_of(id);
-  if (group.has_missed_reports && start_collecting_keys(id, group.wanted_locally)) {
+  ShardReportingState& group = state_of(id);
+  if (group.has_missed_reports && start_tracking_wanted_keys(id, group.wanted_locally)) {
     group.has_missed_reports = false;
-    group.gained.all_keys_changed = group.wanted_locally.gained;
-    if (group.wanted_locally.changed && !awaits_first_report(group))
-      group.changed.mark_all_changed();
+    group.ready_keys.all_keys_changed = group.wanted_locally.ready_keys;
+    if (group.wanted_locally.changed_keys && !is_awaiting_first_report(group))
+      group.changed_keys.mark_all_changed();
   }
-  ReadyKeys gained = shards_[id].take_ready_keys();
-  ChangedKeys changed = shards_[id].take_changed_keys();
-  if (!placement_.has_replica(id)) return;
-  for (auto& [node, listener] : group.listeners) {
-    const bool is_due = listener.last_sent_kinds != listener.wants ||
+  ReadyKeys gained = groups_[id].take_ready_keys();
+  ChangedKeys changed = groups_[id].take_changed_keys();
+  if (!placement_.has_local_replica(id)) return;
+  for (auto& [node, listener] : group.listening_nodes) {
+    const bool is_due = listener.last_sent_kinds != listener.wanted_reports ||
                         clock_.now_ms() >= listener.last_sent_at_ms + kKeepaliveIntervalMs;
     if (!is_due && gained.empty() && changed.empty()) continue;
-    if (listener.last_sent_kinds != listener.wants && !start_collecting_keys(id, listener.wants)) {
+    if (listener.last_sent_kinds != listener.wanted_reports &&
+        !start_tracking_wanted_keys(id, listener.wanted_reports)) {
       listener.last_sent_kinds = {};
       continue;
     }
-    ShardReport report = make_key_report(gained, changed, listener.wants);
-    const WantedReports last_sent_kinds = std::exchange(listener.last_sent_kinds, listener.wants);
+    ShardReport report = make_key_report(gained, changed, listener.wanted_reports);
+    const WantedReports last_sent_kinds =
+        std::exchange(listener.last_sent_kinds, listener.wanted_reports);
     report.has_all_gained =
-        report.has_all_gained || last_sent_kinds.gained != listener.wants.gained;
-    report.has_all_changed =
-        report.has_all_changed || last_sent_kinds.changed != listener.wants.changed;
+        report.has_all_gained || last_sent_kinds.ready_keys != listener.wanted_reports.ready_keys;
+    report.has_all_changed = report.has_all_changed ||
+                             last_sent_kinds.changed_keys != listener.wanted_reports.changed_keys;
     report.group = id;
-    report.term = shards_[id].raft().current_term();
-    report.number = ++listener.number;
+    report.term = groups_[id].raft().current_term();
+    report.number = ++listener.last_report_number;
     listener.last_sent_at_ms = clock_.now_ms();
-    if (shards_[id].raft().is_leader()) send_report(node, report);
+    if (groups_[id].raft().is_leader()) send_report(node, report);
   }
-  keep_for_local_clients(group, std::move(gained), std::move(changed));
+  queue_keys_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
 inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& gained,
@@ -286,14 +295,14 @@ inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& gained,
   constexpr std::size_t kKeyOverheadBytes = 16;  // bytes per key, in addition to its name
   ShardReport report;
   std::size_t size_bytes = 0;
-  if (wants.gained) {
+  if (wants.ready_keys) {
     report.has_all_gained = gained.all_keys_changed;
     for (const auto* entry : gained.sorted_by_fill_order()) {
       report.gained.push_back({entry->first.first, entry->first.second, entry->second});
       size_bytes += entry->first.second.size() + kKeyOverheadBytes;
     }
   }
-  if (wants.changed) {
+  if (wants.changed_keys) {
     report.has_all_changed = changed.all_keys_changed();
     for (const auto& [key, index] : changed.keys()) {
       report.changed.push_back(key);
@@ -307,58 +316,61 @@ inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& gained,
 // earlier report was lost, all keys count as changed.
 inline void ShardChangeNotifier::receive_report(std::string_view body) {
   ShardReport report;
-  if (!protobuf::decode<proto::ShardReport>(body, report) || !placement_.is_placed(report.group))
+  if (!protobuf::decode<proto::ShardReport>(body, report) ||
+      !placement_.is_on_selected_nodes(report.group))
     return;
   deliver_events_locally(report.group, report.events);
-  ShardState& group = state_of(report.group);
-  if (report.number == 0 || placement_.has_replica(report.group)) return;
-  const bool follows = report.term == group.term && report.number == group.number + 1;
-  group.term = report.term;
-  group.number = report.number;
-  group.last_report_ms = clock_.now_ms();
+  ShardReportingState& group = state_of(report.group);
+  if (report.number == 0 || placement_.has_local_replica(report.group)) return;
+  const bool follows =
+      report.term == group.last_report_term && report.number == group.last_report_number + 1;
+  group.last_report_term = report.term;
+  group.last_report_number = report.number;
+  group.last_report_at_ms = clock_.now_ms();
   ReadyKeys gained{.keys = {}, .all_keys_changed = report.has_all_gained || !follows};
-  for (ShardReport::Gain& each : report.gained) {
+  for (ShardReport::ReportedReadyKey& each : report.gained) {
     gained.add({each.database, std::move(each.key)}, each.gain);
   }
   ChangedKeys changed;
-  const bool is_awaited = awaits_first_report(group);
+  const bool is_awaited = is_awaiting_first_report(group);
   if (report.has_all_changed) group.first_report_deadline_ms = 0;
   if ((report.has_all_changed || !follows) && !is_awaited) changed.mark_all_changed();
   for (const std::string& key : report.changed) changed.add(key, {});
-  keep_for_local_clients(group, std::move(gained), std::move(changed));
+  queue_keys_for_local_clients(group, std::move(gained), std::move(changed));
 }
 
-inline void ShardChangeNotifier::update_listeners(NodeId from, const NodeStatus& status) {
+inline void ShardChangeNotifier::update_listening_nodes(NodeId from, const NodeStatus& status) {
   for (const GroupStatus& theirs : status.groups) {
-    if (!placement_.is_placed(theirs.group)) continue;
-    std::map<NodeId, ListeningNode>& listeners = state_of(theirs.group).listeners;
+    if (!placement_.is_on_selected_nodes(theirs.group)) continue;
+    std::map<NodeId, ListeningNode>& listeners = state_of(theirs.group).listening_nodes;
     const WantedReports wants{theirs.wants_gained_keys, theirs.wants_changed_keys};
-    if (wants == WantedReports{} || !shards_[theirs.group].raft().is_leader()) {
+    if (wants == WantedReports{} || !groups_[theirs.group].raft().is_leader()) {
       listeners.erase(from);
     } else {
       ListeningNode& listener = listeners[from];
-      listener.wants = wants;
-      listener.last_sent_kinds = {listener.last_sent_kinds.gained && wants.gained,
-                                  listener.last_sent_kinds.changed && wants.changed};
-      has_listeners_ = true;
+      listener.wanted_reports = wants;
+      listener.last_sent_kinds = {listener.last_sent_kinds.ready_keys && wants.ready_keys,
+                                  listener.last_sent_kinds.changed_keys && wants.changed_keys};
+      has_listening_nodes_ = true;
     }
   }
 }
 
 inline void ShardChangeNotifier::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  has_listeners_ = false;
-  for (const auto& shard : shards_.shards()) {
-    ShardState& group = state_of(shard->id());
+  has_listening_nodes_ = false;
+  for (const auto& shard : groups_.shards()) {
+    ShardReportingState& group = state_of(shard->id());
     const bool leads = shard->raft().is_leader();
     if (leads) group.sends_events_until_ms = now_ms + kFormerLeaderGraceMs;
-    std::erase_if(group.listeners, [&](const auto& listener) {
+    std::erase_if(group.listening_nodes, [&](const auto& listener) {
       return !leads || !cluster_.is_connected(listener.first);
     });
-    has_listeners_ = has_listeners_ || !group.listeners.empty();
-    if (placement_.has_replica(shard->id()) || now_ms < group.last_report_ms + kReportTimeoutMs)
+    has_listening_nodes_ = has_listening_nodes_ || !group.listening_nodes.empty();
+    if (placement_.has_local_replica(shard->id()) ||
+        now_ms < group.last_report_at_ms + kReportTimeoutMs)
       continue;
-    group.last_report_ms = now_ms;
+    group.last_report_at_ms = now_ms;
     group.has_missed_reports = group.wanted_locally != WantedReports{};
   }
 }
@@ -369,9 +381,9 @@ inline void ShardChangeNotifier::tick() {
 // leader also sends them to all non-voters. That includes learners, which may be far behind.
 inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const KeyEvent> events) {
   deliver_events_locally(id, events);
-  const raft::Raft& raft = shards_[id].raft();
+  const raft::Raft& raft = groups_[id].raft();
   const bool sends = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
-  if (!placement_.is_placed(id) || !sends) return;
+  if (!placement_.is_on_selected_nodes(id) || !sends) return;
   std::vector<NodeId> receivers;
   for (const auto& [node, addr] : cluster_.other_nodes()) {
     if (!raft.configuration().is_voter(node)) receivers.push_back(node);
@@ -395,10 +407,10 @@ inline void ShardChangeNotifier::deliver_events_locally(GroupId id,
   for (const KeyEvent& event : events) {
     if (event.index <= before) continue;
     const bool only_on_master = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
-                                cluster_.routing().is_sharded(event.database);
-    if (only_on_master && !shards_[id].appended_as_leader(event.index)) continue;
-    visit_notifications(event, shards_[id].key_event_classes(), [&](const auto&... message) {
-      publishing_.publish_locally(id, event.index, event.preceding_message, message...);
+                                cluster_.routing().is_database_sharded(event.database);
+    if (only_on_master && !groups_[id].was_leader_at_index(event.index)) continue;
+    visit_notifications(event, groups_[id].key_event_classes(), [&](const auto&... message) {
+      pubsub_relay_.deliver_message_from_log(id, event.index, event.preceding_message, message...);
     });
   }
 }

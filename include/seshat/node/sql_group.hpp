@@ -3,7 +3,7 @@
 //
 // Every node with sql.enabled is a member. SQL may be enabled long after a cluster was created, so
 // the group has no initial members. The system group names one node to bootstrap it as the only
-// voter. ClusterChanges then adds the other nodes.
+// voter. ClusterChangeCoordinator then adds the other nodes.
 //
 // Threads: the event loop only; any thread may call the functions of sql::Group.
 // Needs:   cluster/replica.hpp, node/sql_machine.hpp. The simulator for SQL uses it, too.
@@ -35,7 +35,7 @@
 namespace seshat {
 
 // This node's part of the Raft group that replicates PostgreSQL's WAL.
-class SqlGroup final : public Group, public sql::Group {
+class SqlGroup final : public Group, public sql::RaftGroup {
  public:
   // The services of the node that the SQL group uses. Any thread may call these functions.
   struct Environment {
@@ -51,7 +51,7 @@ class SqlGroup final : public Group, public sql::Group {
   };
 
   explicit SqlGroup(Environment environment) : environment_(std::move(environment)) {
-    view_.self = environment_.self;
+    group_view_.self = environment_.self;
   }
 
   [[nodiscard]] SqlStateMachine& state_machine() override { return state_machine_; }
@@ -60,41 +60,42 @@ class SqlGroup final : public Group, public sql::Group {
     with.config.voters.clear();
     with.config.max_log_memory_size_bytes = kMaxLogMemoryBytes;
     with.config.applied_tail_size_bytes = kMaxLogMemoryBytes / 4;
-    with.environment.listener = nullptr;  // the live web page does not show the SQL group
+    with.dependencies.listener = nullptr;  // the live web page does not show the SQL group
     id_ = with.id;
     seshat::Group::start(std::move(with));
-    replica_->set_transfer_planner({[this](NodeId to) { request_transfer(to); },
-                                    [this] { return view().transfer_target.has_value(); },
-                                    [this](NodeId node) { return is_leader_candidate(node); }});
-    publish_view();
+    replica_->set_leader_transfer_hooks(
+        {[this](NodeId to) { request_transfer(to); },
+         [this] { return view().transfer_target.has_value(); },
+         [this](NodeId node) { return can_receive_leadership(node); }});
+    publish_leader_and_lease();
   }
 
   // ---- the event loop
   void tick() override;
-  // Copies the cluster's state into the sql::GroupView that other threads read. `roles` lists the
+  // Copies the cluster's state into the sql::RaftGroupView that other threads read. `roles` lists the
   // voters and learners of the cluster. Call it every tick, even before start().
   void update_cluster_view(const raft::Configuration& roles,
                            const std::optional<ClusterMembership>& record, bool disk_low);
-  // Lets the Raft replica do its pending work, and updates the sql::GroupView that other threads
+  // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other threads
   // read. Sending a vote or a leadership transfer gives up this node's lease, so the view is also
   // updated before any message is sent.
   void end_loop_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
-    publish_view();
+    publish_leader_and_lease();
     replica_->process_ready();
-    publish_view();
+    publish_leader_and_lease();
     notify_replication_waiters();
   }
   void begin_stop() override {
     const std::lock_guard lock(mutex_);
-    view_.is_stopping = is_stopping_ = true;
+    group_view_.is_stopping = is_stopping_ = true;
   }
   void receive(NodeId from, const EncodedMessage& message) {
     notify_listener([&](Listener& listener) { listener.on_message(from, message); });
   }
   // Offers a message to the listener without waiting for the event loop. Returns false if the
   // listener declines; the caller must then pass the message to receive(). Any thread may call it.
-  [[nodiscard]] bool try_receive_early(NodeId from, const EncodedMessage& message) {
+  [[nodiscard]] bool try_receive_off_event_loop(NodeId from, const EncodedMessage& message) {
     bool is_taken = false;
     notify_listener(
         [&](Listener& listener) { is_taken = listener.try_receive_early(from, message); });
@@ -109,7 +110,8 @@ class SqlGroup final : public Group, public sql::Group {
   void fill_status(GroupStatus& status) const override {
     status.digests = state_machine_.digests().recent_digests();
     const std::lock_guard lock(mutex_);
-    status.restoring = status.restoring || (view_.log.database.token != 0 && !has_postgres_copy_);
+    status.restoring =
+        status.restoring || (group_view_.wal_metadata.database.token != 0 && !has_postgres_copy_);
   }
 
   // ---- sql::Group
@@ -117,9 +119,9 @@ class SqlGroup final : public Group, public sql::Group {
     const std::lock_guard lock(listener_mutex_);
     listener_ = listener;
   }
-  [[nodiscard]] sql::GroupView view() const override {
+  [[nodiscard]] sql::RaftGroupView view() const override {
     const std::lock_guard lock(mutex_);
-    sql::GroupView view = view_;
+    sql::RaftGroupView view = group_view_;
     view.is_ready_leader = is_caught_up_leader();
     return view;
   }
@@ -127,9 +129,10 @@ class SqlGroup final : public Group, public sql::Group {
     environment_.run_or_post(
         [this, term, entry = std::move(entry), done = std::move(done)]() mutable {
           if (is_stopping_ || !replica_ || raft().current_term() != term) return done(false);
-          (void)replica_->propose(std::move(entry), waiters_.add([done](const Outcome* outcome) {
-            done(outcome != nullptr && outcome->integer == 1);
-          }));
+          (void)replica_->propose(std::move(entry),
+                                  callback_waiters_.create_waiter([done](const Outcome* outcome) {
+                                    done(outcome != nullptr && outcome->integer == 1);
+                                  }));
         });
   }
   // Reads about 4 MB of PostgreSQL's WAL at most, from piece number `first` on. Blocks on the disk.
@@ -146,14 +149,16 @@ class SqlGroup final : public Group, public sql::Group {
   [[nodiscard]] bool has_lease(Term term) override {
     lease_was_used_ = true;
     const std::lock_guard lock(mutex_);
-    return view_.term == term && environment_.clock.now_ms() < lease_until_ms_;
+    return group_view_.term == term && environment_.clock.now_ms() < lease_until_ms_;
   }
   // Checks with a linearizable read that this node leads in `term`, and passes the result to
   // `done`.
   void confirm_leadership(Term term, Done done) override {
     environment_.post([this, term, done = std::move(done)] {
       if (!replica_ || raft().current_term() != term) return done(false);
-      replica_->read({}, waiters_.add([done](const Outcome* read) { done(read != nullptr); }));
+      replica_->start_linearizable_read(
+          {},
+          callback_waiters_.create_waiter([done](const Outcome* read) { done(read != nullptr); }));
     });
   }
   // Queues `done` until the committed entries are replicated; see
@@ -161,35 +166,35 @@ class SqlGroup final : public Group, public sql::Group {
   void await_replica_majority(Term term, std::function<void()> done) override {
     constexpr std::size_t kMaxReplicationWaiters = 1024;
     const std::lock_guard lock(mutex_);
-    if (term != view_.term) return;
+    if (term != group_view_.term) return;
     if (replication_waiters_.size() == kMaxReplicationWaiters) replication_waiters_.pop_back();
     replication_waiters_.push_back({{}, std::move(done)});
   }
   // Records which other nodes have a copy of the SQL database, if `term` is the current term.
   void set_replicas(Term term, std::vector<NodeId> replicas) override {
     const std::lock_guard lock(mutex_);
-    if (term == view_.term) postgres_replicas_ = std::move(replicas);
+    if (term == group_view_.term) postgres_replicas_ = std::move(replicas);
   }
   void set_transfer_candidates(std::vector<NodeId> candidates) override {
     const std::lock_guard lock(mutex_);
-    leader_candidates_ = std::move(candidates);
+    transfer_candidates_ = std::move(candidates);
   }
   void request_transfer(std::optional<NodeId> to) override {
     constexpr std::uint64_t kTransferTimeoutMs = 5'000;
     const std::lock_guard lock(mutex_);
-    if (view_.leader == view_.self) view_.transfer_target = to;
+    if (group_view_.leader == group_view_.self) group_view_.transfer_target = to;
     leader_transfer_deadline_ms_ = environment_.clock.now_ms() + kTransferTimeoutMs;
   }
   void transfer_leadership(NodeId to) override {
     environment_.post([this, to] {
-      if (replica_) replica_->transfer_leadership(to);
+      if (replica_) replica_->transfer_leadership_now(to);
     });
   }
   void set_has_copy(bool has_copy) override { has_postgres_copy_ = has_copy; }
   // Makes an idle leader write to its disk, so that it notices if the disk has stalled.
   void probe_disk() override {
     environment_.post([this] {
-      if (replica_) replica_->probe_disk();
+      if (replica_) replica_->probe_disk_for_stall();
     });
   }
   void send(NodeId to, EncodedMessage message) override {
@@ -206,12 +211,12 @@ class SqlGroup final : public Group, public sql::Group {
   // Returns whether this node leads and has applied an entry of its own term, and thus all entries
   // of earlier leaders. The caller holds mutex_.
   [[nodiscard]] bool is_caught_up_leader() const {
-    return view_.leader == view_.self && applied_term_ == view_.term;
+    return group_view_.leader == group_view_.self && applied_term_ == group_view_.term;
   }
-  [[nodiscard]] bool is_leader_candidate(NodeId node) const {
+  [[nodiscard]] bool can_receive_leadership(NodeId node) const {
     const std::lock_guard lock(mutex_);
-    return !view_.log.is_established || node == view_.leader ||
-           std::ranges::count(leader_candidates_, node) != 0;
+    return !group_view_.wal_metadata.is_established || node == group_view_.leader ||
+           std::ranges::count(transfer_candidates_, node) != 0;
   }
   template <class Call>
   void notify_listener(const Call& call) {
@@ -219,7 +224,7 @@ class SqlGroup final : public Group, public sql::Group {
     if (listener_ != nullptr) call(*listener_);
   }
   // Copies the leader, term and lease from Raft, so that other threads can read them.
-  void publish_view();
+  void publish_leader_and_lease();
   // Runs the callbacks of await_replica_majority() that need not wait any longer.
   void notify_replication_waiters();
   // Updates the view after entries were applied. Notifies the listener, unless this node leads and
@@ -227,9 +232,9 @@ class SqlGroup final : public Group, public sql::Group {
   void on_entries_applied(const sql::WalMetadata& log, Term applied_term) {
     std::unique_lock lock(mutex_);
     const bool is_routine = is_caught_up_leader() &&
-                            log.current_timeline() == view_.log.current_timeline() &&
-                            log.is_established == view_.log.is_established;
-    view_.log = log;
+                            log.current_timeline() == group_view_.wal_metadata.current_timeline() &&
+                            log.is_established == group_view_.wal_metadata.is_established;
+    group_view_.wal_metadata = log;
     applied_term_ = applied_term;
     lock.unlock();
     if (!is_routine) notify_listener([](Listener& listener) { listener.on_view_changed(); });
@@ -238,7 +243,7 @@ class SqlGroup final : public Group, public sql::Group {
   const Environment environment_;
   SqlStateMachine state_machine_{
       [this](const sql::WalMetadata& log, Term term) { on_entries_applied(log, term); }};
-  CallbackWaiters waiters_;
+  CallbackWaiters callback_waiters_;
   Index announced_commit_index_;  // the last commit index that tick() sent to the followers
 
   std::atomic<GroupId> id_{GroupId{}};  // 0: the group is not open
@@ -246,13 +251,13 @@ class SqlGroup final : public Group, public sql::Group {
   std::atomic<bool> lease_was_used_{false};
   std::atomic<bool> has_postgres_copy_{false};
 
-  mutable std::mutex mutex_;  // guards the members from view_ to replication_waiters_
-  sql::GroupView view_;
+  mutable std::mutex mutex_;  // guards the members from group_view_ to replication_waiters_
+  sql::RaftGroupView group_view_;
   Term applied_term_;
   std::uint64_t lease_until_ms_ = 0;
   std::uint64_t leader_transfer_deadline_ms_ = 0;
   std::vector<NodeId> postgres_replicas_;
-  std::vector<NodeId> leader_candidates_;
+  std::vector<NodeId> transfer_candidates_;
   std::deque<ReplicationWaiter> replication_waiters_;
 
   std::mutex listener_mutex_;
@@ -276,12 +281,14 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& roles,
                                           const std::optional<ClusterMembership>& record,
                                           bool disk_low) {
   const std::lock_guard lock(mutex_);
-  view_.voters = view_.members = roles.voters;
-  view_.members.insert(view_.members.end(), roles.learners.begin(), roles.learners.end());
-  view_.is_disk_low = disk_low;
-  view_.may_create_database = record && !record->has_restored_sql;
-  if (record) view_.recovery_id = record->sql_history;
-  if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_) view_.transfer_target.reset();
+  group_view_.voters = group_view_.members = roles.voters;
+  group_view_.members.insert(group_view_.members.end(), roles.learners.begin(),
+                             roles.learners.end());
+  group_view_.is_disk_low = disk_low;
+  group_view_.may_create_database = record && !record->has_restored_sql;
+  if (record) group_view_.recovery_id = record->sql_history;
+  if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_)
+    group_view_.transfer_target.reset();
 }
 
 // Runs each callback of await_replica_majority() once a majority of the voters has the awaited log
@@ -300,9 +307,9 @@ inline void SqlGroup::notify_replication_waiters() {
       return std::ranges::count(postgres_replicas_, peer.id) != 0 &&
              peer.match_index >= replication_waiters_.front().index;
     };
-    const auto copies =
-        std::ranges::count(view_.voters, view_.self) + std::ranges::count_if(peers, has_entry);
-    if (static_cast<std::size_t>(copies) < raft::majority_of(view_.voters.size())) return;
+    const auto copies = std::ranges::count(group_view_.voters, group_view_.self) +
+                        std::ranges::count_if(peers, has_entry);
+    if (static_cast<std::size_t>(copies) < raft::majority_of(group_view_.voters.size())) return;
     const std::function<void()> done = std::move(replication_waiters_.front().done);
     replication_waiters_.pop_front();
     lock.unlock();
@@ -312,7 +319,7 @@ inline void SqlGroup::notify_replication_waiters() {
 }
 
 // Copies the leader, term and lease from Raft for other threads. A sole voter's lease never ends.
-inline void SqlGroup::publish_view() {
+inline void SqlGroup::publish_leader_and_lease() {
   constexpr std::uint64_t kNeverExpiresMs = ~std::uint64_t{0};
   const std::uint64_t now_ms = environment_.clock.now_ms();
   std::uint64_t until_ms = 0;
@@ -320,12 +327,13 @@ inline void SqlGroup::publish_view() {
     until_ms = raft().has_lease(kNeverExpiresMs) ? kNeverExpiresMs : raft().lease_until_ms();
   }
   std::unique_lock lock(mutex_);
-  const bool has_changed = view_.leader != raft().leader() || view_.term != raft().current_term();
-  view_.leader = raft().leader();
-  view_.term = raft().current_term();
+  const bool has_changed =
+      group_view_.leader != raft().leader() || group_view_.term != raft().current_term();
+  group_view_.leader = raft().leader();
+  group_view_.term = raft().current_term();
   lease_until_ms_ = until_ms;
   if (has_changed) {
-    view_.transfer_target.reset();
+    group_view_.transfer_target.reset();
     postgres_replicas_.clear();
     replication_waiters_.clear();
   }

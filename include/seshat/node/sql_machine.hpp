@@ -34,9 +34,10 @@ class SqlStateMachine final : public StateMachine {
  public:
   // A callback that runs when applied entries become visible to readers. It receives the state of
   // the replicated WAL and the term of the last applied entry.
-  using OnCommitted = std::function<void(const sql::WalMetadata&, Term)>;
+  using EntriesVisibleCallback = std::function<void(const sql::WalMetadata&, Term)>;
 
-  explicit SqlStateMachine(OnCommitted on_committed) : on_committed_(std::move(on_committed)) {}
+  explicit SqlStateMachine(EntriesVisibleCallback on_committed)
+      : on_entries_visible_(std::move(on_committed)) {}
 
   // Applies entries. An entry's Outcome is the integer 1 if it took effect, and 0 if it was
   // ignored.
@@ -44,7 +45,7 @@ class SqlStateMachine final : public StateMachine {
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override {
-    sql::WalMetadata log = log_;
+    sql::WalMetadata log = wal_metadata_;
     const auto apply = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
       HashingBatch hashed(batch);
       const Result<bool> took_effect = apply_entry(hashed, detail::entry_payload(entry), log);
@@ -55,28 +56,28 @@ class SqlStateMachine final : public StateMachine {
     auto outcomes = detail::apply_entry_batch(batch, entries, state_, digests_, kMachineStateRowKey,
                                               options, apply);
     if (!outcomes) return outcomes;
-    batch.put(kWalLogKey, sql::encode(log));
-    log_ = std::move(log);
+    batch.put(kWalMetadataRowKey, sql::encode(log));
+    wal_metadata_ = std::move(log);
     return outcomes;
   }
   // Loads the state machine's state and the WAL metadata from `map`.
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override {
     Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
     if (!state) return state;
-    const auto log =
-        detail::read_record<sql::WalMetadata>(map, kWalLogKey, sql::decode<sql::WalMetadata>);
+    const auto log = detail::read_record<sql::WalMetadata>(map, kWalMetadataRowKey,
+                                                           sql::decode<sql::WalMetadata>);
     if (!log) return log.error();
     state_ = *state;
-    log_ = log->value_or(sql::WalMetadata{});
+    wal_metadata_ = log->value_or(sql::WalMetadata{});
     digests_.reset_to_state(state_);
     return state;
   }
   void on_batch_visible() override {
     digests_.publish_batch();
-    on_committed_(log_, state_.applied_term);
+    on_entries_visible_(wal_metadata_, state_.applied_term);
   }
   // Returns the hashes of recent writes, which replicas compare to detect divergence.
-  [[nodiscard]] const StateDigests& digests() const { return digests_; }
+  [[nodiscard]] const StateDigestTracker& digests() const { return digests_; }
 
   // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first`. It stops at
   // a missing piece, or when the total size reaches `max_bytes`.
@@ -86,8 +87,8 @@ class SqlStateMachine final : public StateMachine {
     std::vector<sql::WalPiece> pieces;
     std::size_t size_bytes = 0;
     do {
-      auto entry = detail::read_record<sql::Entry>(map, wal_piece_key(first + pieces.size()),
-                                                   sql::decode<sql::Entry>);
+      auto entry = detail::read_record<sql::SqlLogEntry>(map, wal_piece_key(first + pieces.size()),
+                                                         sql::decode<sql::SqlLogEntry>);
       if (!entry) return Error{"a piece of the WAL can't be read"};
       if (!*entry || !(*entry)->piece) break;
       size_bytes += pieces.emplace_back(*std::move((*entry)->piece)).bytes.size();
@@ -100,11 +101,11 @@ class SqlStateMachine final : public StateMachine {
   static void reset_wal(Batch& batch, const sql::WalMetadata& log) {
     for (std::uint64_t piece = log.first; piece < log.next; ++piece)
       batch.erase(wal_piece_key(piece));
-    batch.put(kWalLogKey, sql::encode(sql::WalMetadata{}));
+    batch.put(kWalMetadataRowKey, sql::encode(sql::WalMetadata{}));
   }
 
  private:
-  static constexpr std::string_view kWalLogKey = "\x80";
+  static constexpr std::string_view kWalMetadataRowKey = "\x80";
 
   // Returns the row key of the WAL piece with the number `piece`.
   [[nodiscard]] static std::string wal_piece_key(std::uint64_t piece) {
@@ -117,11 +118,11 @@ class SqlStateMachine final : public StateMachine {
   // Returns false if the entry is rejected.
   [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view bytes,
                                                 sql::WalMetadata& log) {
-    const Result<sql::Entry> entry = sql::decode<sql::Entry>(bytes);
+    const Result<sql::SqlLogEntry> entry = sql::decode<sql::SqlLogEntry>(bytes);
     if (!entry) return entry.error();
     if (entry->piece) {
       if (!log.can_append(*entry->piece)) return false;
-      log.record_append(*entry->piece);
+      log.update_after_append(*entry->piece);
       batch.put(wal_piece_key(entry->piece->number), bytes);
       return true;
     }
@@ -145,11 +146,11 @@ class SqlStateMachine final : public StateMachine {
     return true;
   }
 
-  const OnCommitted on_committed_;
+  const EntriesVisibleCallback on_entries_visible_;
   MachineState state_;
   // Hashes of the recently applied changes, which replicas compare to detect differences.
-  StateDigests digests_;
-  sql::WalMetadata log_;
+  StateDigestTracker digests_;
+  sql::WalMetadata wal_metadata_;
 };
 
 }  // namespace seshat

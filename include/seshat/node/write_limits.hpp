@@ -22,7 +22,7 @@ class WriteLimits {
       : config_(config), cluster_(cluster) {}
 
   // Replaces the limits after CONFIG SET.
-  void set(const Config::Limits& limits) { limits_ = limits; }
+  void set_configured_limits(const Config::Limits& limits) { configured_limits_ = limits; }
 
   // Returns the size of the largest log entry that every node accepts. The size allows for a
   // request, the overhead of its arguments, and its watched keys.
@@ -32,23 +32,25 @@ class WriteLimits {
   }
   // Returns this node's memory limit for one write.
   [[nodiscard]] std::uint64_t local_memory_limit_bytes() const {
-    return seshat::max_write_memory_bytes(config_.storage.memory_mb,
-                                          limits_.max_memory_per_write_mb);
+    return seshat::max_memory_per_write_bytes(config_.storage.memory_mb,
+                                              configured_limits_.max_memory_per_write_mb);
   }
   // Returns the timeout of a forwarded request, which may have to wait for the slowest write.
   [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
-    constexpr std::uint64_t kStepsPerSecond = 250'000'000;
-    return 1000 * (limits_.raft_rpc_timeout_secs + limits_.max_steps_per_write / kStepsPerSecond);
+    constexpr std::uint64_t kAssumedWorkStepsPerSecond = 250'000'000;
+    return 1000 * (configured_limits_.raft_rpc_timeout_secs +
+                   configured_limits_.max_steps_per_write / kAssumedWorkStepsPerSecond);
   }
 
   // Checks `operation` against the size limits of all nodes, which may be lower than this node's.
   // Lowers the operation's reply size limit if necessary. Returns false if some node could not
   // receive or hold the operation.
-  [[nodiscard]] bool enforce_cluster_limits(Operation& operation) const {
-    const std::uint64_t usual_reply_bytes = kv::max_transaction_size(limits_.max_value_size_bytes);
+  [[nodiscard]] bool try_fit_to_cluster_limits(Operation& operation) const {
+    const std::uint64_t usual_reply_bytes =
+        kv::max_transaction_size(configured_limits_.max_value_size_bytes);
     std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
     if (reply_bytes > usual_reply_bytes)
-      reply_bytes = std::clamp(max_large_request_bytes(), usual_reply_bytes, reply_bytes);
+      reply_bytes = std::clamp(extended_size_limit_bytes(), usual_reply_bytes, reply_bytes);
 
     using enum OperationType;
     const OperationType type = operation.type;
@@ -58,7 +60,7 @@ class WriteLimits {
     const std::size_t queued_bytes = TransactionQueue::command_size_bytes(operation.arguments);
     if (!is_request || queued_bytes <= usual_bytes) return true;
     const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
-    if (size_bytes <= max_large_request_bytes()) return true;
+    if (size_bytes <= extended_size_limit_bytes()) return true;
     if (!is_transaction) return size_bytes <= usual_bytes;
     return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
            kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, usual_bytes,
@@ -69,7 +71,7 @@ class WriteLimits {
   // proposes. Every node applies the operation, so the node with the least memory sets the limit.
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
-    const std::uint64_t steps = limits_.max_steps_per_write;
+    const std::uint64_t steps = configured_limits_.max_steps_per_write;
     // Release 1.0 relies on the CPU limit (max_steps) to bound the memory that an entry uses. So at
     // cluster version 1.0, replace a very high limit with the default.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
@@ -84,7 +86,7 @@ class WriteLimits {
   }
   // Returns the higher size limit for those requests and replies that are allowed to exceed the
   // normal limits. Returns 0 at cluster version 1.0, which allows no such exceptions.
-  [[nodiscard]] std::uint64_t max_large_request_bytes() const {
+  [[nodiscard]] std::uint64_t extended_size_limit_bytes() const {
     return cluster_version() == ClusterVersion::k1_0 ? 0 : lowest_memory_limit_bytes();
   }
   // Returns the lowest per-write memory limit among this node and the nodes that have reported one.
@@ -100,7 +102,7 @@ class WriteLimits {
 
   const Config& config_;
   const ClusterMember& cluster_;
-  Config::Limits limits_ = config_.limits;
+  Config::Limits configured_limits_ = config_.limits;
 };
 
 }  // namespace seshat

@@ -73,26 +73,26 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     IpAddresses all = entry.candidates;
 
     if (!all.empty()) entry.last_tried_ip = all.front();
-    if (source.empty() || (!entry.has_failed && !all.empty())) return all;
-    entry.has_tried_source = all.empty() || !entry.has_tried_source;
-    if (entry.has_tried_source) move_to_front(all, source);
+    if (source.empty() || (!entry.has_last_dial_failed && !all.empty())) return all;
+    entry.has_tried_source_ip = all.empty() || !entry.has_tried_source_ip;
+    if (entry.has_tried_source_ip) move_to_front(all, source);
     return all;
   }
   // Records that the node configured as `addr` has answered at `ip`.
-  void record_success(const std::string& addr, const std::string& ip) {
+  void record_dial_success(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
     entry.last_good_ip = ip;
-    entry.has_failed = entry.has_tried_source = false;
+    entry.has_last_dial_failed = entry.has_tried_source_ip = false;
     move_to_front(entry.candidates, ip);
     drop_stale_candidates(entry);
   }
   // Records a failed attempt. The address that was tried first moves to the end of the candidates,
   // because it may belong to another node now.
-  void record_failure(const std::string& addr) {
+  void record_dial_failure(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
-    entry.has_failed = true;
+    entry.has_last_dial_failed = true;
     if (!entry.candidates.empty() && entry.candidates.front() == entry.last_tried_ip)
       std::rotate(entry.candidates.begin(), entry.candidates.begin() + 1, entry.candidates.end());
   }
@@ -105,8 +105,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   [[nodiscard]] std::string dns_error(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     const Entry& entry = entries_[addr];
-    if (!entry.error.empty())
-      return "the DNS lookup of " + host_of(addr) + " fails: " + entry.error;
+    if (!entry.lookup_error.empty())
+      return "the DNS lookup of " + host_of(addr) + " fails: " + entry.lookup_error;
     const bool is_slow =
         entry.is_resolving && (entry.resolved_ips.empty() || Clock::now() > entry.next_lookup_at);
     return is_slow ? "the DNS lookup of " + host_of(addr) + " has no answer yet" : "";
@@ -121,15 +121,15 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     std::string last_good_ip;
     IpAddresses candidates;     // `resolved_ips` and `last_good_ip`, in the order to try them
     std::string last_tried_ip;  // the IP address that the last connection attempt tried first
-    bool has_failed = false;
-    bool has_tried_source = false;
+    bool has_last_dial_failed = false;
+    bool has_tried_source_ip = false;
     bool is_resolving = false;
     Clock::time_point next_lookup_at;  // earliest time of the next lookup
-    std::string error;                 // why the last lookup failed
+    std::string lookup_error;          // why the last lookup failed
   };
 
   [[nodiscard]] static std::string host_of(const std::string& addr) {
-    return split_address(addr).value_or(HostPort{addr}).host;
+    return split_host_port(addr).value_or(HostPort{addr}).host;
   }
   static void move_to_front(IpAddresses& all, const std::string& ip) {
     std::erase(all, ip);
@@ -142,12 +142,12 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   }
   static void store_lookup_result(Entry& entry, const Result<IpAddresses>& resolved_ips) {
     entry.is_resolving = false;
-    entry.error = resolved_ips ? "" : resolved_ips.error().text;
+    entry.lookup_error = resolved_ips ? "" : resolved_ips.error().text;
     if (!resolved_ips || *resolved_ips == entry.resolved_ips) return;
     entry.resolved_ips = *resolved_ips;
     std::for_each(resolved_ips->rbegin(), resolved_ips->rend(),
                   [&](const std::string& ip) { move_to_front(entry.candidates, ip); });
-    if (!entry.has_failed && !entry.last_good_ip.empty())
+    if (!entry.has_last_dial_failed && !entry.last_good_ip.empty())
       move_to_front(entry.candidates, entry.last_good_ip);
     drop_stale_candidates(entry);
   }

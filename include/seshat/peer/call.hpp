@@ -39,13 +39,13 @@ namespace seshat::peer_detail {
 
 // ---- Our call to another node -------------------------------------------------------------------
 
-using CallDone = std::function<void(Result<CallReply>)>;
+using CallResultCallback = std::function<void(Result<CallReply>)>;
 
 // A single RPC that this node sends to another node, outside the Raft streams.
 class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
  public:
   OutgoingCall(std::shared_ptr<NetworkCore> core, std::string addr, std::uint64_t timeout_ms,
-               CallDone done)
+               CallResultCallback done)
       : ClientUnaryReactor(core->callback_queue),
         core_(std::move(core)),
         addr_(std::move(addr)),
@@ -54,18 +54,18 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
         on_result_(std::move(done)) {}
 
   void start(const CallRequest& request) {
-    request_ = to_grpc_buffer(encode_message(request));
+    request_buffer_ = to_grpc_buffer(encode_message(request));
     const auto channel =
         open_peer_channel(*core_, addr_, core_->address_book->candidate_ips(addr_), context_,
-                          channel_arguments(kMaxCallMessageBytes, kMaxCallMessageBytes));
+                          make_channel_arguments(kMaxCallMessageBytes, kMaxCallMessageBytes));
     context_.set_deadline(std::chrono::system_clock::now() +
                           std::chrono::milliseconds(timeout_ms_));
-    send_request(channel, kCallMethod, request_);
+    send_request(channel, kCallMethod, request_buffer_);
   }
   // Cancels the call if it has timed out. gRPC's own deadline usually comes first, but gRPC may
   // keep a call whose connection accepts no data.
   void tick() override {
-    if (core_->now_ms() - began_at_ms_ > timeout_ms_ + 2 * core_->tick_ms) {
+    if (core_->now_ms() - began_at_ms_ > timeout_ms_ + 2 * core_->tick_interval_ms) {
       abort_call("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
   }
@@ -83,7 +83,7 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
   // Passes `result` to the caller's callback, unless the callback has already run.
   void deliver_result(Result<CallReply> result) {
     core_->run_completion_callback([&] {
-      CallDone done;
+      CallResultCallback done;
       {
         const std::lock_guard lock(mutex_);
         done = std::exchange(on_result_, nullptr);
@@ -113,10 +113,10 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
   const std::string addr_;
   const std::uint64_t timeout_ms_;
   const std::uint64_t began_at_ms_;
-  grpc::ByteBuffer request_;
+  grpc::ByteBuffer request_buffer_;
 
   std::mutex mutex_;
-  CallDone on_result_;  // the caller's callback; empty after it was called
+  CallResultCallback on_result_;  // the caller's callback; empty after it was called
 };
 
 // ---- A call to us -------------------------------------------------------------------------------
@@ -154,7 +154,7 @@ class IncomingCall final : public ServerStreamReactor,
   }
 
  private:
-  void on_read(bool ok) override {
+  void on_read_done(bool ok) override {
     if (!ok) return end_with_error("no request arrived", grpc::StatusCode::INVALID_ARGUMENT);
     Result<CallRequest> parsed = decode_request();
     read_buffer_.Clear();

@@ -56,7 +56,7 @@ void describe(auto& field, Is<Published> auto& published) {
 // ---- Raft messages: a struct for each on our side, one flat message on the wire -----------------
 
 // The type of a Raft message on the wire. These numbers must never change.
-enum class MessageType : std::uint8_t {
+enum class RaftMessageType : std::uint8_t {
   kUnknown = 0,
   kRequestVote = 1,
   kRequestVoteReply = 2,
@@ -67,8 +67,8 @@ enum class MessageType : std::uint8_t {
 };
 
 // The scalar fields of all types of Raft messages.
-struct MessageScalars {
-  MessageType type = MessageType::kUnknown;
+struct RaftMessageScalarFields {
+  RaftMessageType type = RaftMessageType::kUnknown;
   GroupId group;
   NodeId from;
   NodeId to;
@@ -96,15 +96,16 @@ struct MessageScalars {
 // A Raft message in its wire layout. For encoding, it refers to its entries and configuration; for
 // decoding, it owns them.
 template <class Entries, class Configuration>
-struct FlatMessage : MessageScalars {
+struct WireRaftMessage : RaftMessageScalarFields {
   Entries entries = {};
   Configuration configuration = {};
 };
-using FlatMessageView = FlatMessage<std::span<const raft::Entry>, const raft::Configuration*>;
-using OwnedFlatMessage = FlatMessage<std::vector<raft::Entry>, raft::Configuration>;
+using WireRaftMessageView =
+    WireRaftMessage<std::span<const raft::Entry>, const raft::Configuration*>;
+using OwnedWireRaftMessage = WireRaftMessage<std::vector<raft::Entry>, raft::Configuration>;
 
 template <class Message>
-  requires Is<Message, FlatMessageView> || Is<Message, OwnedFlatMessage>
+  requires Is<Message, WireRaftMessageView> || Is<Message, OwnedWireRaftMessage>
 void describe(auto& field, Message& message) {
   proto::RaftMessage::describe(field, message);
 }
@@ -114,17 +115,18 @@ namespace detail {
 // Calls visit_pair(wire field, member) for each scalar member of `body`. The wire field is the
 // matching field of `flat`. Returns the type of the message.
 template <class Body>
-MessageType visit_field_pairs([[maybe_unused]] auto visit_pair, MessageScalars& flat, Body& body) {
+RaftMessageType visit_wire_and_body_fields([[maybe_unused]] auto visit_pair,
+                                           RaftMessageScalarFields& flat, Body& body) {
   if constexpr (Is<Body, raft::RequestVote>) {
     visit_pair(flat.log_index, body.last_log_index);
     visit_pair(flat.log_term, body.last_log_term);
     visit_pair(flat.pre_vote, body.pre_vote);
     visit_pair(flat.transfer, body.transfer);
-    return MessageType::kRequestVote;
+    return RaftMessageType::kRequestVote;
   } else if constexpr (Is<Body, raft::RequestVoteReply>) {
     visit_pair(flat.success, body.granted);
     visit_pair(flat.pre_vote, body.pre_vote);
-    return MessageType::kRequestVoteReply;
+    return RaftMessageType::kRequestVoteReply;
   } else if constexpr (Is<Body, raft::AppendEntries>) {
     visit_pair(flat.log_index, body.prev_log_index);
     visit_pair(flat.log_term, body.prev_log_term);
@@ -133,7 +135,7 @@ MessageType visit_field_pairs([[maybe_unused]] auto visit_pair, MessageScalars& 
     visit_pair(flat.compactable_index, body.compactable_index);
     visit_pair(flat.asks_for_times, body.asks_for_times);
     visit_pair(flat.catch_up_index, body.catch_up_index);
-    return MessageType::kAppendEntries;
+    return RaftMessageType::kAppendEntries;
   } else if constexpr (Is<Body, raft::AppendEntriesReply>) {
     visit_pair(flat.success, body.success);
     visit_pair(flat.log_index, body.success ? body.match_index : body.rejected_index);
@@ -144,24 +146,24 @@ MessageType visit_field_pairs([[maybe_unused]] auto visit_pair, MessageScalars& 
     visit_pair(flat.held_us, body.times.held_us);
     visit_pair(flat.sync_us, body.times.sync_us);
     visit_pair(flat.is_empty, body.is_empty);
-    return MessageType::kAppendEntriesReply;
+    return RaftMessageType::kAppendEntriesReply;
   } else if constexpr (Is<Body, raft::InstallSnapshot>) {
     visit_pair(flat.log_index, body.snapshot.last_included_index);
     visit_pair(flat.log_term, body.snapshot.last_included_term);
     visit_pair(flat.configuration_index, body.snapshot.configuration_index);
-    return MessageType::kInstallSnapshot;
+    return RaftMessageType::kInstallSnapshot;
   }
-  return MessageType::kTimeoutNow;
+  return RaftMessageType::kTimeoutNow;
 }
 
 // Converts `message` to its wire layout. The result refers to `message`.
-inline FlatMessageView flatten_message(const PeerMessage& message) {
+inline WireRaftMessageView to_wire_message(const PeerMessage& message) {
   const auto& [from, to, term, body] = message.message;
-  FlatMessageView out;
+  WireRaftMessageView out;
   std::tie(out.group, out.from, out.to, out.term) = std::tie(message.group, from, to, term);
   const auto write = [](auto& field, const auto& member) { field = member; };
-  out.type =
-      std::visit([&](const auto& each) { return visit_field_pairs(write, out, each); }, body);
+  out.type = std::visit(
+      [&](const auto& each) { return visit_wire_and_body_fields(write, out, each); }, body);
   if (const auto* append = std::get_if<raft::AppendEntries>(&body)) out.entries = append->entries;
   if (const auto* install = std::get_if<raft::InstallSnapshot>(&body))
     out.configuration = &install->snapshot.configuration;
@@ -170,31 +172,31 @@ inline FlatMessageView flatten_message(const PeerMessage& message) {
 
 // Converts the wire message `in` to a Raft message of type Body, and stores it in `message`.
 template <class Body>
-bool unflatten_as(OwnedFlatMessage& in, PeerMessage& message) {
+bool from_wire_message_as(OwnedWireRaftMessage& in, PeerMessage& message) {
   auto& [from, to, term, any] = message.message;
   std::tie(message.group, from, to, term) = std::tie(in.group, in.from, in.to, in.term);
   Body& body = any.emplace<Body>();
-  visit_field_pairs([](const auto& field, auto& member) { member = field; }, in, body);
+  visit_wire_and_body_fields([](const auto& field, auto& member) { member = field; }, in, body);
   if constexpr (Is<Body, raft::AppendEntries>) body.entries = std::move(in.entries);
   if constexpr (Is<Body, raft::InstallSnapshot>) body.snapshot.configuration = in.configuration;
   return true;
 }
 
 // Moves a decoded message into `message`. Returns false if this release does not know its type.
-inline bool unflatten_message(OwnedFlatMessage& in, PeerMessage& message) {
+inline bool try_from_wire_message(OwnedWireRaftMessage& in, PeerMessage& message) {
   switch (in.type) {
-    case MessageType::kRequestVote:
-      return unflatten_as<raft::RequestVote>(in, message);
-    case MessageType::kRequestVoteReply:
-      return unflatten_as<raft::RequestVoteReply>(in, message);
-    case MessageType::kAppendEntries:
-      return unflatten_as<raft::AppendEntries>(in, message);
-    case MessageType::kAppendEntriesReply:
-      return unflatten_as<raft::AppendEntriesReply>(in, message);
-    case MessageType::kTimeoutNow:
-      return unflatten_as<raft::TimeoutNow>(in, message);
-    case MessageType::kInstallSnapshot:
-      return unflatten_as<raft::InstallSnapshot>(in, message);
+    case RaftMessageType::kRequestVote:
+      return from_wire_message_as<raft::RequestVote>(in, message);
+    case RaftMessageType::kRequestVoteReply:
+      return from_wire_message_as<raft::RequestVoteReply>(in, message);
+    case RaftMessageType::kAppendEntries:
+      return from_wire_message_as<raft::AppendEntries>(in, message);
+    case RaftMessageType::kAppendEntriesReply:
+      return from_wire_message_as<raft::AppendEntriesReply>(in, message);
+    case RaftMessageType::kTimeoutNow:
+      return from_wire_message_as<raft::TimeoutNow>(in, message);
+    case RaftMessageType::kInstallSnapshot:
+      return from_wire_message_as<raft::InstallSnapshot>(in, message);
     default:
       return false;
   }
@@ -206,17 +208,17 @@ inline bool unflatten_message(OwnedFlatMessage& in, PeerMessage& message) {
 
 // Returns `message` in the flat form that is written as protobuf.
 template <class Out>
-FlatMessageView record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
-  return detail::flatten_message(message);
+WireRaftMessageView record_to_encode(const PeerMessage& message, const FieldWriter<Out>& /*by*/) {
+  return detail::to_wire_message(message);
 }
 
 // Decodes a Raft message and appends it to `messages`. Returns false if it is malformed. Unknown
 // types from newer nodes are skipped; the protocol version says which types both nodes know.
 inline bool decode_list_element(std::vector<PeerMessage>& messages, std::string_view bytes,
                                 const FieldReader& /*by*/) {
-  OwnedFlatMessage in;
+  OwnedWireRaftMessage in;
   if (!read_record(bytes, in)) return false;
-  if (!detail::unflatten_message(in, messages.emplace_back())) messages.pop_back();
+  if (!detail::try_from_wire_message(in, messages.emplace_back())) messages.pop_back();
   return true;
 }
 
@@ -248,11 +250,12 @@ void describe(auto& field, Record& frame) {
   if constexpr (std::is_const_v<Record>) {
     for (const auto& [kind, bytes] : frame.encoded) field.encoded(to_uint64(kind), bytes);
   } else {
-    field.encoded(to_uint64(MessageKind::kFirst), to_uint64(MessageKind::kLast),
-                  [&](std::uint32_t number, std::string_view bytes) {
-                    frame.encoded.push_back({static_cast<MessageKind>(number), std::string(bytes)});
-                    return frame.encoded.size() <= kMaxItemsPerFrame;
-                  });
+    field.encoded(
+        to_uint64(EncodedMessageKind::kFirst), to_uint64(EncodedMessageKind::kLast),
+        [&](std::uint32_t number, std::string_view bytes) {
+          frame.encoded.push_back({static_cast<EncodedMessageKind>(number), std::string(bytes)});
+          return frame.encoded.size() <= kMaxItemsPerFrame;
+        });
   }
   field(18, frame.stream_token);
   field(19, frame.status_number);
@@ -321,31 +324,31 @@ inline Result<CallReply> decode_call_reply(std::string_view bytes) {
 // ---- Snapshots ----------------------------------------------------------------------------------
 
 // A snapshot offer in its wire layout.
-struct FlatSnapshotOffer {
-  FlatMessage<std::vector<std::string_view>, std::optional<raft::Configuration>> message;
+struct WireSnapshotOffer {
+  WireRaftMessage<std::vector<std::string_view>, std::optional<raft::Configuration>> message;
   std::string cluster_id;
   SnapshotMetadata metadata;
 };
 
 // A frame of a snapshot transfer in its wire layout: either the offer or a chunk of rows.
-struct FlatSnapshotFrame {
-  std::optional<FlatSnapshotOffer> offer;
+struct WireSnapshotFrame {
+  std::optional<WireSnapshotOffer> offer;
   std::optional<SnapshotChunk> chunk;
 };
 
 inline void encode(const SnapshotOffer& offer, std::string& out) {
-  const FlatMessageView message = detail::flatten_message(offer.message);
-  FlatSnapshotOffer flat{{message}, offer.cluster_id, offer.metadata};
+  const WireRaftMessageView message = detail::to_wire_message(offer.message);
+  WireSnapshotOffer flat{{message}, offer.cluster_id, offer.metadata};
   if (message.configuration != nullptr) flat.message.configuration = *message.configuration;
-  out += protobuf::encode<proto::SnapshotFrame>(FlatSnapshotFrame{std::move(flat), {}});
+  out += protobuf::encode<proto::SnapshotFrame>(WireSnapshotFrame{std::move(flat), {}});
 }
 
 inline void encode(const SnapshotChunk& chunk, std::string& out) {
-  out += protobuf::encode<proto::SnapshotFrame>(FlatSnapshotFrame{{}, chunk});
+  out += protobuf::encode<proto::SnapshotFrame>(WireSnapshotFrame{{}, chunk});
 }
 
 inline Result<SnapshotFrame> decode_snapshot_frame(std::string_view bytes) {
-  FlatSnapshotFrame in;
+  WireSnapshotFrame in;
   if (!protobuf::decode<proto::SnapshotFrame>(bytes, in))
     return detail::damaged_record_error("SnapshotFrame", "it is incomplete or damaged");
   if (in.offer.has_value() == in.chunk.has_value()) {
@@ -354,14 +357,14 @@ inline Result<SnapshotFrame> decode_snapshot_frame(std::string_view bytes) {
   }
   if (in.chunk) return SnapshotFrame(*std::move(in.chunk));
   SnapshotOffer offer{{}, std::move(in.offer->cluster_id), std::move(in.offer->metadata)};
-  OwnedFlatMessage message{
+  OwnedWireRaftMessage message{
       in.offer->message, {}, in.offer->message.configuration.value_or(raft::Configuration{})};
-  if (message.type != MessageType::kInstallSnapshot ||
-      !detail::unflatten_message(message, offer.message)) {
+  if (message.type != RaftMessageType::kInstallSnapshot ||
+      !detail::try_from_wire_message(message, offer.message)) {
     return detail::damaged_record_error("SnapshotFrame", "its offer is not an InstallSnapshot");
   }
-  const auto fault =
-      detail::record_error("SnapshotMetadata", offer.metadata.version, is_valid(offer.metadata));
+  const auto fault = detail::check_decoded_record("SnapshotMetadata", offer.metadata.version,
+                                                  is_valid(offer.metadata));
   if (fault) return *fault;
   return SnapshotFrame(std::move(offer));
 }

@@ -61,11 +61,11 @@ inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
 inline constexpr std::size_t kMaxCallMessageBytes = 1 << 20;
 inline constexpr std::uint64_t kMaxCallDurationMs = 60'000;
 inline constexpr std::size_t kMaxIncomingSnapshots = 8;
-inline constexpr std::size_t kDiskThreads = 2;
+inline constexpr std::size_t kDiskThreadCount = 2;
 inline constexpr int kConnectTimeoutMs = 1000;
 inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2 minutes
-inline constexpr int kKeepaliveTimeMs = 10'000;
-inline constexpr int kKeepaliveTimeoutMs = 5000;
+inline constexpr int kGrpcKeepaliveIntervalMs = 10'000;
+inline constexpr int kGrpcKeepaliveTimeoutMs = 5000;
 inline constexpr std::uint64_t kShutdownTimeoutMs = 500;
 // The period of the timer thread, in ticks, while all streams are up and nothing else is in
 // progress.
@@ -105,7 +105,7 @@ inline Result<Frame> frame_from_buffer(const grpc::ByteBuffer& buffer) {
 }
 
 inline std::size_t max_frame_size_bytes(const PeerQueueLimits& limits) {
-  const std::size_t size_bytes = limits.max_message_size_bytes + limits.frame_size_bytes;
+  const std::size_t size_bytes = limits.max_message_size_bytes + limits.target_frame_size_bytes;
   return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
 }
 
@@ -135,7 +135,7 @@ class OutgoingRpc {
   [[nodiscard]] virtual bool is_established() const { return false; }
   // Returns whether this is a stream to `peer` whose end has not been reported yet. `peer` can't be
   // dialed again while such a stream exists.
-  [[nodiscard]] virtual bool blocks_dial_to(NodeId /*peer*/) const { return false; }
+  [[nodiscard]] virtual bool is_unfinished_stream_to(NodeId /*peer*/) const { return false; }
 };
 
 // The state of the outgoing connection to one peer. If the address changes, a new Peer replaces it.
@@ -159,8 +159,8 @@ struct Peer {
 };
 
 // Records which stream uses a SnapshotWriter.
-struct SnapshotWriterState {
-  std::weak_ptr<IncomingSnapshotStream> holder;
+struct SnapshotWriterClaim {
+  std::weak_ptr<IncomingSnapshotStream> owning_stream;
   bool is_closed = false;  // the writer has finished or failed, and can't be used again
 };
 
@@ -174,9 +174,9 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   const PeerOptions options;  // options.security is only the initial value of `security`
   ReloadablePeerSecurity security;
   const std::shared_ptr<AddressBook> address_book = std::make_shared<AddressBook>();
-  const std::uint64_t tick_ms;
+  const std::uint64_t tick_interval_ms;
   // The idle time after which a stream sends a keepalive: just under half the liveness timeout.
-  const std::uint64_t keepalive_ms;
+  const std::uint64_t keepalive_interval_ms;
   // A counter that grows whenever `peers` is replaced, so that streams know when to look up their
   // Peer again.
   std::atomic<std::uint64_t> peers_version = 1;
@@ -202,13 +202,13 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::map<IncomingCall*, std::shared_ptr<IncomingCall>> incoming_calls;
   std::map<OutgoingSnapshot*, std::shared_ptr<OutgoingSnapshot>> outgoing_snapshots;
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> incoming_snapshots;
-  std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterState, std::owner_less<>> snapshot_writers;
+  std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterClaim, std::owner_less<>> snapshot_writers;
   std::shared_ptr<ThreadPool> disk_threads;  // threads for disk I/O; null after shutdown
   std::map<NodeId, IncomingPeerStream*> accepted_streams;  // the newest one from each peer
   // When a fault was last logged. Further faults within a second are only counted.
   std::optional<std::uint64_t> fault_logged_at_ms;
   // The number of faults that rate limiting has kept out of the log since the last logged fault.
-  std::uint64_t suppressed_faults = 0;
+  std::uint64_t suppressed_fault_count = 0;
   std::map<std::string, std::uint64_t> repeated_fault_log_times_ms;
 
   [[nodiscard]] std::shared_ptr<const PeerMap> current_peers() {
@@ -240,13 +240,13 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
   // Keeps an outgoing stream or call alive until unregister_stream(). Returns false during
   // shutdown.
-  [[nodiscard]] bool register_outgoing(const std::shared_ptr<OutgoingRpc>& call);
+  [[nodiscard]] bool try_register_outgoing_rpc(const std::shared_ptr<OutgoingRpc>& call);
   // Erases a finished stream from its map. This may destroy the stream, so call this function only
   // after gRPC has released the stream.
   template <class Stream>
   void unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
   // Runs `work` on a thread that may block on the disk. Returns false during shutdown.
-  [[nodiscard]] bool post_disk_work(ThreadPool::Work work) {
+  [[nodiscard]] bool try_post_disk_work(ThreadPool::Work work) {
     const std::lock_guard lock(mutex);
     if (!disk_threads) return false;
     disk_threads->post(std::move(work));
@@ -254,7 +254,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
   // Releases `object` on a disk thread, because its destructor may block.
   void destroy_on_disk_thread(std::shared_ptr<void> object) {
-    static_cast<void>(post_disk_work([kept = std::move(object)] {}));
+    static_cast<void>(try_post_disk_work([kept = std::move(object)] {}));
   }
   // Returns how long a stream to or from a live peer may deliver no data before it counts as
   // broken.
@@ -295,30 +295,30 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   [[nodiscard]] bool is_stopping() const { return is_stopping_; }
   // Begins the shutdown: disables notify_event_handler(), and waits for the callbacks that are
   // running.
-  void stop_notifying();
+  void stop_event_callbacks();
   // Waits until no notify_event_handler() or run_completion_callback() is running. Call
-  // stop_notifying() first.
-  void wait_for_notifications() {
+  // stop_event_callbacks() first.
+  void wait_for_running_callbacks() {
     std::unique_lock lock(mutex);
-    state_changed.wait(lock, [&] { return running_notifications_ == 0; });
+    state_changed.wait(lock, [&] { return running_callback_count_ == 0; });
   }
 
  private:
   // Records that a PeerEvents callback has returned. During shutdown, the last one wakes the
   // waiting thread.
-  void end_notification() {
-    if (--running_notifications_ > 0 || !is_stopping_) return;
+  void on_callback_returned() {
+    if (--running_callback_count_ > 0 || !is_stopping_) return;
     const std::lock_guard lock(mutex);
     state_changed.notify_all();
   }
 
   PauseIgnoringClock clock_;
-  PeerEvents& events_;
+  PeerEvents& event_handler_;
   const Logger logger_;
   std::atomic<bool> is_stopping_ = false;
   // The number of notify_event_handler() and run_completion_callback() calls in progress. Shutdown
   // waits for them.
-  std::atomic<int> running_notifications_ = 0;
+  std::atomic<int> running_callback_count_ = 0;
 };
 
 template <class Stream>
@@ -333,30 +333,30 @@ std::vector<std::shared_ptr<Stream>> NetworkCore::list_streams(
 
 template <class Notify>
 void NetworkCore::notify_event_handler(Notify notify) {
-  ++running_notifications_;
-  if (!is_stopping_) notify(events_, logger_);
-  end_notification();
+  ++running_callback_count_;
+  if (!is_stopping_) notify(event_handler_, logger_);
+  on_callback_returned();
 }
 
 template <class Work>
 void NetworkCore::run_completion_callback(Work work) {
-  ++running_notifications_;
+  ++running_callback_count_;
   work();
-  end_notification();
+  on_callback_returned();
 }
 
 inline NetworkCore::NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger)
     : options(std::move(peer_options)),
       security(options.security),
-      tick_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
-      keepalive_ms(options.liveness_timeout_ms / 2 - tick_ms),
+      tick_interval_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
+      keepalive_interval_ms(options.liveness_timeout_ms / 2 - tick_interval_ms),
       peers(std::make_shared<const PeerMap>()),
       disk_threads(std::make_shared<ThreadPool>()),
-      clock_(kIdleTimerPeriodTicks * tick_ms),
-      events_(events),
+      clock_(kIdleTimerPeriodTicks * tick_interval_ms),
+      event_handler_(events),
       logger_(logger) {}
 
-inline bool NetworkCore::register_outgoing(const std::shared_ptr<OutgoingRpc>& call) {
+inline bool NetworkCore::try_register_outgoing_rpc(const std::shared_ptr<OutgoingRpc>& call) {
   const std::lock_guard lock(mutex);
   if (is_stopping()) return false;
   outgoing_rpcs.emplace(call.get(), call);
@@ -377,13 +377,13 @@ void NetworkCore::unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& 
   wake_timer_locked();
 }
 
-inline void NetworkCore::stop_notifying() {
+inline void NetworkCore::stop_event_callbacks() {
   {
     const std::lock_guard lock(mutex);
     is_stopping_ = true;
     state_changed.notify_all();
   }
-  wait_for_notifications();
+  wait_for_running_callbacks();
 }
 
 inline void NetworkCore::log_peer_fault(std::string_view what, NodeId peer, std::string_view from) {
@@ -392,11 +392,11 @@ inline void NetworkCore::log_peer_fault(std::string_view what, NodeId peer, std:
     const std::lock_guard lock(mutex);
     const std::uint64_t time_ms = now_ms();
     if (fault_logged_at_ms && time_ms < *fault_logged_at_ms + 1000) {
-      ++suppressed_faults;
+      ++suppressed_fault_count;
       return;
     }
     fault_logged_at_ms = time_ms;
-    withheld = std::exchange(suppressed_faults, 0);
+    withheld = std::exchange(suppressed_fault_count, 0);
   }
   notify_event_handler([&](PeerEvents&, const Logger& log) {
     log.warn(what, {{"peer", peer}, {"from", from}, {"withheld", withheld}});
@@ -435,8 +435,8 @@ inline constexpr std::array<std::pair<const char*, int>, 6> kCommonChannelArgume
     {GRPC_ARG_ENABLE_CHANNELZ, 0},
 }};
 
-inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_bytes,
-                                                std::size_t max_send_size_bytes) {
+inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_size_bytes,
+                                                     std::size_t max_send_size_bytes) {
   grpc::ChannelArguments arguments;
   arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);  // never reuse a connection
   arguments.SetInt(GRPC_ARG_ENABLE_HTTP_PROXY, 0);          // peers are never behind a proxy
@@ -447,8 +447,8 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
   arguments.SetInt(GRPC_ARG_INITIAL_RECONNECT_BACKOFF_MS, PeerLink::kMinDialDelayMs);
   arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, PeerLink::kMaxDialDelayMs);
   // Keepalive closes connections that no longer accept data (with TCP_USER_TIMEOUT if available).
-  arguments.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
-  arguments.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
+  arguments.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, kGrpcKeepaliveIntervalMs);
+  arguments.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kGrpcKeepaliveTimeoutMs);
   for (const auto& [name, value] : kCommonChannelArguments) arguments.SetInt(name, value);
   arguments.SetMaxReceiveMessageSize(static_cast<int>(max_receive_size_bytes));
   arguments.SetMaxSendMessageSize(static_cast<int>(max_send_size_bytes));
@@ -461,15 +461,15 @@ inline grpc::ChannelArguments channel_arguments(std::size_t max_receive_size_byt
     NetworkCore& core, const std::string& addr, const IpAddresses& candidates,
     grpc::ClientContext& call, grpc::ChannelArguments arguments) {
   const auto security = core.security.get();
-  add_secret(call, *security);
-  const std::optional<HostPort> named = split_address(addr);
+  attach_cluster_secret(call, *security);
+  const std::optional<HostPort> named = split_host_port(addr);
   if (!named || candidates.empty() || candidates == IpAddresses{named->host})
     return open_channel(addr, *security, arguments);
   const bool are_ipv4 = std::ranges::all_of(candidates, config::detail::is_ipv4);
   std::string target = are_ipv4 ? "ipv4:" : "ipv6:";
   for (const std::string& ip : candidates) {
     const bool is_mapped = !are_ipv4 && config::detail::is_ipv4(ip);
-    target += join_address(is_mapped ? "::ffff:" + ip : ip, named->port) + ",";
+    target += join_host_port(is_mapped ? "::ffff:" + ip : ip, named->port) + ",";
   }
   target.pop_back();
   // Verify the certificate against the host name, not the IP address.

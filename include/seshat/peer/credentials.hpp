@@ -3,7 +3,7 @@
 // both.
 //
 //   dialer    open_channel() ── TLS, if configured ──> server_credentials()    listener
-//             add_secret()   ── with every call ─────> authentication_error()
+//             attach_cluster_secret()   ── with every call ─────> authentication_error()
 //
 // TLS is mutual: both sides present a certificate signed by the authority in peer_tls.ca_file. The
 // secret is sent as metadata of each call and compared in constant time. Without TLS, anyone who
@@ -68,7 +68,7 @@ inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
     const ReloadablePeerSecurity& security);
 
 // Adds the shared secret, if there is one, to the metadata of a call that has not started yet.
-void add_secret(grpc::ClientContext& context, const PeerSecurity& security);
+void attach_cluster_secret(grpc::ClientContext& context, const PeerSecurity& security);
 
 using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
 // Checks the secret in a call's metadata. Returns the error text for the caller, or nullopt if the
@@ -85,14 +85,14 @@ using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
 void start_grpc_log_capture(const PeerSecurity& security);
 
 struct GrpcLogLine {
-  std::string text;  // the message for this node's log
-  std::string from;  // the remote address, such as "ipv4:10.0.0.1:34567"; empty: unknown
+  std::string text;         // the message for this node's log
+  std::string remote_addr;  // the remote address, such as "ipv4:10.0.0.1:34567"; empty: unknown
 
   friend auto operator<=>(const GrpcLogLine&, const GrpcLogLine&) = default;
 };
 // Removes and returns the lines that start_grpc_log_capture() has gathered: at most 16, without
 // duplicates.
-[[nodiscard]] std::vector<GrpcLogLine> take_grpc_log();
+[[nodiscard]] std::vector<GrpcLogLine> take_grpc_log_lines();
 
 // =================================================================================================
 // Bodies
@@ -160,7 +160,7 @@ inline std::shared_ptr<grpc::ServerCredentials> server_credentials(
           const_cast<ReloadablePeerSecurity*>(&security))));
 }
 
-inline void add_secret(grpc::ClientContext& context, const PeerSecurity& security) {
+inline void attach_cluster_secret(grpc::ClientContext& context, const PeerSecurity& security) {
   if (!security.secrets.empty()) context.AddMetadata(kSecretMetadataKey, security.secrets.front());
 }
 
@@ -238,7 +238,7 @@ inline std::string with_tls_advice(const std::string& reason, const PeerSecurity
 }
 
 // The log lines that were collected from gRPC.
-struct GrpcLog {
+struct CapturedGrpcLog {
   static constexpr std::size_t kMaxLines = 16;
   std::mutex mutex;
   std::set<GrpcLogLine> lines;
@@ -246,8 +246,8 @@ struct GrpcLog {
 
 // Returns the process-wide collection of gRPC's log lines. It is never destroyed, because gRPC's
 // threads may log until the process ends.
-inline GrpcLog& grpc_log() {
-  static GrpcLog& lines = *new GrpcLog;
+inline CapturedGrpcLog& captured_grpc_log() {
+  static CapturedGrpcLog& lines = *new CapturedGrpcLog;
   return lines;
 }
 
@@ -275,7 +275,7 @@ inline GrpcLogLine parse_handshake_failure(std::string_view text) {
 
 #ifdef SESHAT_GRPC_HAS_LOG_FUNCTION
 
-// Receives a line of gRPC's log. Keeps errors and handshake failures for take_grpc_log().
+// Receives a line of gRPC's log. Keeps errors and handshake failures for take_grpc_log_lines().
 inline void capture_grpc_log_line(gpr_log_func_args* record) {
   const std::string_view file = record->file;
   const std::string_view text = record->message;
@@ -287,9 +287,9 @@ inline void capture_grpc_log_line(gpr_log_func_args* record) {
   if (!is_handshake && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
   GrpcLogLine line = is_handshake ? parse_handshake_failure(text)
                                   : GrpcLogLine{"gRPC says: " + std::string(text), ""};
-  GrpcLog& kept = grpc_log();
+  CapturedGrpcLog& kept = captured_grpc_log();
   const std::lock_guard lock(kept.mutex);
-  if (kept.lines.size() < GrpcLog::kMaxLines) kept.lines.insert(std::move(line));
+  if (kept.lines.size() < CapturedGrpcLog::kMaxLines) kept.lines.insert(std::move(line));
 }
 
 inline void start_grpc_log_capture(const PeerSecurity& security) {
@@ -305,8 +305,8 @@ inline void start_grpc_log_capture(const PeerSecurity&) {}
 #endif
 #undef SESHAT_GRPC_HAS_LOG_FUNCTION
 
-inline std::vector<GrpcLogLine> take_grpc_log() {
-  GrpcLog& kept = grpc_log();
+inline std::vector<GrpcLogLine> take_grpc_log_lines() {
+  CapturedGrpcLog& kept = captured_grpc_log();
   const std::lock_guard lock(kept.mutex);
   std::vector<GrpcLogLine> lines(kept.lines.begin(), kept.lines.end());
   kept.lines.clear();

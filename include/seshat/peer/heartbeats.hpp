@@ -36,13 +36,13 @@ class OutgoingHeartbeatStream final : public ClientStreamReactor, public Outgoin
     Frame frame;
     frame.stream_token = stream_token;
     write_buffer_ = to_grpc_buffer(encode_message(frame));
-    // Keep this object alive for writes from other threads. on_read() or on_written() releases it.
+    // Keep this object alive for writes from other threads. on_read_done() or on_write_done() releases it.
     add_ref();
-    open_stream(
-        open_peer_channel(
-            *core_, peer_->addr, core_->address_book->candidate_ips(peer_->addr), context_,
-            channel_arguments(kMaxHelloSizeBytes, max_frame_size_bytes(core_->options.limits))),
-        kHeartbeatsMethod, write_buffer_, read_buffer_);
+    open_stream(open_peer_channel(
+                    *core_, peer_->addr, core_->address_book->candidate_ips(peer_->addr), context_,
+                    make_channel_arguments(kMaxHelloSizeBytes,
+                                           max_frame_size_bytes(core_->options.limits))),
+                kHeartbeatsMethod, write_buffer_, read_buffer_);
   }
   // Sends the pending duplicates of heartbeats, votes and replies. On an idle connection, it sends
   // an empty frame now and then, so that firewalls keep the connection open. Any thread may call
@@ -52,7 +52,7 @@ class OutgoingHeartbeatStream final : public ClientStreamReactor, public Outgoin
     if (is_writing_ || has_ended_) return;
     const std::uint64_t now_ms = core_->now_ms();
     std::optional<Frame> frame = peer_->link.take_urgent_duplicates(now_ms);
-    if (!frame && now_ms - last_write_at_ms_ >= kKeepaliveTimeMs) frame.emplace();
+    if (!frame && now_ms - last_write_at_ms_ >= kGrpcKeepaliveIntervalMs) frame.emplace();
     if (!frame) return;
     is_writing_ = true;
     last_write_at_ms_ = now_ms;
@@ -75,7 +75,7 @@ class OutgoingHeartbeatStream final : public ClientStreamReactor, public Outgoin
  private:
   // Handles the end of the call. The peer never sends on this connection, so a completed read means
   // that the call has ended.
-  void on_read(bool /*ok*/) override {
+  void on_read_done(bool /*ok*/) override {
     abort_call({});
     std::unique_lock lock(peer_->mutex);
     has_read_ended_ = true;
@@ -83,7 +83,7 @@ class OutgoingHeartbeatStream final : public ClientStreamReactor, public Outgoin
     lock.unlock();
     release_ref();
   }
-  void on_written(bool /*ok*/) override {
+  void on_write_done(bool /*ok*/) override {
     std::unique_lock lock(peer_->mutex);
     is_writing_ = false;
     if (!has_read_ended_) return;
@@ -101,7 +101,7 @@ class OutgoingHeartbeatStream final : public ClientStreamReactor, public Outgoin
   // The peer's mutex guards the members below.
   bool is_writing_ = true;  // a write is in progress; start() begins the first one
   bool has_ended_ = false;
-  bool has_read_ended_ = false;  // on_read() was called, so the call is over
+  bool has_read_ended_ = false;  // on_read_done() was called, so the call is over
   std::uint64_t last_write_at_ms_ = core_->now_ms();
 };
 

@@ -30,16 +30,16 @@ class IncomingStream : public ServerStreamReactor {
   void start() { read(read_buffer_); }
   // Ends the stream with this status. Any thread may call it. Only the first reason is kept.
   void end(std::string reason, grpc::StatusCode code) {
-    if (!try_pin()) return;
+    if (!try_hold_open()) return;
     {
       const std::lock_guard lock(mutex_);
-      if (!std::exchange(is_ending_, true)) {
+      if (!std::exchange(is_end_requested_, true)) {
         end_reason_ = std::move(reason);
         end_status_code_ = code;
       }
     }
-    on_ending();
-    unpin();
+    on_end_requested();
+    release_hold();
   }
 
  protected:
@@ -50,23 +50,23 @@ class IncomingStream : public ServerStreamReactor {
         began_at_ms_(core_->now_ms()) {}
 
   // Called when the stream begins to end. gRPC's Finish may be called as soon as this returns.
-  virtual void on_ending() {}
+  virtual void on_end_requested() {}
 
-  // Defers gRPC's Finish until unpin(), so that the caller may use the stream. Returns
+  // Defers gRPC's Finish until release_hold(), so that the caller may use the stream. Returns
   // false if the stream has already finished.
-  [[nodiscard]] bool try_pin() {
+  [[nodiscard]] bool try_hold_open() {
     const std::lock_guard lock(mutex_);
-    if (is_finished_) return false;
-    ++pin_count_;
+    if (was_grpc_finish_called_) return false;
+    ++hold_open_count_;
     return true;
   }
-  // Undoes one try_pin(). Calls gRPC's Finish if the stream is ending and no other pin remains.
-  void unpin() {
+  // Undoes one try_hold_open(). Calls gRPC's Finish if the stream is ending and no other pin remains.
+  void release_hold() {
     grpc::Status status;
     {
       const std::lock_guard lock(mutex_);
-      if (--pin_count_ > 0 || !is_ending_ || is_finished_) return;
-      is_finished_ = true;
+      if (--hold_open_count_ > 0 || !is_end_requested_ || was_grpc_finish_called_) return;
+      was_grpc_finish_called_ = true;
       if (end_status_code_ != grpc::StatusCode::OK) status = {end_status_code_, end_reason_};
     }
     finish(status);
@@ -74,10 +74,10 @@ class IncomingStream : public ServerStreamReactor {
   // Cancels the gRPC call and ends the stream. Use it instead of end() if the connection may be
   // unable to deliver a final status.
   void cancel(std::string reason) {
-    if (!try_pin()) return;
+    if (!try_hold_open()) return;
     context().TryCancel();
     end(std::move(reason), grpc::StatusCode::CANCELLED);
-    unpin();
+    release_hold();
   }
 
   const std::shared_ptr<NetworkCore> core_;
@@ -87,12 +87,12 @@ class IncomingStream : public ServerStreamReactor {
 
   std::mutex mutex_;  // guards the members below, and those of derived classes that say so
   // The number of operations that are using the stream. gRPC's Finish is deferred until it is 0.
-  int pin_count_ = 0;
+  int hold_open_count_ = 0;
   bool is_writing_ = false;
-  // Whether the stream was asked to end. It finishes once `pin_count_` drops to 0.
-  bool is_ending_ = false;
+  // Whether the stream was asked to end. It finishes once `hold_open_count_` drops to 0.
+  bool is_end_requested_ = false;
   // Whether gRPC's Finish has been called, or is about to be.
-  bool is_finished_ = false;
+  bool was_grpc_finish_called_ = false;
   std::string end_reason_;
   grpc::StatusCode end_status_code_ = grpc::StatusCode::OK;
   std::uint64_t began_at_ms_;

@@ -12,7 +12,7 @@
 //           reconnect. Messages that do not fit are dropped and counted; Raft repeats them.
 // Order:    Raft messages without entries (heartbeats, votes, replies) are "urgent" and go first.
 //           Entries keep their order, and so do forwarded requests. A large value is split into
-//           pieces, so an urgent message waits for one piece at most. Pub/Sub and each MessageKind
+//           pieces, so an urgent message waits for one piece at most. Pub/Sub and each EncodedMessageKind
 //           have their own queue and share of a frame, so a flood of one kind delays no other.
 // Window:   non-urgent messages wait for room in the send window (peer/send_window.hpp). While they
 //           flow, urgent messages are duplicated on a second connection (peer/heartbeats.hpp).
@@ -67,7 +67,7 @@ inline std::shared_ptr<const std::string> single_entry_payload(const raft::Messa
 
 // Puts a reassembled large value into the only message of `frame`. Returns false unless the frame
 // has exactly one message, and that message can carry a value.
-[[nodiscard]] inline bool attach_large_value(Frame& frame, std::string body) {
+[[nodiscard]] inline bool try_attach_large_value(Frame& frame, std::string body) {
   const bool alone = frame.messages.size() + frame.forwarded.size() +
                          frame.forwarded_replies.size() + frame.encoded.size() +
                          frame.published.size() ==
@@ -109,7 +109,7 @@ class FrameAssembler {
 inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
   if (frame.body_size_bytes != 0) {
     const bool fits = !incomplete_frame_ && frame.body_size_bytes <= max_value_size_bytes_;
-    if (!fits || !attach_large_value(frame, {}))
+    if (!fits || !try_attach_large_value(frame, {}))
       return Error{"a frame with a body that it can't have"};
     partial_value_.reserve(frame.body_size_bytes);  // untouched pages take no memory
     incomplete_frame_ = std::move(frame);
@@ -124,7 +124,7 @@ inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
   if (partial_value_.size() < incomplete_frame_->body_size_bytes) return std::optional<Frame>{};
   std::optional<Frame> complete = std::exchange(incomplete_frame_, std::nullopt);
   complete->body_size_bytes = 0;
-  static_cast<void>(attach_large_value(*complete, std::exchange(partial_value_, {})));
+  static_cast<void>(try_attach_large_value(*complete, std::exchange(partial_value_, {})));
   return complete;
 }
 
@@ -133,7 +133,7 @@ inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
 namespace seshat {
 
 // Returns whether `frame` has messages or a status, and so is more than a keepalive.
-[[nodiscard]] inline bool has_content(const Frame& frame) {
+[[nodiscard]] inline bool has_messages_or_status(const Frame& frame) {
   return !frame.messages.empty() || !frame.forwarded.empty() || !frame.forwarded_replies.empty() ||
          !frame.encoded.empty() || !frame.published.empty() || frame.status;
 }
@@ -142,10 +142,10 @@ namespace seshat {
 struct PeerQueueLimits {
   // The maximum number of queued Raft messages. Messages with and without entries are counted
   // separately.
-  std::size_t max_messages = 4096;
+  std::size_t max_raft_messages = 4096;
   // The total size of queued entries at which no more are accepted. The last message that is
   // accepted may be of any size. Entries share their memory with the log.
-  std::size_t max_size_bytes = 64u << 20;
+  std::size_t max_queued_entry_bytes = 64u << 20;
   // The size of the largest message that is sent or accepted. It does not depend on the configured
   // size limits, because existing entries and rows may have been written under higher limits.
   std::size_t max_message_size_bytes = 2040u << 20;
@@ -154,16 +154,16 @@ struct PeerQueueLimits {
   std::size_t configured_message_size_bytes = 32u << 20;
   // The target size of a frame. Each kind of message may fill a quarter of it, or a quarter of the
   // send window if that is smaller. A value that exceeds this quota is sent in pieces.
-  std::size_t frame_size_bytes = 1u << 20;
+  std::size_t target_frame_size_bytes = 1u << 20;
   std::size_t min_window_bytes = 128u << 10;  // minimum size of the send window
   // The limits of the queue of forwarded requests and replies.
-  std::size_t max_forwarded = 65536;
+  std::size_t max_forwarded_messages = 65536;
   std::size_t max_forwarded_size_bytes = 64u << 20;
   // The limits of the queue of Pub/Sub messages. A slow peer misses the messages that do not fit.
-  std::size_t max_published = 65536;
-  std::size_t max_published_size_bytes = 32u << 20;
-  // The size limit of the queue of each MessageKind, in the order of that enum.
-  std::array<std::size_t, 7> max_encoded_size_bytes = {
+  std::size_t max_pubsub_messages = 65536;
+  std::size_t max_pubsub_size_bytes = 32u << 20;
+  // The size limit of the queue of each EncodedMessageKind, in the order of that enum.
+  std::array<std::size_t, 7> max_queue_bytes_by_kind = {
       32u << 20,  128u << 20,  // remote reads, and their replies
       1u << 20,   32u << 20,   // requests for backups, and their replies
       16u << 20,  1u << 20,    // shard reports, and SQL status reports
@@ -178,7 +178,7 @@ struct PeerStats {
   std::size_t queued_size_bytes = 0;  // size of the waiting messages that have entries
   // The counters below are totals since the link was created.
   std::uint64_t dropped_messages = 0;
-  std::uint64_t dropped_published = 0;  // published messages that did not fit into the queue
+  std::uint64_t dropped_pubsub_messages = 0;  // published messages that did not fit into the queue
 };
 
 struct PeerOptions {
@@ -269,27 +269,29 @@ class PeerLink {
   // Queues a Raft message. Drops it if it is too large, the queue is full or the stream is down.
   PushResult push(PeerMessage message);
   // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
-  PushResult push(Forwarded forwarded) {
-    if (lanes_[0].items.size() >= limits_.max_forwarded) return PushResult::kDropped;
+  PushResult push(ForwardedMessage forwarded) {
+    if (non_raft_queues_[0].items.size() >= limits_.max_forwarded_messages)
+      return PushResult::kDropped;
     return std::visit(
         [this](auto& item) {
-          return push(lanes_[0], limits_.max_forwarded_size_bytes, std::move(item));
+          return push(non_raft_queues_[0], limits_.max_forwarded_size_bytes, std::move(item));
         },
         forwarded);
   }
   PushResult push(EncodedMessage message) {
-    const std::size_t lane = lane_of(message.kind);
-    return push(lanes_.at(lane), limits_.max_encoded_size_bytes.at(lane - 1), std::move(message));
+    const std::size_t lane = queue_index_of(message.kind);
+    return push(non_raft_queues_.at(lane), limits_.max_queue_bytes_by_kind.at(lane - 1),
+                std::move(message));
   }
-  [[nodiscard]] std::size_t queued_bytes(MessageKind kind) const {
-    return lanes_.at(lane_of(kind)).size_bytes;
+  [[nodiscard]] std::size_t queued_bytes(EncodedMessageKind kind) const {
+    return non_raft_queues_.at(queue_index_of(kind)).size_bytes;
   }
   // Queues a published message. It is lost if the peer is down or too slow.
   PushResult push(Published published) {
-    const bool is_full = lanes_.back().items.size() >= limits_.max_published;
-    const PushResult pushed =
-        push(lanes_.back(), is_full ? 0 : limits_.max_published_size_bytes, std::move(published));
-    if (stats_.is_up && pushed != PushResult::kQueued) ++stats_.dropped_published;
+    const bool is_full = non_raft_queues_.back().items.size() >= limits_.max_pubsub_messages;
+    const PushResult pushed = push(
+        non_raft_queues_.back(), is_full ? 0 : limits_.max_pubsub_size_bytes, std::move(published));
+    if (stats_.is_up && pushed != PushResult::kQueued) ++stats_.dropped_pubsub_messages;
     return pushed;
   }
   // Returns the next frame to send, or nullopt if there is nothing to send. The frame includes this
@@ -297,9 +299,9 @@ class PeerLink {
   [[nodiscard]] std::optional<Frame> take_next_frame(std::size_t& size_bytes);
   // Sets the node status that the next frame and all later keepalives carry. A frame with a status
   // also tells the peer whether this node has received anything from it since the previous status.
-  void set_status(const NodeStatus& status) {
-    status_ = status;
-    ++status_sequence_;
+  void set_node_status(const NodeStatus& status) {
+    node_status_ = status;
+    ++status_number_;
     is_status_due_ = true;
   }
   void request_keepalive() { is_status_due_ = true; }
@@ -323,19 +325,19 @@ class PeerLink {
     if (send_window_) send_window_->on_bytes_acked(total_bytes, now_ms);
   }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
-  [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
-    return send_window_ ? send_window_->stalled_ms(now_ms) : 0;
+  [[nodiscard]] std::uint64_t time_without_ack_ms(std::uint64_t now_ms) const {
+    return send_window_ ? send_window_->time_without_ack_ms(now_ms) : 0;
   }
-  // Updates the send window and carries_bulk_data(). Call it at least once a second.
+  // Updates the send window and is_carrying_bulk_data(). Call it at least once a second.
   void tick(std::uint64_t now_ms);
   // Returns whether the stream has recently carried bulk data, which may delay heartbeats and
   // votes.
-  [[nodiscard]] bool carries_bulk_data() const { return carries_bulk_data_; }
+  [[nodiscard]] bool is_carrying_bulk_data() const { return is_carrying_bulk_data_; }
   // Returns whether the stream is busy, and heartbeats, votes or a new status wait to be duplicated
   // on the separate heartbeat connection.
   [[nodiscard]] bool has_urgent_duplicates() const {
-    return carries_bulk_data_ &&
-           (!urgent_duplicates_.empty() || duplicated_status_sequence_ != status_sequence_);
+    return is_carrying_bulk_data_ &&
+           (!urgent_duplicates_.empty() || last_duplicated_status_number_ != status_number_);
   }
   // Returns a frame for the heartbeat connection. It has a duplicate of the newest urgent message
   // (heartbeat, vote or reply) of each group and type, and the node's status if that has changed.
@@ -349,7 +351,7 @@ class PeerLink {
   // Records the time of a connection attempt.
   void on_dial_started(std::uint64_t now_ms) { last_dial_at_ms_ = now_ms; }
   // Marks the stream as established. `protocol_version` is the highest that the peer supports.
-  void on_connected(std::uint64_t now_ms, std::uint32_t protocol_version = kMaxProtocolVersion);
+  void on_connected(std::uint64_t now_ms, std::uint32_t protocol_version = kMaxPeerProtocolVersion);
   // Marks the stream as down, drops all queued messages, and schedules the next dial.
   void on_disconnected(std::uint64_t now_ms);
   // Delays the next dial by kMaxDialDelayMs. Call it after a refusal or a deliberate disconnect.
@@ -378,17 +380,18 @@ class PeerLink {
 
  private:
   using QueuedAppend = peer_detail::AppendEntriesQueue::QueuedAppend;
-  using LaneMessage = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
+  using NonRaftMessage = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
   // A send queue for non-Raft messages. The first lane holds forwarded requests and replies, and
-  // the last holds Pub/Sub messages. Each MessageKind has its own lane in between.
-  struct Lane {
-    std::deque<std::pair<LaneMessage, std::size_t>> items;  // each message with its size in bytes
+  // the last holds Pub/Sub messages. Each EncodedMessageKind has its own lane in between.
+  struct SendQueue {
+    std::deque<std::pair<NonRaftMessage, std::size_t>>
+        items;  // each message with its size in bytes
     std::size_t size_bytes = 0;
   };
   // The number of send queues (lanes) for messages other than Raft's.
-  static constexpr std::size_t kLaneCount = 9;
-  static constexpr std::size_t kEntriesLane = kLaneCount;  // stands for entry_queue_
-  struct Heartbeat {
+  static constexpr std::size_t kNonRaftQueueCount = 9;
+  static constexpr std::size_t kEntryQueueIndex = kNonRaftQueueCount;  // stands for entry_queue_
+  struct RepeatableHeartbeat {
     PeerMessage message;
     std::optional<std::uint64_t> first_seen_at_ms = {};  // set by repeat_heartbeats()
     std::uint64_t sent_at_ms = 0;                        // roughly when `message` was last sent
@@ -399,54 +402,59 @@ class PeerLink {
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   // The minimum time between two frames with duplicates of urgent messages.
   static constexpr std::uint64_t kMinDuplicateIntervalMs = 40;
-  // How long carries_bulk_data() stays true after the last bulk data was sent.
+  // How long is_carrying_bulk_data() stays true after the last bulk data was sent.
   static constexpr std::uint64_t kBulkDataCooldownMs = 3000;
   // How long a heartbeat is repeated. A leader whose event loop is busy for longer is deposed.
   static constexpr std::uint64_t kMaxHeartbeatRepeatMs = 5000;
 
   // Returns how many bytes each lane (message queue) may put into one frame.
-  [[nodiscard]] std::size_t lane_quota_bytes() const {
-    return std::min(limits_.frame_size_bytes,
+  [[nodiscard]] std::size_t frame_bytes_per_queue() const {
+    return std::min(limits_.target_frame_size_bytes,
                     send_window_ ? send_window_->size_bytes() : SIZE_MAX) /
            4;
   }
-  [[nodiscard]] bool is_too_large(std::size_t size_bytes) const {
-    return size_bytes > (protocol_version_ >= kLargeMessageProtocolVersion
+  [[nodiscard]] bool is_too_large_for_peer(std::size_t size_bytes) const {
+    return size_bytes > (peer_protocol_version_ >= kLargeMessageProtocolVersion
                              ? limits_.max_message_size_bytes
                              : limits_.configured_message_size_bytes);
   }
   // Returns whether the AppendEntries has a payload so large that it must be sent in pieces.
   [[nodiscard]] bool needs_splitting(const QueuedAppend& queued) const;
   // Returns the index of the send queue (lane) for messages of this kind.
-  [[nodiscard]] static std::size_t lane_of(MessageKind kind) {
-    return 1 + static_cast<std::size_t>(kind) - static_cast<std::size_t>(MessageKind::kFirst);
+  [[nodiscard]] static std::size_t queue_index_of(EncodedMessageKind kind) {
+    return 1 + static_cast<std::size_t>(kind) -
+           static_cast<std::size_t>(EncodedMessageKind::kFirst);
   }
   // Returns the payload bytes of a queued message.
-  [[nodiscard]] static std::string& payload_of(LaneMessage& item) {
+  [[nodiscard]] static std::string& payload_of(NonRaftMessage& item) {
     if (auto* request = std::get_if<ForwardedRequest>(&item)) return request->operation;
     if (auto* reply = std::get_if<ForwardedReply>(&item)) return reply->reply;
     if (auto* published = std::get_if<Published>(&item)) return published->body;
     return std::get<EncodedMessage>(item).bytes;
   }
-  PushResult push(Lane& lane, std::size_t max_size_bytes, LaneMessage item);
+  PushResult push(SendQueue& lane, std::size_t max_size_bytes, NonRaftMessage item);
   // Moves the first message of the queue `lane` into `frame`.
-  static void move_first_to_frame(Lane& lane, Frame& frame);
+  static void move_first_to_frame(SendQueue& lane, Frame& frame);
   // Returns whether the next message in the queue `lane` is so large that it must be sent in
-  // pieces. `lane` may be kEntriesLane.
-  [[nodiscard]] bool has_large_message(std::size_t lane) const {
-    if (lane == kEntriesLane) return !entry_queue_.empty() && needs_splitting(entry_queue_.front());
-    return !lanes_[lane].items.empty() && lanes_[lane].items.front().second > lane_quota_bytes();
+  // pieces. `lane` may be kEntryQueueIndex.
+  [[nodiscard]] bool is_next_message_large(std::size_t lane) const {
+    if (lane == kEntryQueueIndex)
+      return !entry_queue_.empty() && needs_splitting(entry_queue_.front());
+    return !non_raft_queues_[lane].items.empty() &&
+           non_raft_queues_[lane].items.front().second > frame_bytes_per_queue();
   }
   // Returns whether the next message in the queue `lane` can be sent now in one frame. Returns
   // false while a large value from the same queue is being sent.
-  [[nodiscard]] bool has_small_message(std::size_t lane) const {
-    const bool is_empty = lane == kEntriesLane ? entry_queue_.empty() : lanes_[lane].items.empty();
-    return !is_empty && !(large_value_ && large_value_lane_ == lane) && !has_large_message(lane);
+  [[nodiscard]] bool can_send_next_message_whole(std::size_t lane) const {
+    const bool is_empty =
+        lane == kEntryQueueIndex ? entry_queue_.empty() : non_raft_queues_[lane].items.empty();
+    return !is_empty && !(large_value_ && large_value_queue_index_ == lane) &&
+           !is_next_message_large(lane);
   }
   // Returns whether `message`, if sent now, could overtake log entries that are queued or partly
   // sent.
   [[nodiscard]] bool would_overtake_entries(const PeerMessage& message) const {
-    return (large_value_ && large_value_lane_ == kEntriesLane) ||
+    return (large_value_ && large_value_queue_index_ == kEntryQueueIndex) ||
            entry_queue_.has_message_for(message.group);
   }
   // Returns `heartbeat` with prev_log_index 0, which matches every log. A heartbeat that overtakes
@@ -466,37 +474,38 @@ class PeerLink {
   // Returns the next frame of a message whose value is sent in pieces. Adds the size of the frame's
   // piece, if any, to `size_bytes`.
   [[nodiscard]] Frame take_large_value_frame(std::size_t& size_bytes) {
-    if (!large_value_) return begin_large_value();
+    if (!large_value_) return take_large_value_header();
     Frame frame;
-    frame.piece = large_value_->substr(large_value_sent_bytes_, lane_quota_bytes());
+    frame.piece = large_value_->substr(large_value_sent_bytes_, frame_bytes_per_queue());
     size_bytes += frame.piece.size();
     large_value_sent_bytes_ += frame.piece.size();
     if (large_value_sent_bytes_ == large_value_->size()) large_value_.reset();
     return frame;
   }
   // Returns a frame that announces the next large value, which later frames carry in pieces.
-  [[nodiscard]] Frame begin_large_value();
+  [[nodiscard]] Frame take_large_value_header();
   // Builds a frame from queued messages that need no splitting, and adds their size to
   // `size_bytes`.
-  [[nodiscard]] Frame take_small_messages(std::size_t& size_bytes, bool is_only_urgent);
-  void take_urgent_messages(Frame& frame, std::size_t& size_bytes);
-  // Moves queued AppendEntries into `frame`, up to lane_quota_bytes(), and returns their size.
-  [[nodiscard]] std::size_t take_entries(Frame& frame) {
+  [[nodiscard]] Frame take_small_messages_frame(std::size_t& size_bytes, bool is_only_urgent);
+  void move_urgent_messages_to_frame(Frame& frame, std::size_t& size_bytes);
+  // Moves queued AppendEntries into `frame`, up to frame_bytes_per_queue(), and returns their size.
+  [[nodiscard]] std::size_t move_entries_to_frame(Frame& frame) {
     std::size_t size_bytes = 0;
-    while (
-        has_small_message(kEntriesLane) &&
-        (size_bytes == 0 || size_bytes + entry_queue_.front().size_bytes <= lane_quota_bytes())) {
+    while (can_send_next_message_whole(kEntryQueueIndex) &&
+           (size_bytes == 0 ||
+            size_bytes + entry_queue_.front().size_bytes <= frame_bytes_per_queue())) {
       size_bytes += entry_queue_.front().size_bytes;
       frame.messages.push_back(entry_queue_.pop());
     }
     return size_bytes;
   }
-  // Moves messages of `lane` into `frame`, up to lane_quota_bytes(), and returns their size.
-  [[nodiscard]] std::size_t take_lane_messages(std::size_t lane, Frame& frame) {
+  // Moves messages of `lane` into `frame`, up to frame_bytes_per_queue(), and returns their size.
+  [[nodiscard]] std::size_t move_queued_messages_to_frame(std::size_t lane, Frame& frame) {
     std::size_t size_bytes = 0;
-    for (; has_small_message(lane); move_first_to_frame(lanes_[lane], frame)) {
-      const std::size_t next_bytes = lanes_[lane].items.front().second;
-      if (size_bytes != 0 && kFrameOverheadBytes + size_bytes + next_bytes > lane_quota_bytes())
+    for (; can_send_next_message_whole(lane); move_first_to_frame(non_raft_queues_[lane], frame)) {
+      const std::size_t next_bytes = non_raft_queues_[lane].items.front().second;
+      if (size_bytes != 0 &&
+          kFrameOverheadBytes + size_bytes + next_bytes > frame_bytes_per_queue())
         break;
       size_bytes += next_bytes;
     }
@@ -512,39 +521,40 @@ class PeerLink {
   }
 
   PeerQueueLimits limits_;
-  std::uint32_t protocol_version_ = kMaxProtocolVersion;  // the peer's version
-  std::deque<PeerMessage> urgent_messages_;               // Raft messages without entries
-  peer_detail::AppendEntriesQueue entry_queue_;           // Raft messages with entries
+  std::uint32_t peer_protocol_version_ = kMaxPeerProtocolVersion;  // the peer's version
+  std::deque<PeerMessage> urgent_messages_;                        // Raft messages without entries
+  peer_detail::AppendEntriesQueue entry_queue_;                    // Raft messages with entries
   // The send queues for non-Raft messages, such as forwarded requests and Pub/Sub messages.
-  std::array<Lane, kLaneCount> lanes_;
-  std::map<GroupId, Heartbeat> last_heartbeats_;  // the latest heartbeat of each group
+  std::array<SendQueue, kNonRaftQueueCount> non_raft_queues_;
+  std::map<GroupId, RepeatableHeartbeat> last_heartbeats_;  // the latest heartbeat of each group
 
   // The large value that is being sent in pieces, or null. The rest of its message was sent first.
   std::shared_ptr<const std::string> large_value_;
   std::size_t large_value_sent_bytes_ = 0;
   // The send queue (lane) from which `large_value_` was taken.
-  std::size_t large_value_lane_ = kEntriesLane;
+  std::size_t large_value_queue_index_ = kEntryQueueIndex;
   // Whether the next frame carries small messages. They take turns with pieces of large values.
-  bool sends_small_messages_next_ = true;
-  std::optional<NodeStatus> status_;
+  bool are_small_messages_next_ = true;
+  std::optional<NodeStatus> node_status_;
   // Whether this node's status, which also serves as a keepalive, is waiting to be sent.
   bool is_status_due_ = false;
   // Whether this node has received a frame from the peer, and has not confirmed that yet.
   bool must_confirm_receipt_ = false;
-  // The sequence number of `status_`, the latest status of this node.
-  std::uint64_t status_sequence_ = 0;
+  // The sequence number of `node_status_`, the latest status of this node.
+  std::uint64_t status_number_ = 0;
 
   std::optional<peer_detail::SendWindow> send_window_;
-  bool carries_bulk_data_ = false;
-  bool has_sent_bulk_data_ = false;  // bulk data (any non-urgent message) was sent since tick()
-  std::uint64_t last_bulk_data_ms_ = 0;
+  bool is_carrying_bulk_data_ = false;
+  bool sent_bulk_data_this_tick_ =
+      false;  // bulk data (any non-urgent message) was sent since tick()
+  std::uint64_t last_bulk_data_at_ms_ = 0;
   // Copies of the latest urgent messages (heartbeats, votes and replies), which wait to be sent on
   // the heartbeat connection.
   std::vector<PeerMessage> urgent_duplicates_;
   // The sequence number of the last status that was also sent on the heartbeat connection.
-  std::uint64_t duplicated_status_sequence_ = 0;
+  std::uint64_t last_duplicated_status_number_ = 0;
   // The earliest time at which urgent_duplicates_ may be sent again.
-  std::uint64_t next_duplicates_at_ms_ = 0;
+  std::uint64_t next_duplicate_send_at_ms_ = 0;
 
   PeerStats stats_;
 
@@ -568,16 +578,17 @@ inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   const std::size_t size_bytes = peer_detail::message_size_bytes(message.message);
   const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
   const bool urgent = append == nullptr || append->entries.empty();
-  const bool too_large = is_too_large(size_bytes);
-  const bool full = urgent ? urgent_messages_.size() >= limits_.max_messages
-                           : entry_queue_.size() >= limits_.max_messages ||
-                                 stats_.queued_size_bytes >= limits_.max_size_bytes;
+  const bool too_large = is_too_large_for_peer(size_bytes);
+  const bool full = urgent ? urgent_messages_.size() >= limits_.max_raft_messages
+                           : entry_queue_.size() >= limits_.max_raft_messages ||
+                                 stats_.queued_size_bytes >= limits_.max_queued_entry_bytes;
   if (!stats_.is_up || too_large || full) {
     ++stats_.dropped_messages;
     return too_large ? PushResult::kTooLarge : PushResult::kDropped;
   }
   if (append != nullptr && urgent) {
-    Heartbeat& last = last_heartbeats_[message.group] = {without_consistency_check(message)};
+    RepeatableHeartbeat& last =
+        last_heartbeats_[message.group] = {without_consistency_check(message)};
     duplicate_urgent_message(last.message);
     urgent_messages_.push_back(would_overtake_entries(message) ? last.message : std::move(message));
   } else if (urgent) {
@@ -603,12 +614,12 @@ inline void PeerLink::repeat_heartbeats(std::uint64_t now_ms) {
   update_queue_stats();
 }
 
-inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_bytes,
-                                           LaneMessage item) {
+inline PeerLink::PushResult PeerLink::push(SendQueue& lane, std::size_t max_size_bytes,
+                                           NonRaftMessage item) {
   const auto* reply = std::get_if<ForwardedReply>(&item);
   const std::size_t size_bytes =
       payload_of(item).size() + 64 * (1 + (reply != nullptr ? reply->steps.size() : 0));
-  if (is_too_large(size_bytes)) return PushResult::kTooLarge;
+  if (is_too_large_for_peer(size_bytes)) return PushResult::kTooLarge;
   if (!stats_.is_up || lane.size_bytes >= max_size_bytes) return PushResult::kDropped;
   lane.items.emplace_back(std::move(item), size_bytes);
   lane.size_bytes += size_bytes;
@@ -618,7 +629,7 @@ inline PeerLink::PushResult PeerLink::push(Lane& lane, std::size_t max_size_byte
 // ---- The next frame -----------------------------------------------------------------------------
 
 inline bool PeerLink::needs_splitting(const QueuedAppend& queued) const {
-  if (queued.size_bytes <= lane_quota_bytes()) return false;
+  if (queued.size_bytes <= frame_bytes_per_queue()) return false;
   return peer_detail::single_entry_payload(queued.message.message) != nullptr;
 }
 
@@ -626,52 +637,52 @@ inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& size_bytes) {
   size_bytes = kFrameOverheadBytes;
   if (!stats_.is_up) return std::nullopt;
   const bool has_room = !send_window_ || !send_window_->is_full();
-  if (has_room) entry_queue_.split_front_to_fit(lane_quota_bytes());
+  if (has_room) entry_queue_.split_front_to_fit(frame_bytes_per_queue());
   // Find out whether large values and small messages are ready to be sent.
   bool large = has_room && large_value_ != nullptr;
   bool small = false;
-  for (std::size_t lane = 0; has_room && lane <= kEntriesLane; ++lane) {
-    large = large || has_large_message(lane);
-    small = small || has_small_message(lane);
+  for (std::size_t lane = 0; has_room && lane <= kEntryQueueIndex; ++lane) {
+    large = large || is_next_message_large(lane);
+    small = small || can_send_next_message_whole(lane);
   }
-  if (send_window_ && (large || small)) carries_bulk_data_ = has_sent_bulk_data_ = true;
+  if (send_window_ && (large || small)) is_carrying_bulk_data_ = sent_bulk_data_this_tick_ = true;
   small = small || !urgent_messages_.empty() || is_status_due_;
   if (!large && !small) return std::nullopt;
-  sends_small_messages_next_ = small && (!large || sends_small_messages_next_);
-  std::optional<Frame> frame =
-      std::exchange(sends_small_messages_next_, !sends_small_messages_next_)
-          ? take_small_messages(size_bytes, !has_room)
-          : take_large_value_frame(size_bytes);
+  are_small_messages_next_ = small && (!large || are_small_messages_next_);
+  std::optional<Frame> frame = std::exchange(are_small_messages_next_, !are_small_messages_next_)
+                                   ? take_small_messages_frame(size_bytes, !has_room)
+                                   : take_large_value_frame(size_bytes);
   if (send_window_)
-    frame->sent_bytes = send_window_->on_bytes_sent(size_bytes, lane_quota_bytes() / 2);
+    frame->sent_bytes = send_window_->on_bytes_sent(size_bytes, frame_bytes_per_queue() / 2);
   update_queue_stats();
   return frame;
 }
 
-inline Frame PeerLink::take_small_messages(std::size_t& size_bytes, bool is_only_urgent) {
+inline Frame PeerLink::take_small_messages_frame(std::size_t& size_bytes, bool is_only_urgent) {
   Frame frame;
-  take_urgent_messages(frame, size_bytes);
+  move_urgent_messages_to_frame(frame, size_bytes);
   if (std::exchange(is_status_due_, false)) {
-    frame.status = status_;
-    if (send_window_) frame.status_number = status_sequence_;
+    frame.status = node_status_;
+    if (send_window_) frame.status_number = status_number_;
     frame.heard = std::exchange(must_confirm_receipt_, false);
   }
   if (is_only_urgent) return frame;
-  for (std::size_t lane = 0; lane < kLaneCount; ++lane)
-    size_bytes += take_lane_messages(lane, frame);
-  size_bytes += take_entries(frame);
+  for (std::size_t lane = 0; lane < kNonRaftQueueCount; ++lane)
+    size_bytes += move_queued_messages_to_frame(lane, frame);
+  size_bytes += move_entries_to_frame(frame);
   return frame;
 }
 
 // Returns a frame with the next large message, without its value. The value moves to large_value_,
 // to be sent in pieces.
-inline Frame PeerLink::begin_large_value() {
+inline Frame PeerLink::take_large_value_header() {
   Frame frame;
   do {
-    large_value_lane_ = (large_value_lane_ + 1) % (kLaneCount + 1);  // round robin over the lanes
-  } while (!has_large_message(large_value_lane_));
-  if (large_value_lane_ != kEntriesLane) {
-    Lane& lane = lanes_[large_value_lane_];
+    large_value_queue_index_ =
+        (large_value_queue_index_ + 1) % (kNonRaftQueueCount + 1);  // round robin over the lanes
+  } while (!is_next_message_large(large_value_queue_index_));
+  if (large_value_queue_index_ != kEntryQueueIndex) {
+    SendQueue& lane = non_raft_queues_[large_value_queue_index_];
     large_value_ = std::make_shared<const std::string>(
         std::exchange(payload_of(lane.items.front().first), {}));
     move_first_to_frame(lane, frame);
@@ -685,7 +696,7 @@ inline Frame PeerLink::begin_large_value() {
   return frame;
 }
 
-inline void PeerLink::take_urgent_messages(Frame& frame, std::size_t& size_bytes) {
+inline void PeerLink::move_urgent_messages_to_frame(Frame& frame, std::size_t& size_bytes) {
   frame.messages.reserve(std::min<std::size_t>(urgent_messages_.size() + entry_queue_.size(), 64));
   for (PeerMessage& message : urgent_messages_) {
     size_bytes += peer_detail::message_size_bytes(message.message);
@@ -694,7 +705,7 @@ inline void PeerLink::take_urgent_messages(Frame& frame, std::size_t& size_bytes
   urgent_messages_.clear();
 }
 
-inline void PeerLink::move_first_to_frame(Lane& lane, Frame& frame) {
+inline void PeerLink::move_first_to_frame(SendQueue& lane, Frame& frame) {
   auto& [item, size_bytes] = lane.items.front();
   if (auto* each = std::get_if<ForwardedRequest>(&item))
     frame.forwarded.push_back(std::move(*each));
@@ -711,10 +722,10 @@ inline void PeerLink::move_first_to_frame(Lane& lane, Frame& frame) {
 inline void PeerLink::tick(std::uint64_t now_ms) {
   if (!send_window_) return;
   send_window_->tick(now_ms);
-  if (std::exchange(has_sent_bulk_data_, false) || send_window_->is_awaiting_ack())
-    last_bulk_data_ms_ = now_ms;
-  if (now_ms < last_bulk_data_ms_ + kBulkDataCooldownMs) return;
-  carries_bulk_data_ = false;
+  if (std::exchange(sent_bulk_data_this_tick_, false) || send_window_->is_awaiting_ack())
+    last_bulk_data_at_ms_ = now_ms;
+  if (now_ms < last_bulk_data_at_ms_ + kBulkDataCooldownMs) return;
+  is_carrying_bulk_data_ = false;
   urgent_duplicates_.clear();
 }
 
@@ -722,7 +733,7 @@ inline void PeerLink::tick(std::uint64_t now_ms) {
 // A rejection of AppendEntries is not duplicated, because the leader would resend its entries.
 inline void PeerLink::duplicate_urgent_message(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
-  if (!carries_bulk_data_ || (reply != nullptr && !reply->success)) return;
+  if (!is_carrying_bulk_data_ || (reply != nullptr && !reply->success)) return;
   const auto older = std::ranges::find_if(urgent_duplicates_, [&](const PeerMessage& each) {
     return each.group == message.group && each.message.body.index() == message.message.body.index();
   });
@@ -731,26 +742,25 @@ inline void PeerLink::duplicate_urgent_message(const PeerMessage& message) {
 }
 
 inline std::optional<Frame> PeerLink::take_urgent_duplicates(std::uint64_t now_ms) {
-  if (!has_urgent_duplicates() || now_ms < next_duplicates_at_ms_) return std::nullopt;
-  next_duplicates_at_ms_ = now_ms + kMinDuplicateIntervalMs;
+  if (!has_urgent_duplicates() || now_ms < next_duplicate_send_at_ms_) return std::nullopt;
+  next_duplicate_send_at_ms_ = now_ms + kMinDuplicateIntervalMs;
   Frame frame;
   frame.messages = std::exchange(urgent_duplicates_, {});
-  if (std::exchange(duplicated_status_sequence_, status_sequence_) == status_sequence_)
-    return frame;
-  frame.status = status_;
-  frame.status_number = status_sequence_;
+  if (std::exchange(last_duplicated_status_number_, status_number_) == status_number_) return frame;
+  frame.status = node_status_;
+  frame.status_number = status_number_;
   return frame;
 }
 
 // ---- The schedule -------------------------------------------------------------------------------
 
 inline void PeerLink::on_connected(std::uint64_t now_ms, std::uint32_t protocol_version) {
-  protocol_version_ = protocol_version;
+  peer_protocol_version_ = protocol_version;
   stats_.is_up = true;
   connected_at_ms_ = now_ms;
   is_outage_logged_ = false;
   last_logged_refusal_.clear();
-  is_status_due_ = status_.has_value();
+  is_status_due_ = node_status_.has_value();
 }
 
 inline void PeerLink::on_disconnected(std::uint64_t now_ms) {
@@ -762,9 +772,9 @@ inline void PeerLink::on_disconnected(std::uint64_t now_ms) {
   entry_queue_ = {};
   send_window_.reset();
   urgent_duplicates_.clear();
-  carries_bulk_data_ = false;
+  is_carrying_bulk_data_ = false;
   large_value_.reset();
-  lanes_.fill(Lane());
+  non_raft_queues_.fill(SendQueue());
   disconnected_at_ms_ = now_ms;
   // A connection that breaks right after it is up counts as a failure.
   failed_dial_count_ = now_ms - connected_at_ms_ < kMaxDialDelayMs ? failed_dial_count_ + 1 : 0;

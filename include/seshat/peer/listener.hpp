@@ -54,7 +54,7 @@ class IncomingPeerStream final : public IncomingStream,
  public:
   IncomingPeerStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
       : IncomingStream(std::move(core), std::move(arrival)),
-        assembler_(core_->options.limits.max_message_size_bytes) {}
+        frame_assembler_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
   // Returns the random id by which the peer's heartbeat connection refers to this stream.
@@ -65,8 +65,8 @@ class IncomingPeerStream final : public IncomingStream,
   [[nodiscard]] bool receive_urgent_duplicates(Frame copies) {
     {
       const std::lock_guard lock(mutex_);
-      if (state_ != State::kAccepted || is_ending_) return false;
-      last_heartbeat_frame_ms_ = core_->now_ms();
+      if (handshake_state_ != HandshakeState::kAccepted || is_end_requested_) return false;
+      last_heartbeat_frame_at_ms_ = core_->now_ms();
     }
     deliver_frame(std::move(copies));
     return true;
@@ -74,24 +74,29 @@ class IncomingPeerStream final : public IncomingStream,
   // Returns whether the stream was accepted and is not ending.
   [[nodiscard]] bool is_established() {
     const std::lock_guard lock(mutex_);
-    return state_ == State::kAccepted && !is_ending_;
+    return handshake_state_ == HandshakeState::kAccepted && !is_end_requested_;
   }
 
  private:
-  enum class State : std::uint8_t { kAwaitingHello, kAwaitingApproval, kAccepted, kRefused };
+  enum class HandshakeState : std::uint8_t {
+    kAwaitingHello,
+    kAwaitingApproval,
+    kAccepted,
+    kRefused
+  };
 
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
-  void on_read(bool ok) override {
+  void on_read_done(bool ok) override {
     if (!ok) return on_cancelled();
     if (const std::optional<std::string> fault = receive_frame(read_buffer_)) {
-      core_->log_peer_fault("ended a stream from a peer: " + *fault, peer_, remote_addr_);
+      core_->log_peer_fault("ended a stream from a peer: " + *fault, peer_id_, remote_addr_);
       return end(*fault, grpc::StatusCode::INVALID_ARGUMENT);
     }
-    if (!try_pin()) return;
+    if (!try_hold_open()) return;
     start();
-    unpin();
+    release_hold();
   }
-  void on_written(bool ok) override;
+  void on_write_done(bool ok) override;
   void on_done() override;
   // Handles a received frame. Returns an error text if it violates the protocol, or nullopt.
   [[nodiscard]] std::optional<std::string> receive_frame(const grpc::ByteBuffer& in);
@@ -105,21 +110,21 @@ class IncomingPeerStream final : public IncomingStream,
   void acknowledge_bytes(std::uint64_t sent_bytes);
   // Tells this node's outgoing link to the peer that a frame from that peer has arrived.
   void record_frame_receipt() {
-    if (const std::uint64_t version = core_->peers_version; version != peers_version_) {
-      outgoing_peer_ = core_->find_peer(peer_);
-      peers_version_ = version;
+    if (const std::uint64_t version = core_->peers_version; version != cached_peer_map_version_) {
+      outgoing_link_state_ = core_->find_peer(peer_id_);
+      cached_peer_map_version_ = version;
     }
-    if (!outgoing_peer_) return;
-    const std::lock_guard lock(outgoing_peer_->mutex);
-    outgoing_peer_->link.on_frame_received();
+    if (!outgoing_link_state_) return;
+    const std::lock_guard lock(outgoing_link_state_->mutex);
+    outgoing_link_state_->link.on_frame_received();
   }
   // Returns whether this node has recently acknowledged the peer's frames on its outgoing stream.
   // If so, this incoming stream need not send a keepalive.
-  [[nodiscard]] bool is_receipt_confirmed() {
+  [[nodiscard]] bool has_recently_acked_peer() {
     NodeId from;
     {
       const std::lock_guard lock(mutex_);
-      from = peer_;
+      from = peer_id_;
     }
     const std::shared_ptr<Peer> peer = core_->find_peer(from);
     const std::shared_ptr<OutgoingPeerStream> ours = peer ? peer->current_stream() : nullptr;
@@ -128,58 +133,58 @@ class IncomingPeerStream final : public IncomingStream,
   // Sends the handshake reply, which accepts or refuses the stream.
   void send_hello_reply(HelloReply reply);
   void register_accepted_stream();
-  // Writes `frame`. The caller must have incremented pin_count_ and set is_writing_; on_written()
+  // Writes `frame`. The caller must have incremented hold_open_count_ and set is_writing_; on_write_done()
   // undoes both.
   void send_frame(const Frame& frame) {
     write_buffer_ = to_grpc_buffer(encode_message(frame));
     write(write_buffer_);
   }
 
-  FrameAssembler assembler_;  // reassembles large values; used only by read callbacks
+  FrameAssembler frame_assembler_;  // reassembles large values; used only by read callbacks
   // The state of the outgoing link to the same peer; null if this node does not dial it. It is
   // looked up again when the set of peers changes. Used by read callbacks only.
-  std::shared_ptr<Peer> outgoing_peer_;
-  std::uint64_t peers_version_ = 0;
+  std::shared_ptr<Peer> outgoing_link_state_;
+  std::uint64_t cached_peer_map_version_ = 0;
   // The sequence number of the peer's newest status report; older reports are dropped. Only read
   // callbacks use it.
-  std::uint64_t newest_status_sequence_ = 0;
+  std::uint64_t newest_status_number_ = 0;
   // The random id by which the peer's heartbeat connection refers to this stream.
   const std::uint64_t stream_token_ = system_random() | 1;
 
   // mutex_ guards the members below.
-  State state_ = State::kAwaitingHello;
-  NodeId peer_;
+  HandshakeState handshake_state_ = HandshakeState::kAwaitingHello;
+  NodeId peer_id_;
   // The random id of the peer's data directory, from the peer's handshake.
-  std::uint64_t incarnation_ = 0;
+  std::uint64_t peer_incarnation_ = 0;
   // When a frame last arrived on the peer's heartbeat connection.
-  std::uint64_t last_heartbeat_frame_ms_ = 0;
+  std::uint64_t last_heartbeat_frame_at_ms_ = 0;
   std::uint64_t pending_ack_bytes_ = 0;  // the Frame::sent_bytes to acknowledge next; 0: none
 };
 
 inline void IncomingPeerStream::tick() {
   const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
-  const bool is_confirmed = is_receipt_confirmed();
+  const bool is_confirmed = has_recently_acked_peer();
   const char* failure_reason = nullptr;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
-    const bool accepted = state_ == State::kAccepted;
+    const bool accepted = handshake_state_ == HandshakeState::kAccepted;
     if (!accepted && now_ms - began_at_ms_ > core_->options.rpc_timeout_ms) {
       failure_reason = "its handshake took too long";
     } else if (accepted && now_ms - last_received_at_ms_ > core_->stream_stall_timeout_ms()) {
       failure_reason = "its heartbeats arrive, but its data does not";
     } else if (accepted &&
-               now_ms - std::max(last_received_at_ms_, last_heartbeat_frame_ms_) > liveness_ms) {
+               now_ms - std::max(last_received_at_ms_, last_heartbeat_frame_at_ms_) > liveness_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (is_writing_ && now_ms - last_write_at_ms_ > liveness_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
-    } else if (!accepted || is_ending_ || is_writing_ || is_confirmed ||
-               now_ms - last_write_at_ms_ < core_->keepalive_ms) {
+    } else if (!accepted || is_end_requested_ || is_writing_ || is_confirmed ||
+               now_ms - last_write_at_ms_ < core_->keepalive_interval_ms) {
       return;
     } else {
       last_write_at_ms_ = now_ms;
       is_writing_ = true;
-      ++pin_count_;
+      ++hold_open_count_;
     }
   }
   failure_reason != nullptr ? cancel(failure_reason) : send_frame({});
@@ -187,14 +192,14 @@ inline void IncomingPeerStream::tick() {
 
 // Completes a write and sends any pending acknowledgement. A failed write needs no handling,
 // because the read fails, too.
-inline void IncomingPeerStream::on_written(bool) {
+inline void IncomingPeerStream::on_write_done(bool) {
   {
     const std::lock_guard lock(mutex_);
     is_writing_ = false;
-    if (state_ == State::kRefused) is_ending_ = true;
+    if (handshake_state_ == HandshakeState::kRefused) is_end_requested_ = true;
   }
   acknowledge_bytes(0);
-  unpin();
+  release_hold();
 }
 
 inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t sent_bytes) {
@@ -202,39 +207,39 @@ inline void IncomingPeerStream::acknowledge_bytes(std::uint64_t sent_bytes) {
   {
     const std::lock_guard lock(mutex_);
     pending_ack_bytes_ = std::max(pending_ack_bytes_, sent_bytes);
-    if (pending_ack_bytes_ == 0 || is_ending_ || is_writing_) return;
+    if (pending_ack_bytes_ == 0 || is_end_requested_ || is_writing_) return;
     frame.delivered_bytes = std::exchange(pending_ack_bytes_, 0);
     last_write_at_ms_ = core_->now_ms();
     is_writing_ = true;
-    ++pin_count_;
+    ++hold_open_count_;
   }
   send_frame(frame);
 }
 
 inline std::optional<std::string> IncomingPeerStream::receive_frame(const grpc::ByteBuffer& in) {
-  State state{};
+  HandshakeState state{};
   {
     const std::lock_guard lock(mutex_);
     last_received_at_ms_ = core_->now_ms();
-    state = state_;
+    state = handshake_state_;
     // Drop the frame if this stream is ending: a newer stream may have delivered later frames.
-    if (is_ending_) return std::nullopt;
+    if (is_end_requested_) return std::nullopt;
   }
-  if (state == State::kAwaitingApproval || state == State::kRefused)
+  if (state == HandshakeState::kAwaitingApproval || state == HandshakeState::kRefused)
     return "a frame before it was accepted";
-  if (state == State::kAwaitingHello && in.Length() > kMaxHelloSizeBytes)
+  if (state == HandshakeState::kAwaitingHello && in.Length() > kMaxHelloSizeBytes)
     return "a frame before Hello";
   Result<Frame> frame = frame_from_buffer(in);
   if (!frame) return frame.error().text;
-  if (state == State::kAwaitingHello) return receive_hello(std::move(*frame));
+  if (state == HandshakeState::kAwaitingHello) return receive_hello(std::move(*frame));
   if (frame->hello || frame->hello_reply) return "a second handshake";
   record_frame_receipt();
-  if (frame->heard && outgoing_peer_) {
-    if (const std::shared_ptr<OutgoingPeerStream> ours = outgoing_peer_->current_stream())
+  if (frame->heard && outgoing_link_state_) {
+    if (const std::shared_ptr<OutgoingPeerStream> ours = outgoing_link_state_->current_stream())
       ours->on_peer_confirmed_receipt();
   }
   if (frame->sent_bytes != 0) acknowledge_bytes(frame->sent_bytes);
-  Result<std::optional<Frame>> complete = assembler_.add_frame(std::move(*frame));
+  Result<std::optional<Frame>> complete = frame_assembler_.add_frame(std::move(*frame));
   if (!complete) return complete.error().text;
   // A frame with a large value is delivered only when the value's last piece has arrived.
   if (*complete) deliver_frame(**std::move(complete));
@@ -242,12 +247,12 @@ inline std::optional<std::string> IncomingPeerStream::receive_frame(const grpc::
 }
 
 inline void IncomingPeerStream::deliver_frame(Frame frame) {
-  if (frame.status_number < newest_status_sequence_) frame.status.reset();
-  newest_status_sequence_ = std::max(newest_status_sequence_, frame.status_number);
-  core_->drop_misaddressed_messages(peer_, frame);
-  if (!has_content(frame)) return;
+  if (frame.status_number < newest_status_number_) frame.status.reset();
+  newest_status_number_ = std::max(newest_status_number_, frame.status_number);
+  core_->drop_misaddressed_messages(peer_id_, frame);
+  if (!has_messages_or_status(frame)) return;
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
-    events.on_frame(peer_, incarnation_, std::move(frame));
+    events.on_frame(peer_id_, peer_incarnation_, std::move(frame));
   });
 }
 
@@ -257,9 +262,9 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
   if (!only_hello) return "a frame before Hello";
   {
     const std::lock_guard lock(mutex_);
-    state_ = State::kAwaitingApproval;
-    peer_ = frame.hello->node_id;
-    incarnation_ = frame.hello->incarnation;
+    handshake_state_ = HandshakeState::kAwaitingApproval;
+    peer_id_ = frame.hello->node_id;
+    peer_incarnation_ = frame.hello->incarnation;
   }
   // Refuse a Hello that is meant for another node: accepting it would replace the sender's existing
   // stream to this node.
@@ -278,11 +283,11 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
 inline void IncomingPeerStream::send_hello_reply(HelloReply reply) {
   {
     const std::lock_guard lock(mutex_);
-    if (state_ != State::kAwaitingApproval || is_ending_) return;
-    state_ = reply.accepted ? State::kAccepted : State::kRefused;
+    if (handshake_state_ != HandshakeState::kAwaitingApproval || is_end_requested_) return;
+    handshake_state_ = reply.accepted ? HandshakeState::kAccepted : HandshakeState::kRefused;
     last_received_at_ms_ = last_write_at_ms_ = core_->now_ms();
     is_writing_ = true;
-    ++pin_count_;
+    ++hold_open_count_;
   }
   if (reply.accepted) register_accepted_stream();
   if (reply.self.node_id == NodeId{}) reply.self = core_->current_hello().value_or(Hello{});
@@ -299,7 +304,7 @@ inline void IncomingPeerStream::register_accepted_stream() {
   std::shared_ptr<IncomingPeerStream> older;
   {
     const std::lock_guard lock(core_->mutex);
-    IncomingPeerStream*& place = core_->accepted_streams[peer_];
+    IncomingPeerStream*& place = core_->accepted_streams[peer_id_];
     if (place != nullptr) older = place->shared_from_this();
     place = this;
   }
@@ -309,7 +314,7 @@ inline void IncomingPeerStream::register_accepted_stream() {
         "its data directory: stop one of them",
         grpc::StatusCode::ABORTED);
   }
-  const std::shared_ptr<Peer> peer = core_->find_peer(peer_);
+  const std::shared_ptr<Peer> peer = core_->find_peer(peer_id_);
   if (!peer) return;
   {
     const std::lock_guard lock(peer->mutex);
@@ -322,14 +327,14 @@ inline void IncomingPeerStream::on_done() {
   bool was_up = false;
   {
     const std::lock_guard lock(core_->mutex);
-    const auto place = core_->accepted_streams.find(peer_);
+    const auto place = core_->accepted_streams.find(peer_id_);
     was_up = place != core_->accepted_streams.end() && place->second == this;
     if (was_up) core_->accepted_streams.erase(place);
   }
   if (was_up) {
     core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
-      log.debug("a stream from a peer ended", {{"peer", peer_}, {"reason", end_reason_}});
-      events.on_peer_down(peer_, end_reason_);
+      log.debug("a stream from a peer ended", {{"peer", peer_id_}, {"reason", end_reason_}});
+      events.on_peer_down(peer_id_, end_reason_);
     });
   }
   core_->unregister_stream(core_->incoming_streams, this);
@@ -357,7 +362,7 @@ class IncomingHeartbeatStream final : public IncomingStream {
     }
     return nullptr;
   }
-  void on_read(bool ok) override {
+  void on_read_done(bool ok) override {
     if (!ok) return on_cancelled();
     Result<Frame> frame = frame_from_buffer(read_buffer_);
     if (frame && stream_token_ == 0) stream_token_ = frame->stream_token;
@@ -365,9 +370,9 @@ class IncomingHeartbeatStream final : public IncomingStream {
         frame ? find_stream_by_token(stream_token_) : nullptr;
     if (!stream || !stream->receive_urgent_duplicates(*std::move(frame)))
       return end("there is no such stream", grpc::StatusCode::NOT_FOUND);
-    if (!try_pin()) return;
+    if (!try_hold_open()) return;
     start();
-    unpin();
+    release_hold();
   }
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
   void on_done() override { core_->unregister_stream(core_->heartbeat_streams, this); }
@@ -392,9 +397,9 @@ class RejectedCall final : public ServerStreamReactor {
 };
 
 // The gRPC server that accepts streams and calls from other nodes.
-class Listener final {
+class GrpcListener final {
  public:
-  explicit Listener(std::shared_ptr<NetworkCore> core) : core_(std::move(core)) {}
+  explicit GrpcListener(std::shared_ptr<NetworkCore> core) : core_(std::move(core)) {}
 
   // Starts to listen, and creates NetworkCore::callback_queue. An error says why the address can't
   // be used.
@@ -402,7 +407,7 @@ class Listener final {
   // Ends all streams and connections, and returns when no new ones can arrive. Callbacks may still
   // run afterwards, but they use only the shared NetworkCore, not this Listener.
   void stop();
-  [[nodiscard]] int port() const { return port_.port_number(); }
+  [[nodiscard]] int port_number() const { return peer_port_.port_number(); }
 
  private:
   struct StreamLimit {
@@ -418,7 +423,7 @@ class Listener final {
     next_call_ = std::make_unique<ServerCall>([this](bool ok) { dispatch_call(ok); });
     grpc::ServerCompletionQueue* queue = core_->callback_queue->completion_queue();
     service_.RequestCall(&next_call_->context, &next_call_->stream, queue, queue,
-                         next_call_->arrival_callback.tag());
+                         next_call_->arrival_callback.completion_queue_tag());
   }
   void dispatch_call(bool ok);
   // Records that the listener accepts no more gRPC calls, and wakes the threads that wait for this.
@@ -431,8 +436,8 @@ class Listener final {
   // Starts a Stream for an incoming call, and stores the stream in the map `kept`. Refuses the
   // call if the node is stopping or `limit` is reached.
   template <class Stream>
-  void start_stream(std::unique_ptr<ServerCall> arrival,
-                    std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit);
+  void start_or_reject_stream(std::unique_ptr<ServerCall> arrival,
+                              std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit);
   void reject_call(std::unique_ptr<ServerCall> arrival, const grpc::Status& why) {
     new RejectedCall(core_->callback_queue, std::move(arrival), why);  // deletes itself
   }
@@ -446,7 +451,7 @@ class Listener final {
   // The slot for the next incoming call. After start(), only the callback thread uses it.
   std::unique_ptr<ServerCall> next_call_;
   std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> acceptor_;
-  PeerPort port_;
+  PeerPort peer_port_;
 };
 
 // Initializes gRPC for the lifetime of the process. Otherwise gRPC shuts down when its last object
@@ -463,8 +468,9 @@ inline void initialize_grpc() {
   }();
 }
 
-inline Result<void> Listener::start() {
-  if (Result<void> listens = port_.listen(core_->options.listen_addr); !listens) return listens;
+inline Result<void> GrpcListener::start() {
+  if (Result<void> listens = peer_port_.listen(core_->options.listen_addr); !listens)
+    return listens;
   initialize_grpc();
   start_grpc_log_capture(core_->options.security);
   build_server();
@@ -480,7 +486,7 @@ inline Result<void> Listener::start() {
   return {};
 }
 
-inline void Listener::build_server() {
+inline void GrpcListener::build_server() {
   const PeerOptions& options = core_->options;
   grpc::ServerBuilder builder;
   acceptor_ = builder.experimental().AddExternalConnectionAcceptor(
@@ -489,10 +495,10 @@ inline void Listener::build_server() {
   builder.RegisterAsyncGenericService(&service_);
   core_->callback_queue = std::make_shared<CallbackQueue>(builder.AddCompletionQueue());
   // gRPC's keepalive closes dead connections. Streams also have a faster liveness check.
-  builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveTimeMs);
-  builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
+  builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIME_MS, kGrpcKeepaliveIntervalMs);
+  builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kGrpcKeepaliveTimeoutMs);
   builder.AddChannelArgument(GRPC_ARG_HTTP2_MIN_RECV_PING_INTERVAL_WITHOUT_DATA_MS,
-                             kKeepaliveTimeMs / 2);
+                             kGrpcKeepaliveIntervalMs / 2);
   builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, kServerHandshakeTimeoutMs);
   for (const auto& [name, value] : kCommonChannelArguments) builder.AddChannelArgument(name, value);
   builder.SetMaxReceiveMessageSize(static_cast<int>(
@@ -500,7 +506,7 @@ inline void Listener::build_server() {
   core_->server = builder.BuildAndStart();
 }
 
-inline void Listener::start_accepting_connections() {
+inline void GrpcListener::start_accepting_connections() {
   const auto on_accepted = [this](int listener, int connection) {
     grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters parameters;
     parameters.listener_fd = listener;
@@ -510,11 +516,11 @@ inline void Listener::start_accepting_connections() {
   const auto report = [this](std::string_view what, const std::string& from) {
     core_->log_repeated_fault(what, from);
   };
-  port_.start({core_->options.max_connections, kKeepaliveTimeoutMs, on_accepted, report});
+  peer_port_.start({core_->options.max_connections, kGrpcKeepaliveTimeoutMs, on_accepted, report});
 }
 
-inline void Listener::stop() {
-  port_.stop();
+inline void GrpcListener::stop() {
+  peer_port_.stop();
   if (!core_->server) return;
   core_->server->Shutdown(std::chrono::system_clock::now() +
                           std::chrono::milliseconds(kShutdownTimeoutMs));
@@ -522,7 +528,7 @@ inline void Listener::stop() {
   core_->state_changed.wait(lock, [&] { return !core_->is_accepting_calls; });
 }
 
-inline void Listener::dispatch_call(bool ok) {
+inline void GrpcListener::dispatch_call(bool ok) {
   std::unique_ptr<ServerCall> arrival = std::move(next_call_);
   if (!ok) return on_accept_loop_ended();
   core_->callback_queue->register_call();
@@ -532,29 +538,30 @@ inline void Listener::dispatch_call(bool ok) {
     core_->log_repeated_fault("refused a node: " + *why, context.peer());
     return reject_call(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});
   }
-  port_.mark_authenticated(context.peer());
+  peer_port_.mark_authenticated(context.peer());
   if (context.method() == kStreamMethod) {
-    start_stream(
+    start_or_reject_stream(
         std::move(arrival), core_->incoming_streams,
         {accepted_stream_count() + kMaxPendingHandshakes, "too many streams wait for a handshake"});
   } else if (context.method() == kHeartbeatsMethod) {
-    start_stream(
+    start_or_reject_stream(
         std::move(arrival), core_->heartbeat_streams,
         {accepted_stream_count() + kMaxPendingHandshakes, "too many connections for heartbeats"});
   } else if (context.method() == kCallMethod) {
-    start_stream(std::move(arrival), core_->incoming_calls,
-                 {kMaxIncomingCalls, "too many calls are under way there"});
+    start_or_reject_stream(std::move(arrival), core_->incoming_calls,
+                           {kMaxIncomingCalls, "too many calls are under way there"});
   } else if (context.method() == kSnapshotMethod) {
-    start_stream(std::move(arrival), core_->incoming_snapshots,
-                 {kMaxIncomingSnapshots, "too many snapshots are being received there"});
+    start_or_reject_stream(std::move(arrival), core_->incoming_snapshots,
+                           {kMaxIncomingSnapshots, "too many snapshots are being received there"});
   } else {
     reject_call(std::move(arrival), {grpc::StatusCode::UNIMPLEMENTED, ""});
   }
 }
 
 template <class Stream>
-void Listener::start_stream(std::unique_ptr<ServerCall> arrival,
-                            std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit) {
+void GrpcListener::start_or_reject_stream(std::unique_ptr<ServerCall> arrival,
+                                          std::map<Stream*, std::shared_ptr<Stream>>& kept,
+                                          StreamLimit limit) {
   std::shared_ptr<Stream> stream;
   const char* refusal = nullptr;
   {

@@ -5,7 +5,7 @@
 //   Node ──> Network ──┬── GrpcNetwork (peer.hpp): gRPC
 //                      └── the simulator's network (tests/sim/streams.hpp)
 //
-// Threads: the event loop only, except for send_now(). Messages from peers are reported to
+// Threads: the event loop only, except for send_encoded_now(). Messages from peers are reported to
 //          PeerEvents (peer/link.hpp).
 // Needs:   cluster/replica.hpp, cluster/snapshot_io.hpp, peer/link.hpp. Not gRPC.
 #ifndef SESHAT_PEER_NETWORK_HPP
@@ -50,19 +50,19 @@ class Network : public Transport, public SnapshotTransport {
   // Queues a forwarded request or reply; flush() sends it. Returns kDropped if the stream is down
   // or its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may
   // be lost when on_peer_down is called. Unlike Raft messages, they are not sent again.
-  virtual PeerLink::PushResult send_forwarded(NodeId to, Forwarded forwarded) = 0;
+  virtual PeerLink::PushResult send_forwarded(NodeId to, ForwardedMessage forwarded) = 0;
   // Queues an encoded message, with the same results as send_forwarded(). Messages of one kind keep
   // their order.
   virtual PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) = 0;
   // Sends an encoded message without waiting for flush(). Any thread may call it.
-  virtual void send_now(NodeId to, EncodedMessage message) {
+  virtual void send_encoded_now(NodeId to, EncodedMessage message) {
     send_encoded(to, std::move(message));
     flush();
   }
-  [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, MessageKind kind) const = 0;
+  [[nodiscard]] virtual std::size_t queued_bytes(NodeId to, EncodedMessageKind kind) const = 0;
   // Queues a Pub/Sub message for flush() to send. The message is lost if the stream breaks or the
   // queue is full.
-  virtual void send_published(NodeId /*to*/, Published&& /*published*/) {}
+  virtual void send_pubsub_message(NodeId /*to*/, Published&& /*published*/) {}
   // Sets the status that all peers get with the next flush(), with every keepalive, and on every
   // new stream.
   virtual void send_status(NodeStatus status) = 0;
@@ -81,10 +81,10 @@ class Network : public Transport, public SnapshotTransport {
 
   // Sends a request to the node at `addr`, which need not be a peer, over a separate connection.
   // `done` is called exactly once with the reply or an error, at the latest soon after timeout_ms
-  // or at shutdown. `done` may run on any thread, even before call() returns, and must not block.
+  // or at shutdown. `done` may run on any thread, even before send_rpc() returns, and must not block.
   // After an error, the request may still have been executed.
-  virtual void call(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
-                    std::function<void(Result<CallReply>)> done) = 0;
+  virtual void send_rpc(const std::string& addr, const CallRequest& request,
+                        std::uint64_t timeout_ms, std::function<void(Result<CallReply>)> done) = 0;
 };
 
 // What the network needs to know about the node.

@@ -68,7 +68,7 @@ class PeerPort {
   [[nodiscard]] int port_number() const { return port_number_; }
   void start(Options options) {
     options_ = std::move(options);
-    acceptors_.start("peer-port", [this] { return make_room_for_connection(); });
+    acceptors_.start("peer-port", [this] { return try_make_room_for_connection(); });
   }
   // Closes the port. Connections stay open.
   void stop() { acceptors_.stop(); }
@@ -84,7 +84,7 @@ class PeerPort {
   struct Connection {
     int fd;
     ino_t inode;  // the socket's inode, which reveals whether `fd` was closed or reused
-    HostPort from;
+    HostPort remote_addr;
     Clock::time_point auth_deadline;  // when the connection is closed unless it has authenticated
     bool is_disconnected = false;
   };
@@ -92,7 +92,7 @@ class PeerPort {
   // Configures an accepted socket, tracks it as unauthenticated, and passes it to `on_accepted`.
   void adopt_connection(int listener, Acceptors::Socket& socket);
   // Returns whether another connection can be accepted. May close an unauthenticated one first.
-  [[nodiscard]] bool make_room_for_connection();
+  [[nodiscard]] bool try_make_room_for_connection();
   // Closes the connections that have not authenticated in time, and sets the timer for the next
   // deadline.
   void close_overdue_connections();
@@ -105,7 +105,7 @@ class PeerPort {
 
   std::mutex mutex_;  // guards everything below
   std::map<UnauthenticatedConnections::Id, Connection> connections_;
-  UnauthenticatedConnections unauthenticated_;
+  UnauthenticatedConnections unauthenticated_connections_;
   UnauthenticatedConnections::Id last_connection_id_ = 0;
 };
 
@@ -175,7 +175,7 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
     const std::lock_guard lock(mutex_);
     const HostPort from{normalize_host(peer.address().to_string()), peer.port()};
     connections_[++last_connection_id_] = {fd, socket_inode(fd), from, Clock::now() + kAuthTimeout};
-    unauthenticated_.add(last_connection_id_, from.host);
+    unauthenticated_connections_.add(last_connection_id_, from.host);
   }
   options_.on_accepted(listener, fd);
   close_overdue_connections();
@@ -184,7 +184,7 @@ inline void PeerPort::adopt_connection(int listener, Acceptors::Socket& socket) 
 // Returns whether another connection can be accepted now. Once three quarters of `max_connections`
 // are in use, closes an unauthenticated connection. Closing early keeps the kernel's accept queue
 // short during a flood.
-inline bool PeerPort::make_room_for_connection() {
+inline bool PeerPort::try_make_room_for_connection() {
   const std::size_t limit = options_.max_connections;
   std::unique_lock lock(mutex_);
   if (connections_.size() < limit - limit / 4) return true;
@@ -192,18 +192,19 @@ inline bool PeerPort::make_room_for_connection() {
   std::erase_if(connections_, [&](const auto& entry) {
     const auto& [id, connection] = entry;
     const bool is_closed = socket_inode(connection.fd) != connection.inode;
-    if (is_closed) unauthenticated_.remove(id);
+    if (is_closed) unauthenticated_connections_.remove(id);
     if (!is_closed && !connection.is_disconnected) ++open;
     return is_closed;
   });
   const bool has_room = connections_.size() < limit;
-  const std::optional<UnauthenticatedConnections::Id> oldest = unauthenticated_.next_to_close();
+  const std::optional<UnauthenticatedConnections::Id> oldest =
+      unauthenticated_connections_.next_to_close();
   if (open < limit - limit / 4 || !oldest) return has_room;
-  const HostPort from = connections_.at(*oldest).from;
+  const HostPort from = connections_.at(*oldest).remote_addr;
   disconnect(*oldest);
   lock.unlock();
   options_.report_problem("the peer port is full: closed a connection that has not authenticated",
-                          join_address(from.host, from.port));
+                          join_host_port(from.host, from.port));
   return has_room;
 }
 
@@ -211,7 +212,7 @@ inline void PeerPort::close_overdue_connections() {
   const std::lock_guard lock(mutex_);
   const Clock::time_point now = Clock::now();
   for (const auto& [id, connection] : connections_) {
-    if (!unauthenticated_.contains(id)) continue;
+    if (!unauthenticated_connections_.contains(id)) continue;
     if (connection.auth_deadline > now) {
       auth_timer_->expires_at(connection.auth_deadline);
       return auth_timer_->async_wait([this](asio::error_code aborted) {
@@ -225,7 +226,7 @@ inline void PeerPort::close_overdue_connections() {
 // Shuts down a connection's socket. gRPC may close the descriptor at any time, and its number may
 // be reused, so the check and the shutdown use a duplicate of the descriptor.
 inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
-  unauthenticated_.remove(id);
+  unauthenticated_connections_.remove(id);
   Connection& connection = connections_.at(id);
   connection.is_disconnected = true;
   if (socket_inode(connection.fd) != connection.inode) return;
@@ -240,7 +241,7 @@ inline void PeerPort::mark_authenticated(std::string_view peer) {
   const HostPort from = parse_grpc_address(peer);
   const std::lock_guard lock(mutex_);
   for (const auto& [id, connection] : connections_) {
-    if (connection.from == from) unauthenticated_.remove(id);
+    if (connection.remote_addr == from) unauthenticated_connections_.remove(id);
   }
 }
 

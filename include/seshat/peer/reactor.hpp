@@ -2,7 +2,7 @@
 // seshat/peer/reactor.hpp - gRPC calls as objects with callbacks that all run on one thread.
 //
 //   any thread       read, write, finish ──> gRPC ──> completion queue
-//   the callback thread                                 └──> on_read, on_written, on_done
+//   the callback thread                                 └──> on_read_done, on_write_done, on_done
 //
 // The callback thread polls the completion queue, and thus the sockets. So an incoming message
 // wakes only one thread. gRPC's own callback API looks similar, but runs at least two threads.
@@ -45,21 +45,21 @@ namespace seshat::peer_detail {
 // The completion callback of a gRPC operation, such as a read. `ok` says whether it succeeded.
 class CompletionCallback {
  public:
-  explicit CompletionCallback(std::function<void(bool ok)> call) : call_(std::move(call)) {}
+  explicit CompletionCallback(std::function<void(bool ok)> call) : callback_(std::move(call)) {}
   // Returns the completion queue tag for an operation. gRPC synchronizes the start of an operation
   // with its completion, but ThreadSanitizer can't see that; the atomic counter makes it visible.
-  [[nodiscard]] void* tag() {
+  [[nodiscard]] void* completion_queue_tag() {
     tsan_sync_counter_.fetch_add(1, std::memory_order_release);
     return this;
   }
   void operator()(bool ok) const {
     static_cast<void>(tsan_sync_counter_.load(std::memory_order_acquire));
-    call_(ok);
+    callback_(ok);
   }
 
  private:
-  const std::function<void(bool)> call_;
-  // Makes gRPC's synchronization visible to ThreadSanitizer; see tag(). The value is unused.
+  const std::function<void(bool)> callback_;
+  // Makes gRPC's synchronization visible to ThreadSanitizer; see completion_queue_tag(). The value is unused.
   std::atomic<std::uint64_t> tsan_sync_counter_ = 0;
 };
 
@@ -85,10 +85,10 @@ class CallbackQueue {
   // Registers a gRPC call, which keeps the queue open until the matching unregister_call().
   // Registration must precede the gRPC call's first operation. After close(), only a registered
   // call may register another.
-  void register_call() { active_calls_.fetch_add(1); }
+  void register_call() { active_call_count_.fetch_add(1); }
   // Unregisters a gRPC call. After close(), unregistering the last one shuts the queue down.
   void unregister_call() {
-    if (active_calls_.fetch_sub(1) == 1) completion_queue_->Shutdown();
+    if (active_call_count_.fetch_sub(1) == 1) completion_queue_->Shutdown();
   }
   // Shuts the queue down as soon as all registered gRPC calls have ended.
   void close() { unregister_call(); }
@@ -97,10 +97,10 @@ class CallbackQueue {
   void run_posted_callbacks();
 
   const std::unique_ptr<grpc::ServerCompletionQueue> completion_queue_;
-  std::atomic<int> active_calls_ = 1;  // calls in progress, plus one until close()
-  CompletionCallback on_alarm_{[this](bool) { run_posted_callbacks(); }};
+  std::atomic<int> active_call_count_ = 1;  // calls in progress, plus one until close()
+  CompletionCallback alarm_callback_{[this](bool) { run_posted_callbacks(); }};
 
-  std::mutex posted_mutex_;  // guards the members below
+  std::mutex posted_callbacks_mutex_;  // guards the members below
   std::vector<std::pair<CompletionCallback*, bool>> posted_callbacks_;
   std::optional<grpc::Alarm> alarm_;  // wakes the callback thread to run posted_callbacks_
 };
@@ -109,15 +109,15 @@ class CallbackQueue {
 
 // The reference-counted base of a gRPC call in progress. The call is registered with the
 // CallbackQueue from its start to its end.
-class Reactor {
+class GrpcCallReactor {
  public:
-  Reactor(const Reactor&) = delete;
-  Reactor& operator=(const Reactor&) = delete;
+  GrpcCallReactor(const GrpcCallReactor&) = delete;
+  GrpcCallReactor& operator=(const GrpcCallReactor&) = delete;
 
  protected:
-  explicit Reactor(std::shared_ptr<CallbackQueue> callbacks)
+  explicit GrpcCallReactor(std::shared_ptr<CallbackQueue> callbacks)
       : callback_queue_(std::move(callbacks)) {}
-  virtual ~Reactor() = default;
+  virtual ~GrpcCallReactor() = default;
 
   // Adds a reference; each operation in progress holds one. The last release_ref() calls
   // on_last_ref_released().
@@ -138,17 +138,17 @@ class Reactor {
 };
 
 // The common base of the client end and the server end of a gRPC stream.
-class StreamReactor : public Reactor {
+class StreamReactor : public GrpcCallReactor {
  protected:
-  using Reactor::Reactor;
+  using GrpcCallReactor::GrpcCallReactor;
 
-  virtual void on_read(bool /*ok*/) {}
-  virtual void on_written(bool /*ok*/) {}
+  virtual void on_read_done(bool /*ok*/) {}
+  virtual void on_write_done(bool /*ok*/) {}
 
   CompletionCallback read_callback_{
-      [this](bool ok) { complete_operation(&StreamReactor::on_read, ok); }};
+      [this](bool ok) { complete_operation(&StreamReactor::on_read_done, ok); }};
   CompletionCallback write_callback_{
-      [this](bool ok) { complete_operation(&StreamReactor::on_written, ok); }};
+      [this](bool ok) { complete_operation(&StreamReactor::on_write_done, ok); }};
 
  private:
   // Calls the handler `react` of a finished gRPC operation, and releases the operation's reference.
@@ -172,14 +172,14 @@ class ClientStreamReactor : public StreamReactor {
   void read(grpc::ByteBuffer& in) {
     add_ref();
     const std::lock_guard lock(read_order_mutex_);
-    call_->Read(&in, read_callback_.tag());
+    call_->Read(&in, read_callback_.completion_queue_tag());
   }
   void write(const grpc::ByteBuffer& out) {
     add_ref();
-    call_->Write(out, write_callback_.tag());
+    call_->Write(out, write_callback_.completion_queue_tag());
   }
 
-  // Writes `out`, and returns true if the write has already completed; on_written() is then not
+  // Writes `out`, and returns true if the write has already completed; on_write_done() is then not
   // called. The caller must add_ref() the object. A large write always completes on the callback
   // thread, so that a long series of large writes does not occupy the caller.
   [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& out) {
@@ -193,7 +193,7 @@ class ClientStreamReactor : public StreamReactor {
     release_ref();
     return true;
   }
-  // Schedules on_written() for a write that try_write_inline() has reported as complete.
+  // Schedules on_write_done() for a write that try_write_inline() has reported as complete.
   void post_write_completion() {
     add_ref();
     callback_queue_->post(write_callback_, true);
@@ -202,20 +202,20 @@ class ClientStreamReactor : public StreamReactor {
   grpc::ClientContext context_;
 
  private:
-  void on_last_ref_released() override { on_done(status_); }
+  void on_last_ref_released() override { on_done(final_status_); }
 
-  // A mutex that shows ThreadSanitizer the order of consecutive reads. CompletionCallback::tag()
-  // does not suffice, because gRPC's first Read sets a flag in context_ after tag() has returned.
+  // A mutex that shows ThreadSanitizer the order of consecutive reads. CompletionCallback::completion_queue_tag()
+  // does not suffice, because gRPC's first Read sets a flag in context_ after completion_queue_tag() has returned.
   std::mutex read_order_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
-  grpc::Status status_;
+  grpc::Status final_status_;
   CompletionCallback finish_callback_{[this](bool) { release_ref(); }};
 };
 
 // A unary call that this node makes.
-class ClientUnaryReactor : public Reactor {
+class ClientUnaryReactor : public GrpcCallReactor {
  protected:
-  using Reactor::Reactor;
+  using GrpcCallReactor::GrpcCallReactor;
 
   virtual void on_done(const grpc::Status& status) = 0;
 
@@ -226,10 +226,10 @@ class ClientUnaryReactor : public Reactor {
   grpc::ByteBuffer reply_buffer_;  // the reply; valid in on_done() if the status is OK
 
  private:
-  void on_last_ref_released() override { on_done(status_); }
+  void on_last_ref_released() override { on_done(final_status_); }
 
   std::unique_ptr<grpc::ClientAsyncResponseReader<grpc::ByteBuffer>> call_;
-  grpc::Status status_;
+  grpc::Status final_status_;
   CompletionCallback finish_callback_{[this](bool) { release_ref(); }};
 };
 
@@ -239,7 +239,7 @@ class ServerStreamReactor;
 struct ServerCall {
   explicit ServerCall(std::function<void(bool ok)> on_arrived)
       : arrival_callback(std::move(on_arrived)) {
-    context.AsyncNotifyWhenDone(end_callback.tag());
+    context.AsyncNotifyWhenDone(end_callback.completion_queue_tag());
   }
 
   grpc::GenericServerContext context;
@@ -266,19 +266,20 @@ class ServerStreamReactor : public StreamReactor {
 
   void read(grpc::ByteBuffer& in) {
     add_ref();
-    server_call_->stream.Read(&in, read_callback_.tag());
+    server_call_->stream.Read(&in, read_callback_.completion_queue_tag());
   }
   void write(const grpc::ByteBuffer& out) {
     add_ref();
-    server_call_->stream.Write(out, write_callback_.tag());
+    server_call_->stream.Write(out, write_callback_.completion_queue_tag());
   }
   // Ends the call with `status`. Call it once, while no write is in progress. No read or write may
   // follow; on_done() is called later.
   void finish(const grpc::Status& status) {
-    server_call_->stream.Finish(status, finish_callback_.tag());
+    server_call_->stream.Finish(status, finish_callback_.completion_queue_tag());
   }
   void write_and_finish(const grpc::ByteBuffer& out) {
-    server_call_->stream.WriteAndFinish(out, {}, grpc::Status::OK, finish_callback_.tag());
+    server_call_->stream.WriteAndFinish(out, {}, grpc::Status::OK,
+                                        finish_callback_.completion_queue_tag());
   }
 
   [[nodiscard]] grpc::GenericServerContext& context() { return server_call_->context; }
@@ -329,15 +330,16 @@ inline bool CallbackQueue::try_complete_inline(const CompletionCallback& done,
 }
 
 inline void CallbackQueue::post(CompletionCallback& callback, bool ok) {
-  const std::lock_guard lock(posted_mutex_);
-  static_cast<void>(callback.tag());
+  const std::lock_guard lock(posted_callbacks_mutex_);
+  static_cast<void>(callback.completion_queue_tag());
   posted_callbacks_.emplace_back(&callback, ok);
   if (alarm_) return;
-  alarm_.emplace().Set(completion_queue_.get(), gpr_time_0(GPR_CLOCK_MONOTONIC), on_alarm_.tag());
+  alarm_.emplace().Set(completion_queue_.get(), gpr_time_0(GPR_CLOCK_MONOTONIC),
+                       alarm_callback_.completion_queue_tag());
 }
 
 inline void CallbackQueue::run_posted_callbacks() {
-  std::unique_lock lock(posted_mutex_);
+  std::unique_lock lock(posted_callbacks_mutex_);
   const auto posted = std::exchange(posted_callbacks_, {});
   alarm_.reset();
   lock.unlock();
@@ -358,7 +360,7 @@ inline void ClientStreamReactor::open_stream(const std::shared_ptr<grpc::Channel
   write(out);
   read(in);
   // Ask for the status now, so that it is not lost if this node cancels the call.
-  call_->Finish(&status_, finish_callback_.tag());
+  call_->Finish(&final_status_, finish_callback_.completion_queue_tag());
 }
 
 inline void ClientUnaryReactor::send_request(const std::shared_ptr<grpc::Channel>& channel,
@@ -369,7 +371,7 @@ inline void ClientUnaryReactor::send_request(const std::shared_ptr<grpc::Channel
   call_ = grpc::GenericStub(channel).PrepareUnaryCall(&context_, method, request,
                                                       callback_queue_->completion_queue());
   call_->StartCall();
-  call_->Finish(&reply_buffer_, &status_, finish_callback_.tag());
+  call_->Finish(&reply_buffer_, &final_status_, finish_callback_.completion_queue_tag());
 }
 
 // ---- Incoming calls -----------------------------------------------------------------------------

@@ -32,28 +32,30 @@ class SendWindow {
   }
   // Returns whether the bytes that await the peer's acknowledgement fill the send window.
   [[nodiscard]] bool is_full() const {
-    return ack_requested_bytes_ - delivered_bytes_ >= size_bytes();
+    return total_bytes_to_ack_ - total_delivered_bytes_ >= size_bytes();
   }
   // Returns whether a requested acknowledgement from the peer is still outstanding.
-  [[nodiscard]] bool is_awaiting_ack() const { return delivered_bytes_ < ack_requested_bytes_; }
+  [[nodiscard]] bool is_awaiting_ack() const {
+    return total_delivered_bytes_ < total_bytes_to_ack_;
+  }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
-  [[nodiscard]] std::uint64_t stalled_ms(std::uint64_t now_ms) const {
+  [[nodiscard]] std::uint64_t time_without_ack_ms(std::uint64_t now_ms) const {
     return now_ms - ack_awaited_since_ms_.value_or(now_ms);
   }
 
   // Counts a frame as sent. After every `interval_bytes`, returns the total number of bytes sent,
   // which the peer must acknowledge. Otherwise returns 0.
   [[nodiscard]] std::uint64_t on_bytes_sent(std::size_t size_bytes, std::size_t interval_bytes) {
-    sent_bytes_ += size_bytes;
-    if (sent_bytes_ - ack_requested_bytes_ < interval_bytes) return 0;
-    return ack_requested_bytes_ = sent_bytes_;
+    total_sent_bytes_ += size_bytes;
+    if (total_sent_bytes_ - total_bytes_to_ack_ < interval_bytes) return 0;
+    return total_bytes_to_ack_ = total_sent_bytes_;
   }
   // Records that the peer has acknowledged `total_bytes` in total. Ignores an outdated
   // acknowledgement, and one for more bytes than the peer was asked to acknowledge.
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
-    if (total_bytes <= delivered_bytes_ || total_bytes > ack_requested_bytes_) return;
+    if (total_bytes <= total_delivered_bytes_ || total_bytes > total_bytes_to_ack_) return;
     recent_deliveries_.push_back(
-        {now_ms, total_bytes - std::exchange(delivered_bytes_, total_bytes)});
+        {now_ms, total_bytes - std::exchange(total_delivered_bytes_, total_bytes)});
     recently_delivered_bytes_ += recent_deliveries_.back().size_bytes;
     ack_awaited_since_ms_.reset();
     tick(now_ms);
@@ -80,9 +82,9 @@ class SendWindow {
   };
 
   std::size_t min_size_bytes_;
-  std::uint64_t sent_bytes_ = 0;
-  std::uint64_t ack_requested_bytes_ = 0;  // the last total that the peer was asked to acknowledge
-  std::uint64_t delivered_bytes_ = 0;
+  std::uint64_t total_sent_bytes_ = 0;
+  std::uint64_t total_bytes_to_ack_ = 0;  // the last total that the peer was asked to acknowledge
+  std::uint64_t total_delivered_bytes_ = 0;
   std::deque<Delivery> recent_deliveries_;  // deliveries within the last kMeasurementPeriodMs
   std::size_t recently_delivered_bytes_ = 0;
   std::optional<std::uint64_t> ack_awaited_since_ms_;

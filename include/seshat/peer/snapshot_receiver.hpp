@@ -61,7 +61,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   void end_as_replaced();
 
  private:
-  void on_read(bool ok) override {
+  void on_read_done(bool ok) override {
     if (!ok) return end("the stream ended", grpc::StatusCode::CANCELLED);
     bool offered = false;
     {
@@ -72,7 +72,7 @@ class IncomingSnapshotStream final : public IncomingStream,
     const auto fault = offered ? receive_chunk() : receive_offer();
     if (fault) refuse_protocol_violation(*fault);
   }
-  void on_written(bool ok) override;
+  void on_write_done(bool ok) override;
   void on_cancelled() override { end("the sender has disconnected", grpc::StatusCode::CANCELLED); }
   void on_done() override { core_->unregister_stream(core_->incoming_snapshots, this); }
   enum class State : std::uint8_t {
@@ -84,7 +84,7 @@ class IncomingSnapshotStream final : public IncomingStream,
     kComplete
   };
 
-  void on_ending() override { release_writer_if_ending(); }
+  void on_end_requested() override { release_writer_if_ending(); }
   void refuse_protocol_violation(const std::string& fault) {
     core_->log_peer_fault("ended a snapshot's stream: " + fault, {}, remote_addr_);
     send_refusal(fault);
@@ -95,7 +95,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   [[nodiscard]] std::optional<std::string> receive_offer();
   // Handles this node's decision on the snapshot offer: starts receiving rows, or declines the
   // offer.
-  void answer_offer(SnapshotOfferDecision answer) {
+  void apply_offer_decision(SnapshotOfferDecision answer) {
     const bool is_accepted = answer.reply.status == SnapshotReply::Status::kContinue;
     {
       const std::lock_guard lock(mutex_);
@@ -107,25 +107,26 @@ class IncomingSnapshotStream final : public IncomingStream,
     if (!answer.writer) return send_refusal("it can't store the snapshot");
     answer.writer = nullptr;
     release_writer_if_ending();  // in case the stream has ended in the meantime
-    begin_receiving();
+    try_begin_receiving();
   }
-  void begin_receiving();
+  void try_begin_receiving();
   // Decodes the chunk in read_buffer_, and has a disk thread store it. Returns an error text if the
   // chunk violates the protocol.
   [[nodiscard]] std::optional<std::string> receive_chunk();
 
-  // The result of acquire_writer(). kBusy means that another stream still uses the writer, and
+  // The result of try_acquire_writer(). kBusy means that another stream still uses the writer, and
   // kClosed that the writer has finished or failed.
-  enum class AcquireResult : std::uint8_t { kAcquired, kBusy, kClosed };
+  enum class AcquireWriterResult : std::uint8_t { kAcquired, kBusy, kClosed };
   // Tries to give this stream exclusive use of `writer`. Ends any other stream that uses the
   // writer.
-  [[nodiscard]] AcquireResult acquire_writer(const std::shared_ptr<SnapshotWriter>& writer);
+  [[nodiscard]] AcquireWriterResult try_acquire_writer(
+      const std::shared_ptr<SnapshotWriter>& writer);
   // Gives up this stream's exclusive use of `writer`. Returns whether the writer can be used again.
   [[nodiscard]] bool release_writer(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
     const auto use = core_->snapshot_writers.find(writer);
     if (use == core_->snapshot_writers.end()) return true;
-    if (use->second.holder.lock().get() == this) use->second.holder.reset();
+    if (use->second.owning_stream.lock().get() == this) use->second.owning_stream.reset();
     return !use->second.is_closed;
   }
   // Marks `writer` as unusable, because it has finished or failed.
@@ -135,22 +136,22 @@ class IncomingSnapshotStream final : public IncomingStream,
   }
 
   // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread. The
-  // caller must have incremented pin_count_ and set is_using_writer_.
+  // caller must have incremented hold_open_count_ and set is_writer_busy_.
   void store_chunk(const SnapshotChunk& chunk) {
-    const bool written = write_rows(chunk);
+    const bool written = try_write_rows(chunk);
     if (written && chunk.last) finish_snapshot();
-    stop_using_writer();
+    mark_writer_idle();
     if (written && !chunk.last) acknowledge_chunk(chunk.number);
-    unpin();
+    release_hold();
   }
   // Validates `chunk` and passes its rows to the snapshot writer. A partial chunk is only buffered.
   // Returns false on failure.
-  [[nodiscard]] bool write_rows(const SnapshotChunk& chunk);
+  [[nodiscard]] bool try_write_rows(const SnapshotChunk& chunk);
   void acknowledge_chunk(std::uint64_t number) {
     {
       const std::lock_guard lock(mutex_);
-      if (is_ending_) return;
-      received_chunks_ = number;
+      if (is_end_requested_) return;
+      received_chunk_count_ = number;
     }
     send_reply({SnapshotReply::Status::kContinue, "", "", {}, number});
     start();
@@ -170,10 +171,10 @@ class IncomingSnapshotStream final : public IncomingStream,
     });
     send_refusal("it could not store the snapshot: " + reason);
   }
-  void stop_using_writer() {
+  void mark_writer_idle() {
     {
       const std::lock_guard lock(mutex_);
-      is_using_writer_ = false;
+      is_writer_busy_ = false;
       // Restart the silence timeout, because the stream was not read while the writer was busy.
       last_received_at_ms_ = core_->now_ms();
     }
@@ -202,39 +203,39 @@ class IncomingSnapshotStream final : public IncomingStream,
     std::string bytes;
     {
       const std::lock_guard lock(mutex_);
-      if (is_ending_ || is_writing_ || !pending_reply_) return;
+      if (is_end_requested_ || is_writing_ || !pending_reply_) return;
       bytes = encode_message(*pending_reply_);
       pending_reply_.reset();
       is_writing_ = true;
       last_write_at_ms_ = core_->now_ms();
-      ++pin_count_;
+      ++hold_open_count_;
     }
     write_buffer_ = to_grpc_buffer(std::move(bytes));
     write(write_buffer_);
   }
 
   // The bytes of partial chunks that are not written yet. Only the thread that has set
-  // is_using_writer_ uses them.
+  // is_writer_busy_ uses them.
   std::string buffered_rows_;
 
   // mutex_ guards the members below.
   State state_ = State::kAwaitingOffer;
   GroupId group_;
   std::shared_ptr<SnapshotWriter> writer_;  // null once the outcome was reported to PeerEvents
-  bool is_using_writer_ = false;            // a thread is using the writer
+  bool is_writer_busy_ = false;             // a thread is using the writer
   // Whether a newer stream has taken over this snapshot transfer.
   bool is_replaced_ = false;
-  std::uint64_t received_chunks_ = 0;
+  std::uint64_t received_chunk_count_ = 0;
   std::optional<SnapshotReply> pending_reply_;
   bool has_final_reply_ = false;  // pending_reply_, or the reply being written, is the final one
 };
 
 // Returns what is wrong with `rows`, or nullopt. `last_key` is the key of the preceding row.
-[[nodiscard]] inline std::optional<std::string> validate_rows(std::string_view rows,
-                                                              std::string_view last_key) {
+[[nodiscard]] inline std::optional<std::string> why_rows_are_invalid(std::string_view rows,
+                                                                     std::string_view last_key) {
   std::string_view key;
   std::string_view value;
-  while (take_row(rows, key, value)) {
+  while (take_snapshot_row(rows, key, value)) {
     if (key <= last_key) return "rows are not in the order of their keys";
     last_key = key;
   }
@@ -259,9 +260,9 @@ inline void IncomingSnapshotStream::tick() {
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
-    if (is_ending_) return;
+    if (is_end_requested_) return;
     const bool is_receiving = state_ >= State::kReceiving;
-    const bool reading = state_ == State::kReceiving && !is_using_writer_;
+    const bool reading = state_ == State::kReceiving && !is_writer_busy_;
     waiting = state_ == State::kAwaitingWriter;
     if (!is_receiving && !has_final_reply_ && now_ms - began_at_ms_ > options.rpc_timeout_ms) {
       failure_reason = "its offer took too long";
@@ -270,27 +271,27 @@ inline void IncomingSnapshotStream::tick() {
     } else if (is_writing_ && now_ms - last_write_at_ms_ > options.liveness_timeout_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
     } else if (is_receiving && !is_writing_ && !pending_reply_ && !has_final_reply_ &&
-               now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
+               now_ms - last_write_at_ms_ >= core_->keepalive_interval_ms) {
       pending_reply_ =
-          SnapshotReply{SnapshotReply::Status::kContinue, "", "", {}, received_chunks_};
+          SnapshotReply{SnapshotReply::Status::kContinue, "", "", {}, received_chunk_count_};
     }
   }
   if (failure_reason != nullptr) return cancel(failure_reason);
-  waiting ? begin_receiving() : write_next_reply();
+  waiting ? try_begin_receiving() : write_next_reply();
 }
 
 // ---- Replies ------------------------------------------------------------------------------------
 
 // Completes a write and sends the next reply, if any. on_cancelled() handles a failed write.
-inline void IncomingSnapshotStream::on_written(bool) {
+inline void IncomingSnapshotStream::on_write_done(bool) {
   {
     const std::lock_guard lock(mutex_);
     is_writing_ = false;
-    if (has_final_reply_ && !pending_reply_) is_ending_ = true;
+    if (has_final_reply_ && !pending_reply_) is_end_requested_ = true;
   }
   write_next_reply();
   release_writer_if_ending();
-  unpin();
+  release_hold();
 }
 
 // ---- The offer ----------------------------------------------------------------------------------
@@ -314,34 +315,34 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
     events.on_snapshot_offer(std::move(*offer),
                              [weak = weak_from_this()](SnapshotOfferDecision answer) {
                                if (const auto self = weak.lock())
-                                 self->answer_offer(std::move(answer));
+                                 self->apply_offer_decision(std::move(answer));
                              });
   });
   return std::nullopt;
 }
 
 // Asks the sender for the rows after the writer's last key, once no other stream uses the writer.
-inline void IncomingSnapshotStream::begin_receiving() {
+inline void IncomingSnapshotStream::try_begin_receiving() {
   std::shared_ptr<SnapshotWriter> writer;
   {
     const std::lock_guard lock(mutex_);
-    if (state_ != State::kAwaitingWriter || is_ending_) return;
+    if (state_ != State::kAwaitingWriter || is_end_requested_) return;
     writer = writer_;
   }
-  const AcquireResult acquired = acquire_writer(writer);
-  if (acquired == AcquireResult::kBusy) return;  // tick() tries again
-  if (acquired == AcquireResult::kClosed) {
+  const AcquireWriterResult acquired = try_acquire_writer(writer);
+  if (acquired == AcquireWriterResult::kBusy) return;  // tick() tries again
+  if (acquired == AcquireWriterResult::kClosed) {
     return end("the snapshot has already arrived: try again", grpc::StatusCode::UNAVAILABLE);
   }
   bool is_stream_ending = false;
   {
     const std::lock_guard lock(mutex_);
     if (state_ != State::kAwaitingWriter) return;
-    is_stream_ending = is_ending_;
+    is_stream_ending = is_end_requested_;
     if (!is_stream_ending) {
       state_ = State::kReceiving;
-      is_using_writer_ = true;
-      ++pin_count_;
+      is_writer_busy_ = true;
+      ++hold_open_count_;
     }
   }
   if (is_stream_ending) return static_cast<void>(release_writer(writer));
@@ -351,28 +352,28 @@ inline void IncomingSnapshotStream::begin_receiving() {
   first.after_key = writer->last_key();
   first.takes_partial_chunks = true;
   writer = nullptr;
-  stop_using_writer();
+  mark_writer_idle();
   send_reply(std::move(first));
   start();
-  unpin();
+  release_hold();
 }
 
 // ---- One stream for a writer --------------------------------------------------------------------
 
-inline IncomingSnapshotStream::AcquireResult IncomingSnapshotStream::acquire_writer(
+inline IncomingSnapshotStream::AcquireWriterResult IncomingSnapshotStream::try_acquire_writer(
     const std::shared_ptr<SnapshotWriter>& writer) {
   std::shared_ptr<IncomingSnapshotStream> holder;
   {
     const std::lock_guard lock(core_->mutex);
     std::erase_if(core_->snapshot_writers, [](const auto& each) { return each.first.expired(); });
-    SnapshotWriterState& use = core_->snapshot_writers[writer];
-    if (use.is_closed) return AcquireResult::kClosed;
-    holder = use.holder.lock();
-    if (!holder) use.holder = weak_from_this();
+    SnapshotWriterClaim& use = core_->snapshot_writers[writer];
+    if (use.is_closed) return AcquireWriterResult::kClosed;
+    holder = use.owning_stream.lock();
+    if (!holder) use.owning_stream = weak_from_this();
   }
-  if (!holder || holder.get() == this) return AcquireResult::kAcquired;
+  if (!holder || holder.get() == this) return AcquireWriterResult::kAcquired;
   holder->end_as_replaced();
-  return AcquireResult::kBusy;
+  return AcquireWriterResult::kBusy;
 }
 
 // ---- Chunks -------------------------------------------------------------------------------------
@@ -385,21 +386,21 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_chunk() {
   if (chunk == nullptr) return "a second offer";
   {
     const std::lock_guard lock(mutex_);
-    if (chunk->number != received_chunks_ + 1) return "a chunk out of order";
-    if (is_ending_ || has_final_reply_) return std::nullopt;
-    is_using_writer_ = true;
-    ++pin_count_;
+    if (chunk->number != received_chunk_count_ + 1) return "a chunk out of order";
+    if (is_end_requested_ || has_final_reply_) return std::nullopt;
+    is_writer_busy_ = true;
+    ++hold_open_count_;
   }
-  const bool posted = core_->post_disk_work(
+  const bool posted = core_->try_post_disk_work(
       [self = shared_from_this(), chunk = std::move(*chunk)] { self->store_chunk(chunk); });
   if (posted) return std::nullopt;
-  stop_using_writer();
-  unpin();
+  mark_writer_idle();
+  release_hold();
   return std::nullopt;
 }
 
-inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
-  // No lock is needed: no other thread uses writer_ while is_using_writer_ is set.
+inline bool IncomingSnapshotStream::try_write_rows(const SnapshotChunk& chunk) {
+  // No lock is needed: no other thread uses writer_ while is_writer_busy_ is set.
   SnapshotWriter& writer = *writer_;
   buffered_rows_ += chunk.rows;
   std::optional<std::string> fault;
@@ -407,7 +408,7 @@ inline bool IncomingSnapshotStream::write_rows(const SnapshotChunk& chunk) {
   if (buffered_rows_.size() > max_snapshot_chunk_bytes(core_->options.limits))
     fault = "a row is too large";
   if (!fault && chunk.is_partial && !chunk.last) return true;
-  if (!fault) fault = validate_rows(buffered_rows_, writer.last_key());
+  if (!fault) fault = why_rows_are_invalid(buffered_rows_, writer.last_key());
   if (fault) {
     refuse_protocol_violation(*fault);
     return false;
@@ -424,9 +425,9 @@ inline void IncomingSnapshotStream::finish_snapshot() {
   std::shared_ptr<SnapshotWriter> writer;
   {
     const std::lock_guard lock(mutex_);
-    if (is_ending_) return;
+    if (is_end_requested_) return;
     state_ = State::kFinishing;
-    ++received_chunks_;
+    ++received_chunk_count_;
     writer = writer_;
   }
   if (Result<void> done = writer->finish(); !done) return report_write_failure(done.error().text);
@@ -452,7 +453,7 @@ inline void IncomingSnapshotStream::release_writer_if_ending() {
   std::string reason;
   {
     const std::lock_guard lock(mutex_);
-    if (!is_ending_ || is_using_writer_ || !writer_) return;
+    if (!is_end_requested_ || is_writer_busy_ || !writer_) return;
     writer = std::move(writer_);
     should_notify = !is_replaced_;
     reason = end_reason_;

@@ -50,7 +50,7 @@ inline constexpr std::size_t kPartialChunkSizeBytes = 128 << 10;
 // The size limit of a SnapshotReply, which may contain the key to resume after.
 inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;
 
-using SnapshotDone = std::function<void(Result<Index>)>;
+using SnapshotResultCallback = std::function<void(Result<Index>)>;
 
 class OutgoingSnapshotStream;
 
@@ -60,7 +60,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
  public:
   OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std::string addr, const SnapshotOffer& offer,
                    std::shared_ptr<SnapshotReader> reader, SnapshotTransferOptions options,
-                   SnapshotDone done);
+                   SnapshotResultCallback done);
 
   void cancel() override { fail_transfer("it was cancelled"); }
   [[nodiscard]] SnapshotProgress progress() const override {
@@ -77,14 +77,14 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   // ---- called by OutgoingSnapshotStream
   // Records the key after which the receiver wants to resume. A higher key than before counts as
   // progress.
-  void note_resume_key(const std::string& after_key);
+  void record_resume_key(const std::string& after_key);
   // Records that the transfer has advanced, and resets the count of failed attempts.
-  void note_progress() {
+  void record_progress() {
     const std::lock_guard lock(mutex_);
     last_progress_at_ms_ = core_->now_ms();
     failed_attempts_ = 0;
   }
-  void count_sent_bytes(std::size_t size_bytes) {
+  void record_sent_bytes(std::size_t size_bytes) {
     const std::lock_guard lock(mutex_);
     progress_.sent_bytes += size_bytes;
   }
@@ -97,8 +97,8 @@ class OutgoingSnapshot final : public SnapshotTransfer,
 
  private:
   // Reads the snapshot's next chunk of rows after `after_key`, for `stream` to send.
-  void read_rows(const std::shared_ptr<OutgoingSnapshotStream>& stream,
-                 const std::string& after_key);
+  void read_and_enqueue_rows(const std::shared_ptr<OutgoingSnapshotStream>& stream,
+                             const std::string& after_key);
   // Marks the read as finished. If the transfer has ended, destroys the reader on this thread.
   void on_rows_read() {
     std::shared_ptr<SnapshotReader> reader;
@@ -112,7 +112,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     const std::uint64_t rate = options_.max_bytes_per_second;
     const std::uint64_t now_ms = core_->now_ms();
     const std::uint64_t max_budget_bytes =
-        std::max<std::uint64_t>(rate * 2 * core_->tick_ms / 1000, 1);
+        std::max<std::uint64_t>(rate * 2 * core_->tick_interval_ms / 1000, 1);
     token_bucket_bytes_ +=
         static_cast<std::int64_t>(rate * (now_ms - bucket_refilled_at_ms_) / 1000);
     token_bucket_bytes_ =
@@ -121,18 +121,18 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   }
   // Builds the error for a failed snapshot transfer.
   [[nodiscard]] Error make_error(const std::string& reason) const {
-    return {"sending a snapshot to the node at " + addr_ + " failed: " + reason};
+    return {"sending a snapshot to the node at " + receiver_addr_ + " failed: " + reason};
   }
 
   const std::shared_ptr<NetworkCore> core_;
-  const std::string addr_;
+  const std::string receiver_addr_;
   const std::string encoded_offer_;
   const SnapshotTransferOptions options_;
-  const std::size_t chunk_size_bytes_;
+  const std::size_t row_batch_bytes_;
 
   // Guards the members below. The mutex of `stream_` may be locked while this one is held.
   mutable std::mutex mutex_;
-  SnapshotDone on_result_;  // the caller's callback; empty after it was called
+  SnapshotResultCallback on_result_;  // the caller's callback; empty after it was called
   std::shared_ptr<SnapshotReader> reader_;
   bool is_end_reported_ = false;
   bool is_reading_rows_ = false;
@@ -142,7 +142,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   std::uint64_t last_progress_at_ms_;
   std::string highest_resume_key_;  // the highest key after which the receiver has asked to resume
   // The reason to report if the transfer times out without progress.
-  std::string last_failure_ = "nothing was heard from it";
+  std::string last_failure_reason_ = "nothing was heard from it";
   std::int64_t token_bucket_bytes_;  // how many bytes the rate limit allows now
   std::uint64_t bucket_refilled_at_ms_;
   SnapshotProgress progress_;
@@ -164,7 +164,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   void abort_call(std::string reason) override;
 
   // Returns the key after which the next rows must be read, or nullopt if none are needed now.
-  [[nodiscard]] std::optional<std::string> next_read_position() const {
+  [[nodiscard]] std::optional<std::string> key_to_read_after() const {
     const std::lock_guard lock(mutex_);
     const bool wanted = is_offer_answered_ && !ended_at_ms_ && !are_all_rows_queued_ &&
                         chunks_in_flight() <= (kMaxRowBatchesInFlight - 1) * chunks_per_row_batch();
@@ -174,13 +174,13 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   void enqueue_rows(SnapshotRows rows);
 
  private:
-  void on_read(bool ok) override {
+  void on_read_done(bool ok) override {
     if (!ok) return on_stream_lost();
     Result<SnapshotReply> reply = decode_buffer(read_buffer_, codec::decode_snapshot_reply);
     reply ? handle_reply(*reply) : abort_call(reply.error().text);
     read(read_buffer_);  // fails at once if the stream was canceled
   }
-  void on_written(bool ok) override;
+  void on_write_done(bool ok) override;
   void on_done(const grpc::Status& status) override {
     const std::string& reason = status.error_message();
     report_attempt_ended(reason.empty() ? "it ended the stream" : reason);
@@ -228,7 +228,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
     return can_send_partial_chunks_ ? kSnapshotChunkSizeBytes / kPartialChunkSizeBytes : 1;
   }
   [[nodiscard]] std::size_t chunks_in_flight() const {
-    return unsent_chunks_.size() + sent_chunks_ - acknowledged_chunks_;
+    return unsent_chunks_.size() + sent_chunk_count_ - acknowledged_chunk_count_;
   }
 
   const std::shared_ptr<NetworkCore> core_;
@@ -251,15 +251,15 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   std::string last_queued_key_;              // the next read of rows starts after this key
   bool are_all_rows_queued_ = false;         // the last rows are queued or sent
   std::deque<SnapshotChunk> unsent_chunks_;  // write_next_chunk() numbers them
-  std::uint64_t sent_chunks_ = 0;
-  std::uint64_t acknowledged_chunks_ = 0;
+  std::uint64_t sent_chunk_count_ = 0;
+  std::uint64_t acknowledged_chunk_count_ = 0;
 };
 
 // ---- A transfer ---------------------------------------------------------------------------------
 
 // Returns how many bytes of rows to read at once. Under a rate limit, chunks are smaller, so that
 // they flow steadily.
-inline std::size_t chunk_size_bytes(const SnapshotTransferOptions& options) {
+inline std::size_t choose_row_batch_bytes(const SnapshotTransferOptions& options) {
   const std::uint64_t rate = options.max_bytes_per_second;
   if (rate == 0) return kSnapshotChunkSizeBytes;
   return std::clamp<std::uint64_t>(rate / 4, 16 * 1024, kSnapshotChunkSizeBytes);
@@ -268,16 +268,17 @@ inline std::size_t chunk_size_bytes(const SnapshotTransferOptions& options) {
 inline OutgoingSnapshot::OutgoingSnapshot(std::shared_ptr<NetworkCore> core, std::string addr,
                                           const SnapshotOffer& offer,
                                           std::shared_ptr<SnapshotReader> reader,
-                                          SnapshotTransferOptions options, SnapshotDone done)
+                                          SnapshotTransferOptions options,
+                                          SnapshotResultCallback done)
     : core_(std::move(core)),
-      addr_(std::move(addr)),
+      receiver_addr_(std::move(addr)),
       encoded_offer_(encode_message(offer)),
       options_(options),
-      chunk_size_bytes_(chunk_size_bytes(options)),
+      row_batch_bytes_(choose_row_batch_bytes(options)),
       on_result_(std::move(done)),
       reader_(std::move(reader)),
       last_progress_at_ms_(core_->now_ms()),
-      token_bucket_bytes_(static_cast<std::int64_t>(chunk_size_bytes_)),
+      token_bucket_bytes_(static_cast<std::int64_t>(row_batch_bytes_)),
       bucket_refilled_at_ms_(core_->now_ms()) {}
 
 inline void OutgoingSnapshot::tick() {
@@ -288,17 +289,19 @@ inline void OutgoingSnapshot::tick() {
     const std::uint64_t now_ms = core_->now_ms();
     if (is_end_reported_) return;
     refill_token_bucket();
-    if (now_ms - last_progress_at_ms_ > options_.progress_timeout_ms) stall_reason = last_failure_;
+    if (now_ms - last_progress_at_ms_ > options_.progress_timeout_ms)
+      stall_reason = last_failure_reason_;
     if (!stall_reason && !stream_ && now_ms >= next_dial_at_ms_) {
       new_stream = stream_ = std::make_shared<OutgoingSnapshotStream>(core_, shared_from_this());
-      ++progress_.connections;
+      ++progress_.connection_attempts;
     }
   }
   if (stall_reason) {
     const std::string limit = std::to_string(options_.progress_timeout_ms) + " ms";
     return fail_transfer("no progress within " + limit + ": " + *stall_reason);
   }
-  if (new_stream && core_->register_outgoing(new_stream)) new_stream->start(addr_, encoded_offer_);
+  if (new_stream && core_->try_register_outgoing_rpc(new_stream))
+    new_stream->start(receiver_addr_, encoded_offer_);
   schedule_next_read();
 }
 
@@ -309,29 +312,31 @@ inline void OutgoingSnapshot::schedule_next_read() {
     const std::lock_guard lock(mutex_);
     if (is_end_reported_ || is_reading_rows_ || !stream_) return;
     if (options_.max_bytes_per_second != 0 && token_bucket_bytes_ <= 0) return;
-    after_key = stream_->next_read_position();
+    after_key = stream_->key_to_read_after();
     if (!after_key) return;
     is_reading_rows_ = true;
     stream = stream_;
   }
-  const bool posted = core_->post_disk_work(
-      [self = shared_from_this(), stream, key = *after_key] { self->read_rows(stream, key); });
+  const bool posted =
+      core_->try_post_disk_work([self = shared_from_this(), stream, key = *after_key] {
+        self->read_and_enqueue_rows(stream, key);
+      });
   if (!posted) on_rows_read();
 }
 
-inline void OutgoingSnapshot::read_rows(const std::shared_ptr<OutgoingSnapshotStream>& stream,
-                                        const std::string& after_key) {
+inline void OutgoingSnapshot::read_and_enqueue_rows(
+    const std::shared_ptr<OutgoingSnapshotStream>& stream, const std::string& after_key) {
   std::shared_ptr<SnapshotReader> reader;
   {
     const std::lock_guard lock(mutex_);
     reader = reader_;
   }
-  Result<SnapshotRows> rows = reader->read(after_key, chunk_size_bytes_);
+  Result<SnapshotRows> rows = reader->read(after_key, row_batch_bytes_);
   reader = nullptr;
   {
     const std::lock_guard lock(mutex_);
     if (rows) token_bucket_bytes_ -= static_cast<std::int64_t>(rows->rows.size());
-    progress_.unreadable = !rows;
+    progress_.is_snapshot_unreadable = !rows;
   }
   if (rows) stream->enqueue_rows(std::move(*rows));  // ignored if the stream has ended
   // Allow the next read only now, after enqueue_rows() has recorded the key at which it must start.
@@ -339,7 +344,7 @@ inline void OutgoingSnapshot::read_rows(const std::shared_ptr<OutgoingSnapshotSt
   rows ? schedule_next_read() : fail_transfer("its rows can't be read: " + rows.error().text);
 }
 
-inline void OutgoingSnapshot::note_resume_key(const std::string& after_key) {
+inline void OutgoingSnapshot::record_resume_key(const std::string& after_key) {
   const std::lock_guard lock(mutex_);
   if (after_key <= highest_resume_key_) return;
   highest_resume_key_ = after_key;
@@ -356,7 +361,7 @@ inline void OutgoingSnapshot::on_stream_lost(const OutgoingSnapshotStream& strea
                                      << std::min<std::uint64_t>(failed_attempts_, 10);
     next_dial_at_ms_ = core_->now_ms() + std::min(PeerLink::kMaxDialDelayMs, doubled_ms);
     ++failed_attempts_;
-    last_failure_ = reason;
+    last_failure_reason_ = reason;
     stream_ = nullptr;
   }
 }
@@ -365,7 +370,7 @@ inline void OutgoingSnapshot::finish_transfer(Result<Index> result) {
   std::shared_ptr<OutgoingSnapshotStream> stream;
   std::shared_ptr<SnapshotReader> reader;
   core_->run_completion_callback([&] {
-    SnapshotDone done;
+    SnapshotResultCallback done;
     {
       const std::lock_guard lock(mutex_);
       if (std::exchange(is_end_reported_, true)) return;
@@ -386,10 +391,10 @@ inline void OutgoingSnapshot::finish_transfer(Result<Index> result) {
 inline void OutgoingSnapshotStream::start(const std::string& addr, std::string offer) {
   const auto channel =
       open_peer_channel(*core_, addr, core_->address_book->candidate_ips(addr), context_,
-                        channel_arguments(kMaxSnapshotReplySizeBytes,
-                                          max_snapshot_chunk_bytes(core_->options.limits)));
+                        make_channel_arguments(kMaxSnapshotReplySizeBytes,
+                                               max_snapshot_chunk_bytes(core_->options.limits)));
   write_buffer_ = to_grpc_buffer(std::move(offer));
-  // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
+  // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done() releases
   // it.
   add_ref();
   open_stream(channel, kSnapshotMethod, write_buffer_, read_buffer_);
@@ -402,14 +407,14 @@ inline void OutgoingSnapshotStream::tick() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
-      overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_ms;
+      overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (!is_offer_answered_) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
       if (late) failure_reason = "no answer to the offer";
     } else if (now_ms - last_received_at_ms_ > core_->options.liveness_timeout_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (!is_writing_ && !are_all_rows_queued_ && chunks_in_flight() == 0 &&
-               now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
+               now_ms - last_write_at_ms_ >= core_->keepalive_interval_ms) {
       unsent_chunks_.push_back({0, "", kFnv1aOffsetBasis, false});
     }
   }
@@ -453,18 +458,18 @@ inline void OutgoingSnapshotStream::write_next_chunk() {
     if (ended_at_ms_ || is_writing_ || unsent_chunks_.empty()) return;
     chunk = std::move(unsent_chunks_.front());
     unsent_chunks_.pop_front();
-    chunk.number = ++sent_chunks_;
+    chunk.number = ++sent_chunk_count_;
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
   }
   std::string bytes = encode_message(chunk, chunk.rows.size() + 64);
-  transfer_->count_sent_bytes(bytes.size());
+  transfer_->record_sent_bytes(bytes.size());
   write_buffer_ = to_grpc_buffer(std::move(bytes));
   write(write_buffer_);
 }
 
 // Continues with the next chunk. A failed write needs no handling, because the read fails, too.
-inline void OutgoingSnapshotStream::on_written(bool) {
+inline void OutgoingSnapshotStream::on_write_done(bool) {
   bool last = false;
   {
     const std::lock_guard lock(mutex_);
@@ -481,18 +486,18 @@ inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& 
   {
     const std::lock_guard lock(mutex_);
     last_received_at_ms_ = core_->now_ms();
-    if (reply.received_chunk > sent_chunks_) return false;
+    if (reply.received_chunk > sent_chunk_count_) return false;
     first = !std::exchange(is_offer_answered_, true);
     if (first) last_queued_key_ = reply.after_key;
     if (first) can_send_partial_chunks_ = reply.takes_partial_chunks;
     // Once all chunks are acknowledged, any reply counts as progress, because the receiver may take
     // long to install the snapshot.
-    has_progressed = reply.received_chunk > acknowledged_chunks_ ||
+    has_progressed = reply.received_chunk > acknowledged_chunk_count_ ||
                      (are_all_rows_queued_ && chunks_in_flight() == 0);
-    acknowledged_chunks_ = std::max(acknowledged_chunks_, reply.received_chunk);
+    acknowledged_chunk_count_ = std::max(acknowledged_chunk_count_, reply.received_chunk);
   }
-  if (first) transfer_->note_resume_key(reply.after_key);
-  if (has_progressed) transfer_->note_progress();
+  if (first) transfer_->record_resume_key(reply.after_key);
+  if (has_progressed) transfer_->record_progress();
   return true;
 }
 

@@ -8,7 +8,7 @@
 //         <──────────── Frame{} ──────────                keepalive, unless the
 //                                                         peer's own stream confirms receipt
 //
-// Writes:   one at a time on each stream; the buffer lives until on_written. No lock is held while
+// Writes:   one at a time on each stream; the buffer lives until on_write_done. No lock is held while
 //           a frame is encoded, or during calls to gRPC or PeerEvents.
 // Dialing:  each attempt has its own channel and connection, to an IP from peer/address_book.hpp.
 //           gRPC's backoff (up to 120 s) therefore never delays the next attempt, and a new stream
@@ -52,8 +52,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   OutgoingPeerStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)
       : ClientStreamReactor(core->callback_queue),
         core_(std::move(core)),
-        shared_peer_(std::move(peer)),
-        peer_(*shared_peer_),
+        owning_peer_ptr_(std::move(peer)),
+        peer_(*owning_peer_ptr_),
         began_at_ms_(core_->now_ms()) {}
 
   void start(const Hello& hello, const IpAddresses& candidates);
@@ -74,26 +74,26 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   // this stream is busy with bulk data, which may delay the acknowledgement.
   [[nodiscard]] bool has_recently_acked_peer() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.carries_bulk_data() && last_ack_sent_at_ms_ &&
-           core_->now_ms() - *last_ack_sent_at_ms_ < core_->keepalive_ms;
+    return !peer_.link.is_carrying_bulk_data() && last_ack_sent_at_ms_ &&
+           core_->now_ms() - *last_ack_sent_at_ms_ < core_->keepalive_interval_ms;
   }
   [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_.mutex);
     return state_ == State::kUp && !ended_at_ms_;
   }
   // Returns whether this is the current stream to `peer`. While it is, `peer` is not dialed again.
-  [[nodiscard]] bool blocks_dial_to(NodeId peer) const override {
+  [[nodiscard]] bool is_unfinished_stream_to(NodeId peer) const override {
     return peer_.id == peer && peer_.current_stream().get() == this;
   }
 
  private:
-  void on_read(bool ok) override;
-  void on_written(bool ok) override;
+  void on_read_done(bool ok) override;
+  void on_write_done(bool ok) override;
   void on_done(const grpc::Status& status) override;
 
   // The state of the handshake. kRefused means that the peer refused the Hello, and
-  // kUnauthenticated that the peer rejected the cluster secret.
-  enum class State : std::uint8_t { kDialing, kUp, kRefused, kUnauthenticated };
+  // kSecretRejected that the peer rejected the cluster secret.
+  enum class State : std::uint8_t { kDialing, kUp, kRefused, kSecretRejected };
 
   void on_hello_reply(const HelloReply& reply, std::uint64_t stream_token);
   void ensure_heartbeat_stream();
@@ -117,7 +117,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
     const std::uint64_t now_ms = core_->now_ms();
     bool should_log = true;
     if (state_ == State::kUp && !has_read_failed_) peer_.link.on_disconnected(now_ms);
-    if (state_ == State::kRefused || state_ == State::kUnauthenticated) {
+    if (state_ == State::kRefused || state_ == State::kSecretRejected) {
       should_log = peer_.link.on_handshake_refused(now_ms, end_reason_);
     }
     if (state_ == State::kDialing) {
@@ -128,7 +128,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   }
 
   const std::shared_ptr<NetworkCore> core_;
-  const std::shared_ptr<Peer> shared_peer_;
+  const std::shared_ptr<Peer> owning_peer_ptr_;
   Peer& peer_;
   grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
   grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
@@ -140,7 +140,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   bool is_end_reported_ = false;
   bool should_delay_redial_ = false;
   std::string end_reason_;  // why the stream ended; the first reason is kept
-  HelloReply refusal_;      // the peer's handshake reply, kept for on_peer_refused()
+  HelloReply hello_reply_;  // the peer's handshake reply, kept for on_peer_refused()
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
   std::uint64_t last_received_at_ms_ = 0;
@@ -157,12 +157,12 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
 inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& candidates) {
   const std::size_t max_frame = max_frame_size_bytes(core_->options.limits);
   const auto channel = open_peer_channel(*core_, peer_.addr, candidates, context_,
-                                         channel_arguments(kMaxHelloSizeBytes, max_frame));
+                                         make_channel_arguments(kMaxHelloSizeBytes, max_frame));
   Frame frame;
   frame.hello = hello;
   frame.hello->to = peer_.id;
   write_buffer_ = to_grpc_buffer(encode_message(frame));
-  // Keep this object alive for writes from other threads. on_stream_lost() or on_written() releases
+  // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done() releases
   // it.
   add_ref();
   open_stream(channel, kStreamMethod, write_buffer_, read_buffer_);
@@ -174,10 +174,10 @@ inline void OutgoingPeerStream::ensure_heartbeat_stream() {
       core_->now_ms() < next_heartbeat_dial_at_ms_)
     return;
   next_heartbeat_dial_at_ms_ = core_->now_ms() + PeerLink::kMaxDialDelayMs;
-  const auto heartbeats = std::make_shared<OutgoingHeartbeatStream>(core_, shared_peer_);
+  const auto heartbeats = std::make_shared<OutgoingHeartbeatStream>(core_, owning_peer_ptr_);
   heartbeat_stream_ = heartbeats;
   lock.unlock();
-  if (core_->register_outgoing(heartbeats)) heartbeats->start(stream_token_);
+  if (core_->try_register_outgoing_rpc(heartbeats)) heartbeats->start(stream_token_);
 }
 
 inline void OutgoingPeerStream::write_queued_frames() {
@@ -210,7 +210,7 @@ inline void OutgoingPeerStream::write_queued_frames() {
 
 // Writes the next frame. A failed write is ignored here, because the stream's pending read then
 // fails too.
-inline void OutgoingPeerStream::on_written(bool) {
+inline void OutgoingPeerStream::on_write_done(bool) {
   bool last = false;
   {
     const std::lock_guard lock(peer_.mutex);
@@ -228,16 +228,17 @@ inline void OutgoingPeerStream::tick() {
     const std::lock_guard lock(peer_.mutex);
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
-      overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_ms;
+      overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (state_ != State::kUp) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
       if (late) failure_reason = "no answer to the handshake";
     } else if (now_ms - last_received_at_ms_ > liveness_ms) {
       failure_reason = "it sent nothing within the liveness timeout";
     } else if (std::max(is_writing_ ? now_ms - last_write_at_ms_ : 0,
-                        peer_.link.stalled_ms(now_ms)) > core_->stream_stall_timeout_ms()) {
+                        peer_.link.time_without_ack_ms(now_ms)) >
+               core_->stream_stall_timeout_ms()) {
       failure_reason = "it answers, but no data has reached it for a long time";
-    } else if (now_ms - last_write_at_ms_ >= core_->keepalive_ms) {
+    } else if (now_ms - last_write_at_ms_ >= core_->keepalive_interval_ms) {
       peer_.link.request_keepalive();
     }
     peer_.link.tick(now_ms);
@@ -267,7 +268,7 @@ inline void OutgoingPeerStream::abort_and_back_off(std::string reason) {
   abort_call(std::move(reason));
 }
 
-inline void OutgoingPeerStream::on_read(bool ok) {
+inline void OutgoingPeerStream::on_read_done(bool ok) {
   if (!ok) return on_stream_lost();
   State state{};
   {
@@ -312,7 +313,7 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
     const std::lock_guard lock(peer_.mutex);
     if (!end_reason_.empty()) return;  // the stream was canceled during the handshake
     end_reason_ = refusal;
-    refusal_ = reply;
+    hello_reply_ = reply;
     if (!refusal.empty()) ended_at_ms_ = core_->now_ms();
     state_ = refusal.empty() ? State::kUp : State::kRefused;
     last_write_at_ms_ = core_->now_ms();
@@ -323,7 +324,7 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
     }
   }
   if (!refusal.empty()) return context_.TryCancel();
-  core_->address_book->record_success(peer_.addr, ip);
+  core_->address_book->record_dial_success(peer_.addr, ip);
   core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
     log.info("peer is up", {{"peer", peer_.id}, {"addr", peer_.addr}});
     events.on_peer_up(peer_.id, reply.self);
@@ -338,7 +339,7 @@ inline void OutgoingPeerStream::on_done(const grpc::Status& status) {
     const std::lock_guard lock(peer_.mutex);
     dialing = state_ == State::kDialing && !is_end_reported_;
     const bool is_unauthenticated = status.error_code() == grpc::StatusCode::UNAUTHENTICATED;
-    if (dialing && is_unauthenticated) state_ = State::kUnauthenticated;
+    if (dialing && is_unauthenticated) state_ = State::kSecretRejected;
   }
   const std::string& reason = status.error_message();
   if (reason.empty()) {
@@ -366,7 +367,7 @@ inline void OutgoingPeerStream::report_stream_ended(const std::string& reason) {
     heartbeats = heartbeat_stream_.lock();
   }
   if (heartbeats) heartbeats->abort_call(reason);
-  if (state != State::kUp) core_->address_book->record_failure(peer_.addr);
+  if (state != State::kUp) core_->address_book->record_dial_failure(peer_.addr);
   const std::string dns =
       state == State::kDialing ? core_->address_book->dns_error(peer_.addr) : "";
   core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
@@ -382,8 +383,8 @@ inline void OutgoingPeerStream::report_stream_ended(const std::string& reason) {
     }
     if (state == State::kUp) events.on_peer_down(peer_.id, end_reason_);
     if (state != State::kRefused) return;
-    refusal_.reason = end_reason_;
-    events.on_peer_refused(peer_.id, refusal_);
+    hello_reply_.reason = end_reason_;
+    events.on_peer_refused(peer_.id, hello_reply_);
   });
   const std::lock_guard lock(peer_.mutex);
   peer_.stream = nullptr;  // NetworkCore still keeps this object alive

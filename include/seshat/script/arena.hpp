@@ -11,12 +11,12 @@
 // memory use does not depend on earlier scripts.
 //
 // The operating system may refuse to map the address space (`ulimit -v`). A program can call
-// Arena::reserve() to detect this at startup.
+// Arena::try_reserve_address_space() to detect this at startup.
 //
 // Guarantees: The lower 32 bits of every address depend only on the sequence of calls to the arena.
 //             Lua hashes an address by these bits alone. So a table has the same iteration order on
 //             every node, even if its keys are tables.
-// Threads:    one owner makes every call, except that any thread may call reserve().
+// Threads:    one owner makes every call, except that any thread may call try_reserve_address_space().
 // Copy:       this file alone; it needs mmap() and the standard library.
 #ifndef SESHAT_SCRIPT_ARENA_HPP
 #define SESHAT_SCRIPT_ARENA_HPP
@@ -52,7 +52,7 @@ class Arena {
   Arena(const Arena&) = delete;
   Arena& operator=(const Arena&) = delete;
   // Reserves address space for the next `count` arenas. Returns false if the system refuses.
-  [[nodiscard]] static bool reserve(std::size_t count);
+  [[nodiscard]] static bool try_reserve_address_space(std::size_t count);
   // Returns whether the arena got its address space. If not, no other function may be called.
   [[nodiscard]] bool is_mapped() const { return base_ != nullptr; }
 
@@ -63,11 +63,11 @@ class Arena {
   [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t size);
   // Makes all later allocations start at kScriptRegionOffset. Returns false if the interpreter has
   // already grown beyond it.
-  [[nodiscard]] bool begin_script_region();
+  [[nodiscard]] bool try_begin_script_region();
   [[nodiscard]] std::size_t used_bytes() const { return allocator_state().end; }
   // Sets the memory limit. It covers the arena, plus the memory outside the arena that
   // try_charge_external_bytes() counts.
-  void set_limit(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
+  void set_limit_bytes(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
   // Counts memory that a script needs outside the arena, until release_external_bytes(). Returns
   // false, and counts nothing, if there is no room.
@@ -88,9 +88,11 @@ class Arena {
 
   // A saved copy of the arena's memory.
   struct Image {
-    std::string interpreter;
-    std::string script;
-    [[nodiscard]] std::size_t size_bytes() const { return interpreter.size() + script.size(); }
+    std::string interpreter_memory;
+    std::string script_memory;
+    [[nodiscard]] std::size_t size_bytes() const {
+      return interpreter_memory.size() + script_memory.size();
+    }
   };
   // Returns a copy of the arena's used memory, for restore().
   [[nodiscard]] Image save() const;
@@ -104,11 +106,11 @@ class Arena {
   // have one free list per size class. Larger blocks are multiples of kPageBytes, and share one
   // free list that is sorted by address.
   static constexpr std::size_t kBlockGranularityBytes = 16;
-  static constexpr std::size_t kLinearSizeClasses = 32;  // the size classes 16, 32, ... 512
+  static constexpr std::size_t kLinearSizeClassCount = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmallBlockBytes = 32 << 10;
   // The number of size classes: the linear ones, plus four for each doubling up to
   // kMaxSmallBlockBytes.
-  static constexpr std::size_t kSizeClasses = kLinearSizeClasses + 4 * 6;
+  static constexpr std::size_t kSizeClassCount = kLinearSizeClassCount + 4 * 6;
   static constexpr std::size_t kChunkBytes = 64 << 10;
   static constexpr std::size_t kPageBytes = 4096;
   // How much memory the arena keeps between scripts. The rest is returned to the operating system.
@@ -116,12 +118,12 @@ class Arena {
 
   // The allocator's state, which is stored at the start of the arena.
   struct AllocatorState {
-    Offset end = 0;              // the end of the last block
-    Offset chunk = 0;            // the start of the unused part of the current chunk
-    Offset chunk_end = 0;        // the end of the current chunk
-    Offset large_free_list = 0;  // the first free large block
+    Offset end = 0;               // the end of the last block
+    Offset chunk_free_begin = 0;  // the start of the unused part of the current chunk
+    Offset chunk_end = 0;         // the end of the current chunk
+    Offset large_free_list = 0;   // the first free large block
     Offset interpreter_end = 0;
-    std::array<Offset, kSizeClasses> small_free_lists{};
+    std::array<Offset, kSizeClassCount> small_free_lists{};
   };
 
   struct FreeBlock {
@@ -132,17 +134,17 @@ class Arena {
   [[nodiscard]] static std::size_t size_class_of(std::size_t size) {
     const std::size_t units =
         (std::max<std::size_t>(size, 1) + kBlockGranularityBytes - 1) / kBlockGranularityBytes;
-    if (units <= kLinearSizeClasses) return units - 1;
+    if (units <= kLinearSizeClassCount) return units - 1;
     // There are four size classes between 2^k units and the next power of two.
     const auto k = static_cast<std::size_t>(std::bit_width(units - 1)) - 1;
     const std::size_t step = (units - 1 - (std::size_t{1} << k)) >> (k - 2);
-    return kLinearSizeClasses + 4 * (k - 5) + step;
+    return kLinearSizeClassCount + 4 * (k - 5) + step;
   }
 
   [[nodiscard]] static std::size_t size_class_bytes(std::size_t index) {
-    if (index < kLinearSizeClasses) return (index + 1) * kBlockGranularityBytes;
-    const std::size_t k = 5 + (index - kLinearSizeClasses) / 4;
-    const std::size_t step = (index - kLinearSizeClasses) % 4;
+    if (index < kLinearSizeClassCount) return (index + 1) * kBlockGranularityBytes;
+    const std::size_t k = 5 + (index - kLinearSizeClassCount) / 4;
+    const std::size_t step = (index - kLinearSizeClassCount) % 4;
     return ((std::size_t{1} << k) + ((step + 1) << (k - 2))) * kBlockGranularityBytes;
   }
   // Returns how many bytes an allocation of `size` bytes occupies.
@@ -178,14 +180,14 @@ class Arena {
       return block;
     }
     const std::size_t needed = size_class_bytes(index);
-    if (allocator_state().chunk_end - allocator_state().chunk < needed) {
+    if (allocator_state().chunk_end - allocator_state().chunk_free_begin < needed) {
       const Offset chunk = allocate_large(kChunkBytes);  // the rest of the old chunk is wasted
       if (chunk == 0) return 0;
-      allocator_state().chunk = chunk;
+      allocator_state().chunk_free_begin = chunk;
       allocator_state().chunk_end = static_cast<Offset>(chunk + kChunkBytes);
     }
-    const Offset block = allocator_state().chunk;
-    allocator_state().chunk += static_cast<Offset>(needed);
+    const Offset block = allocator_state().chunk_free_begin;
+    allocator_state().chunk_free_begin += static_cast<Offset>(needed);
     return block;
   }
 
@@ -251,7 +253,7 @@ class Arena {
   // Returns the offset at which the used memory ends. The free part of the last chunk does not
   // count as used. save() copies the memory up to this offset.
   [[nodiscard]] Offset script_region_end() const {
-    return allocator_state().chunk_end == allocator_state().end ? allocator_state().chunk
+    return allocator_state().chunk_end == allocator_state().end ? allocator_state().chunk_free_begin
                                                                 : allocator_state().end;
   }
 
@@ -288,10 +290,10 @@ inline char* map_aligned_range() {
   return nullptr;
 }
 
-// The address ranges that Arena::reserve() has mapped and no arena uses yet.
+// The address ranges that Arena::try_reserve_address_space() has mapped and no arena uses yet.
 struct ReservedRanges {
   std::mutex mutex;
-  std::vector<char*> blocks;
+  std::vector<char*> base_addresses;
 };
 inline ReservedRanges& reserved_ranges() {
   static ReservedRanges instance;
@@ -300,13 +302,13 @@ inline ReservedRanges& reserved_ranges() {
 
 }  // namespace arena_detail
 
-inline bool Arena::reserve(std::size_t count) {
+inline bool Arena::try_reserve_address_space(std::size_t count) {
   arena_detail::ReservedRanges& reserve = arena_detail::reserved_ranges();
   const std::lock_guard lock(reserve.mutex);
-  while (reserve.blocks.size() < count) {
+  while (reserve.base_addresses.size() < count) {
     char* const block = arena_detail::map_aligned_range();
     if (block == nullptr) return false;
-    reserve.blocks.push_back(block);
+    reserve.base_addresses.push_back(block);
   }
   return true;
 }
@@ -314,11 +316,11 @@ inline bool Arena::reserve(std::size_t count) {
 inline Arena::Arena() {
   arena_detail::ReservedRanges& reserve = arena_detail::reserved_ranges();
   const std::lock_guard lock(reserve.mutex);
-  if (reserve.blocks.empty()) {
+  if (reserve.base_addresses.empty()) {
     base_ = arena_detail::map_aligned_range();
   } else {
-    base_ = reserve.blocks.back();
-    reserve.blocks.pop_back();
+    base_ = reserve.base_addresses.back();
+    reserve.base_addresses.pop_back();
   }
   if (is_mapped()) clear();
 }
@@ -349,7 +351,7 @@ inline void* Arena::reallocate(void* block, std::size_t old_size, std::size_t si
   return moved;
 }
 
-inline bool Arena::begin_script_region() {
+inline bool Arena::try_begin_script_region() {
   AllocatorState& now = allocator_state();
   if (now.end >= kScriptRegionOffset) return false;
   AllocatorState next;
@@ -367,8 +369,8 @@ inline Arena::Image Arena::save() const {
 
 inline void Arena::restore(const Image& image) {
   release_excess_pages();
-  std::memcpy(base_, image.interpreter.data(), image.interpreter.size());
-  std::memcpy(base_ + kScriptRegionOffset, image.script.data(), image.script.size());
+  std::memcpy(base_, image.interpreter_memory.data(), image.interpreter_memory.size());
+  std::memcpy(base_ + kScriptRegionOffset, image.script_memory.data(), image.script_memory.size());
   peak_bytes_ = allocator_state().end;
 }
 

@@ -25,9 +25,9 @@ inline constexpr std::string_view kLuaUnavailableError =
 // Reserves address space for `count` threads that run scripts. Returns false if the system refuses.
 // A node that cannot run a committed script has to stop, so nodes call this at startup to fail
 // early.
-[[nodiscard]] inline bool reserve_arenas([[maybe_unused]] std::size_t count) {
+[[nodiscard]] inline bool try_reserve_arenas([[maybe_unused]] std::size_t count) {
 #ifdef SESHAT_WITH_LUA
-  return Arena::reserve(count);
+  return Arena::try_reserve_address_space(count);
 #else
   return true;
 #endif

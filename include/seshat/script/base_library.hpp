@@ -93,7 +93,7 @@ inline void unwrap_error_table(lua_State* lua) {
 inline int protected_call(lua_State* lua) {
   luaL_checkany(lua, 1);
   const int status = lua_pcall(lua, lua_gettop(lua) - 1, LUA_MULTRET, 0);
-  finish_protected_call(lua, status != 0);
+  enforce_limits_after_pcall(lua, status != 0);
   if (status != 0) unwrap_error_table(lua);
   lua_pushboolean(lua, status == 0 ? 1 : 0);
   lua_insert(lua, 1);
@@ -106,7 +106,7 @@ inline int protected_call_with_handler(lua_State* lua) {
   lua_settop(lua, 2);
   lua_insert(lua, 1);  // move the error handler below the function to call
   const int status = lua_pcall(lua, 0, LUA_MULTRET, 1);
-  finish_protected_call(lua, status != 0);
+  enforce_limits_after_pcall(lua, status != 0);
   lua_pushboolean(lua, status == 0 ? 1 : 0);
   lua_replace(lua, 1);
   return lua_gettop(lua);
@@ -131,10 +131,13 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   *size = 0;
   if (rest.empty()) return nullptr;
   const vm::HashChainStats chains = vm::measure_compiler_hash_chains(lua);
-  if (chains.longest == vm::HashChainStats::kMaxLength) stop_script(lua, StopReason::kStepLimit);
-  const std::size_t taken = std::min(rest.size(), std::max(kMinPieceBytes, chains.buckets / 4));
-  charge_steps(lua, chains.buckets / kBucketsPerStep + kStepsPerSourceByte * taken +
-                        taken / kMinBytesPerIdentifier * hash_collision_steps(chains.longest));
+  if (chains.longest_chain_length == vm::HashChainStats::kMaxCountedLength)
+    stop_script(lua, StopReason::kStepLimit);
+  const std::size_t taken =
+      std::min(rest.size(), std::max(kMinPieceBytes, chains.bucket_count / 4));
+  charge_steps(
+      lua, chains.bucket_count / kBucketsPerStep + kStepsPerSourceByte * taken +
+               taken / kMinBytesPerIdentifier * hash_collision_steps(chains.longest_chain_length));
   const char* const piece = rest.data();
   rest.remove_prefix(taken);
   *size = taken;
@@ -143,8 +146,8 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 
 // Returns `text` with ^, % and / replaced by function calls (see script/operators.hpp), or nullopt
 // if the text stays unchanged.
-[[nodiscard]] inline std::optional<std::string> replace_operators(lua_State* lua,
-                                                                  std::string_view text) {
+[[nodiscard]] inline std::optional<std::string> charge_and_rewrite_operators(
+    lua_State* lua, std::string_view text) {
   constexpr std::size_t kStepsPerByte = 4;
   // The work charged for each replaced operator. The charge also bounds the memory of the rewrite.
   constexpr std::size_t kStepsPerOperator = 100;
@@ -170,7 +173,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
     push_string(lua, "attempt to load a binary chunk");
     return LUA_ERRSYNTAX;
   }
-  const std::optional<std::string> rewritten = replace_operators(lua, text);
+  const std::optional<std::string> rewritten = charge_and_rewrite_operators(lua, text);
   if (rewritten) text = *rewritten;
   lua_gc(lua, LUA_GCSTOP, 0);
   const int status = lua_load(lua, &read_source_piece, &text, chunk_name);
@@ -181,7 +184,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 // Leaves the result of a compilation on the Lua stack: the function, or nil and the error message.
 // Returns the number of these values.
 inline int push_load_result(lua_State* lua, int status) {
-  finish_protected_call(lua, status != 0);
+  enforce_limits_after_pcall(lua, status != 0);
   if (status == 0) return 1;
   lua_pushnil(lua);
   lua_insert(lua, -2);
@@ -237,10 +240,10 @@ inline int next(lua_State* lua) {
   const void* const table = lua_topointer(lua, 1);
   const bool is_small =
       vm::capacity_of(*static_cast<const vm::Table*>(table)) <= kMaxSmallTableSlots;
-  TraversalCursors& traversal_cursors = Runtime::of(lua).traversal_cursors;
+  TraversalCursors& traversal_cursors = Runtime::from_lua_state(lua).traversal_cursors;
   if (!is_small &&
       (lua_isnil(lua, 2) || !traversal_cursors.is_last_returned_key(table, key_identity(lua, 2)))) {
-    begin_traversal(lua, 1);
+    begin_table_traversal(lua, 1);
     lua_pop(lua, 1);
   }
   if (next_table_entry(lua, 1)) {
@@ -255,7 +258,7 @@ inline int raw_get(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   luaL_checkany(lua, 2);
   lua_settop(lua, 2);
-  charge_lookup(lua, 1, 2);
+  charge_table_lookup(lua, 1, 2);
   lua_rawget(lua, 1);
   return 1;
 }
@@ -281,7 +284,7 @@ inline int pairs(lua_State* lua) {
 inline int ipairs_next(lua_State* lua) {
   const int index = static_cast<int>(integer_argument(lua, 2) + 1);
   luaL_checktype(lua, 1, LUA_TTABLE);
-  charge_item_lookups(lua, 1, index, index);
+  charge_integer_key_lookups(lua, 1, index, index);
   lua_pushinteger(lua, index);
   lua_rawgeti(lua, 1, index);
   return lua_isnil(lua, -1) ? 0 : 2;
@@ -305,21 +308,21 @@ inline int unpack(lua_State* lua) {
   const auto count = static_cast<int>(fits ? last - first + 1 : 0);
   if (!fits || lua_checkstack(lua, count) == 0) raise_error(lua, "too many results to unpack");
   charge_steps(lua, static_cast<std::uint64_t>(count));
-  charge_item_lookups(lua, 1, first, last);
+  charge_integer_key_lookups(lua, 1, first, last);
   for (std::int64_t i = first; i <= last; ++i) lua_rawgeti(lua, 1, static_cast<int>(i));
   return count;
 }
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
-inline constexpr std::string_view kSpaces = " \f\n\r\t\v";
+inline constexpr std::string_view kWhitespace = " \f\n\r\t\v";
 
 // Parses `text` as an integer in `base`, as strtoul() does, and pushes it. Returns false if `text`
 // is not an integer.
 inline bool parse_and_push_integer(lua_State* lua, std::string_view text, int base) {
-  const std::size_t first = text.find_first_not_of(kSpaces);
+  const std::size_t first = text.find_first_not_of(kWhitespace);
   if (first == text.npos) return false;
-  text = text.substr(first, text.find_last_not_of(kSpaces) + 1 - first);
+  text = text.substr(first, text.find_last_not_of(kWhitespace) + 1 - first);
   const bool is_negative = text.starts_with('-');
   if (is_negative || text.starts_with('+')) text.remove_prefix(1);
   if (base == 16 && (text.starts_with("0x") || text.starts_with("0X"))) text.remove_prefix(2);
@@ -340,7 +343,7 @@ inline bool parse_and_push_integer(lua_State* lua, std::string_view text, int ba
 inline int to_number(lua_State* lua) {
   const std::int64_t base = integer_argument(lua, 2, 10);
   luaL_checkany(lua, 1);
-  if (lua_type(lua, 1) == LUA_TSTRING) charge_steps(lua, lua_objlen(lua, 1) / kCharactersPerStep);
+  if (lua_type(lua, 1) == LUA_TSTRING) charge_steps(lua, lua_objlen(lua, 1) / kCharsScannedPerStep);
   if (base == 10) {
     if (lua_isnumber(lua, 1) != 0) {
       lua_pushnumber(lua, lua_tonumber(lua, 1));
@@ -382,14 +385,14 @@ inline int resume_with_arguments(lua_State* lua, lua_State* thread, int argument
     return kResumeFailed;
   }
   if (lua_checkstack(thread, arguments) == 0) raise_error(lua, "too many arguments to resume");
-  Runtime& runtime = Runtime::of(lua);
+  Runtime& runtime = Runtime::from_lua_state(lua);
   charge_steps(lua, 32 + static_cast<std::uint64_t>(arguments));
   lua_xmove(lua, thread, arguments);
   lua_setlevel(lua, thread);
   runtime.set_current_thread(thread);
   const int status = lua_resume(thread, arguments);
   runtime.set_current_thread(lua);
-  finish_protected_call(lua, status != 0 && status != LUA_YIELD);
+  enforce_limits_after_pcall(lua, status != 0 && status != LUA_YIELD);
   if (status != 0 && status != LUA_YIELD) {
     lua_xmove(thread, lua, 1);
     return kResumeFailed;
@@ -404,13 +407,13 @@ inline int resume_with_arguments(lua_State* lua, lua_State* thread, int argument
 // Implements coroutine.create(). It charges work to the script in advance, because a coroutine may
 // end before the instruction-counting hook first runs.
 inline int create_coroutine(lua_State* lua) {
-  charge_steps(lua, Runtime::kMaxHookInterval);
+  charge_steps(lua, Runtime::kMaxInstructionsBetweenHooks);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
   // Choose a new interval for the instruction-counting hook. Otherwise, the hook would sample the
   // same instruction in every coroutine.
-  Runtime::of(lua).schedule_metering_hook(thread);
+  Runtime::from_lua_state(lua).schedule_metering_hook(thread);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);
   return 1;
@@ -461,18 +464,18 @@ inline void open_base_library(lua_State* lua) {
   lua_pushcfunction(lua, &luaopen_base);
   lua_call(lua, 0, 0);
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
-  add_functions(lua, {{"tostring", &lib::tostring},
-                      {"tonumber", &lib::to_number},
-                      {"pcall", &lib::protected_call},
-                      {"xpcall", &lib::protected_call_with_handler},
-                      {"loadstring", &lib::load_string},
-                      {"load", &lib::load_from_function},
-                      {"next", &lib::next},
-                      {"rawget", &lib::raw_get},
-                      {"rawset", &lib::raw_set},
-                      {"unpack", &lib::unpack},
-                      {"collectgarbage", &lib::collect_garbage_stub},
-                      {"gcinfo", &lib::collect_garbage_stub}});
+  add_functions_to_table(lua, {{"tostring", &lib::tostring},
+                               {"tonumber", &lib::to_number},
+                               {"pcall", &lib::protected_call},
+                               {"xpcall", &lib::protected_call_with_handler},
+                               {"loadstring", &lib::load_string},
+                               {"load", &lib::load_from_function},
+                               {"next", &lib::next},
+                               {"rawget", &lib::raw_get},
+                               {"rawset", &lib::raw_set},
+                               {"unpack", &lib::unpack},
+                               {"collectgarbage", &lib::collect_garbage_stub},
+                               {"gcinfo", &lib::collect_garbage_stub}});
   lua_getfield(lua, -1, "next");
   lua_pushcclosure(lua, &lib::pairs, 1);
   lua_setfield(lua, -2, "pairs");
@@ -484,10 +487,10 @@ inline void open_base_library(lua_State* lua) {
     lua_setfield(lua, -2, name);
   }
   lua_getfield(lua, -1, "coroutine");
-  add_functions(lua, {{"create", &lib::create_coroutine},
-                      {"resume", &lib::resume_coroutine},
-                      {"wrap", &lib::wrap_coroutine},
-                      {"status", &lib::status}});
+  add_functions_to_table(lua, {{"create", &lib::create_coroutine},
+                               {"resume", &lib::resume_coroutine},
+                               {"wrap", &lib::wrap_coroutine},
+                               {"status", &lib::status}});
   lua_pop(lua, 2);
 }
 

@@ -72,21 +72,21 @@ inline constexpr DoubleDouble kLn2{6.931471805599452862e-01, 2.31904681384629955
 inline constexpr DoubleDouble kLn10{2.302585092994045901e+00, -2.170756223382249351e-16};
 inline constexpr DoubleDouble kHalfPi{1.570796326794896558e+00, 6.123233995736766036e-17};
 // The part of pi / 2 that the two doubles of kHalfPi can't hold.
-inline constexpr double kHalfPiThirdTerm = -1.497384904859169777e-33;
+inline constexpr double kHalfPiResidual = -1.497384904859169777e-33;
 inline constexpr double kNan = std::numeric_limits<double>::quiet_NaN();
 inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 
-// e^x is infinity above kExpOverflowAbove, and 0 below kExpUnderflowBelow.
-inline constexpr double kExpOverflowAbove = 710;
-inline constexpr double kExpUnderflowBelow = -746;
+// e^x is infinity above kExpOverflowThreshold, and 0 below kExpUnderflowThreshold.
+inline constexpr double kExpOverflowThreshold = 710;
+inline constexpr double kExpUnderflowThreshold = -746;
 
 // Returns e^x. The result must not overflow. Splits x into k * log 2 + r, and computes e^r as
 // (e^(r/256))^256.
 inline DoubleDouble double_double_exp(DoubleDouble x) {
-  constexpr int kHalvings = 8;
+  constexpr int kArgumentHalvings = 8;
   const double k = std::nearbyint(x.high / kLn2.high);
   DoubleDouble r = x - DoubleDouble{k, 0} * kLn2;
-  r = {std::ldexp(r.high, -kHalvings), std::ldexp(r.low, -kHalvings)};
+  r = {std::ldexp(r.high, -kArgumentHalvings), std::ldexp(r.low, -kArgumentHalvings)};
   // Sum the Taylor series without its leading 1. Adding the 1 now would lose precision.
   DoubleDouble term = r;
   DoubleDouble sum = r;
@@ -94,7 +94,7 @@ inline DoubleDouble double_double_exp(DoubleDouble x) {
     term = term * r / DoubleDouble{static_cast<double>(i), 0};
     sum = sum + term;
   }
-  for (int i = 0; i < kHalvings; ++i) sum = sum * sum + sum + sum;
+  for (int i = 0; i < kArgumentHalvings; ++i) sum = sum * sum + sum + sum;
   sum = sum + DoubleDouble{1, 0};
   const int exponent = static_cast<int>(k);
   return {std::ldexp(sum.high, exponent), std::ldexp(sum.low, exponent)};
@@ -202,7 +202,7 @@ inline DoubleDouble asin_near_0(DoubleDouble x, DoubleDouble square) {
 // An angle, split into a number of right angles and a remainder between -pi/4 and pi/4.
 struct ReducedAngle {
   DoubleDouble remainder;
-  int right_angles = 0;
+  int quadrant = 0;
 };
 // Splits `x`, in radians, into a multiple of pi / 2 and a remainder.
 inline ReducedAngle reduce_angle(double x) {
@@ -218,29 +218,29 @@ inline ReducedAngle reduce_angle(double x) {
       DoubleDouble{x - first, 0} - DoubleDouble{std::fma(k, kHalfPi.high, -first), 0};
   remainder =
       remainder - DoubleDouble{second, 0} - DoubleDouble{std::fma(k, kHalfPi.low, -second), 0};
-  return {remainder - DoubleDouble{k * kHalfPiThirdTerm, 0},
+  return {remainder - DoubleDouble{k * kHalfPiResidual, 0},
           static_cast<int>(std::fmod(k, 4) + 4) % 4};
 }
 
 inline DoubleDouble double_double_sin(const ReducedAngle& angle) {
   const DoubleDouble result =
-      angle.right_angles % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);
-  return angle.right_angles < 2 ? result : -result;
+      angle.quadrant % 2 == 0 ? sin_near_0(angle.remainder) : cos_near_0(angle.remainder);
+  return angle.quadrant < 2 ? result : -result;
 }
 // Returns the cosine in double-double precision, as sin(angle + pi/2).
 inline DoubleDouble double_double_cos(ReducedAngle angle) {
-  angle.right_angles = (angle.right_angles + 1) % 4;
+  angle.quadrant = (angle.quadrant + 1) % 4;
   return double_double_sin(angle);
 }
 
 // Returns atan x for 0 <= x <= 1. Applies atan x = 2 atan(x / (1 + sqrt(1 + x^2))) until x is small
 // enough for the series.
 inline DoubleDouble double_double_atan(DoubleDouble x) {
-  constexpr int kHalvings = 3;
+  constexpr int kAngleHalvings = 3;
   const DoubleDouble one{1, 0};
-  for (int i = 0; i < kHalvings; ++i) x = x / (one + double_double_sqrt(one + x * x));
+  for (int i = 0; i < kAngleHalvings; ++i) x = x / (one + double_double_sqrt(one + x * x));
   DoubleDouble sum = sum_odd_power_series(x, -(x * x), 35);
-  for (int i = 0; i < kHalvings; ++i) sum = sum + sum;
+  for (int i = 0; i < kAngleHalvings; ++i) sum = sum + sum;
   return sum;
 }
 
@@ -251,8 +251,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
 
 [[nodiscard]] inline double exp(double x) {
   if (std::isnan(x)) return kNan;
-  if (x > kExpOverflowAbove) return kInfinity;
-  return x < kExpUnderflowBelow ? 0 : double_double_exp({x, 0}).to_double();
+  if (x > kExpOverflowThreshold) return kInfinity;
+  return x < kExpUnderflowThreshold ? 0 : double_double_exp({x, 0}).to_double();
 }
 
 [[nodiscard]] inline double log(double x) {
@@ -273,8 +273,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
     return (magnitude == 0) == (y < 0) ? sign * kInfinity : sign * 0.0;
   if (x < 0 && std::trunc(y) != y) return kNan;
   const DoubleDouble exponent = double_double_log(magnitude) * DoubleDouble{y, 0};
-  if (std::isnan(exponent.high) || exponent.high > kExpOverflowAbove ||
-      exponent.high < kExpUnderflowBelow) {
+  if (std::isnan(exponent.high) || exponent.high > kExpOverflowThreshold ||
+      exponent.high < kExpUnderflowThreshold) {
     return (magnitude > 1) == (y > 0) ? sign * kInfinity : sign * 0.0;
   }
   return sign * double_double_exp(exponent).to_double();

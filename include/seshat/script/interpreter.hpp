@@ -59,23 +59,23 @@
 namespace seshat::script {
 
 // One call of a Lua script or function: its code, keys and arguments.
-struct Script {
+struct ScriptCall {
   std::string_view sha1;  // SHA-1 of `body`; identifies the script in the cache
   std::string_view body;
   std::span<const std::string_view> keys = {};
   std::span<const std::string_view> args = {};
   // The registered name of the function to call, if `body` is a library. nullopt for a script.
-  std::optional<std::string_view> function = {};
+  std::optional<std::string_view> function_name = {};
 };
 
 struct Limits {
   // The limit on execution time, in steps (simple Lua instructions). The default is about 0.25 s.
-  std::int64_t steps = 50'000'000;
+  std::int64_t max_steps = 50'000'000;
   std::size_t max_reply_bytes = kMaxLuaStringBytes;
   std::uint32_t seed = 0;  // seed of math.random()
   // Whether the calling thread must return quickly. If so, compiling a large script is aborted.
   bool must_finish_quickly = false;
-  std::size_t memory_bytes = Arena::kMaxBytes;
+  std::size_t max_memory_bytes = Arena::kMaxBytes;
 };
 
 // A sandboxed Lua 5.1 interpreter that runs scripts and functions as Redis does.
@@ -90,17 +90,17 @@ class Interpreter {
   [[nodiscard]] std::string_view init_error() const { return init_error_; }
 
   // Selects the cluster version whose rules all later calls follow. The default is the newest.
-  void set_cluster_version(ClusterVersion version) { runtime_.version = version; }
+  void set_cluster_version(ClusterVersion version) { runtime_.cluster_version = version; }
 
   // Runs a script and appends its reply, which may be an error. If the script is stopped, returns
   // the reason and appends nothing.
-  [[nodiscard]] StopReason run(const Script& script, const Limits& limits, ScriptHost& commands,
+  [[nodiscard]] StopReason run(const ScriptCall& script, const Limits& limits, ScriptHost& commands,
                                resp::Writer& reply);
   // Returns the cost of the last run() in steps (simple Lua instructions), without compilation.
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
-  [[nodiscard]] bool compile(const Script& script, resp::Writer& reply) {
-    const bool compiles = compile_or_restore(script, false, reply) != nullptr;
+  [[nodiscard]] bool compile(const ScriptCall& script, resp::Writer& reply) {
+    const bool compiles = compile_or_load_cached(script, false, reply) != nullptr;
     runtime_.arena.release_excess_pages();
     return compiles;
   }
@@ -115,17 +115,17 @@ class Interpreter {
   [[nodiscard]] const CompileResult& last_compile_result() const { return last_compile_result_; }
 
   // The result of loading a Redis function library (FUNCTION LOAD).
-  struct Library {
+  struct LoadedLibrary {
     std::vector<LibraryFunction> functions;
     std::uint64_t steps = 0;  // cost of compiling and loading the library
     // Whether compiling or loading made a value so large that each instruction must be metered.
-    bool has_large_string = false;
+    bool needs_exact_metering = false;
   };
   // Runs the body of a library, without its header line, and returns what it registered. The result
   // is valid until the next call of this interpreter. On failure, appends an error and returns
   // null.
-  [[nodiscard]] const Library* load_library(std::string_view sha1, std::string_view body,
-                                            resp::Writer& reply);
+  [[nodiscard]] const LoadedLibrary* load_library(std::string_view sha1, std::string_view body,
+                                                  resp::Writer& reply);
 
   // Returns whether the compiled script is cached, so that run() does not need its body.
   [[nodiscard]] bool is_script_cached(std::string_view sha1) const {
@@ -134,16 +134,16 @@ class Interpreter {
 
   // Records that a script or function has executed a write, so that callers do not try to run it as
   // a read. The record is lost when the script is evicted from the cache.
-  void record_script_write(const Script& script) {
+  void record_script_write(const ScriptCall& script) {
     const auto known = script_cache_.find(cache_key(script));
     if (known != script_cache_.end())
-      known->second.writing_functions.emplace(script.function.value_or(""));
+      known->second.writing_functions.emplace(script.function_name.value_or(""));
   }
   // Returns whether record_script_write() has recorded a write by this script or function.
-  [[nodiscard]] bool is_known_to_write(const Script& script) const {
+  [[nodiscard]] bool is_known_to_write(const ScriptCall& script) const {
     const auto known = script_cache_.find(cache_key(script));
     return known != script_cache_.end() &&
-           known->second.writing_functions.contains(script.function.value_or(""));
+           known->second.writing_functions.contains(script.function_name.value_or(""));
   }
 
  private:
@@ -152,16 +152,17 @@ class Interpreter {
     Arena::Image image;
     // The value of `lru_clock_` when this entry was last used.
     std::uint64_t last_use_number = 0;
-    Library library = {};
+    LoadedLibrary library = {};
     // Names of the functions that have executed a write. "" stands for a plain script.
     std::set<std::string, std::less<>> writing_functions = {};
   };
 
   // Returns the key of `script` in the cache of compiled scripts. A script and a library get
   // different keys, even if they have the same body.
-  [[nodiscard]] std::string cache_key(const Script& script) const {
-    return std::string{static_cast<char>(runtime_.version), script.function ? 'l' : 's'}.append(
-        script.sha1);
+  [[nodiscard]] std::string cache_key(const ScriptCall& script) const {
+    return std::string{static_cast<char>(runtime_.cluster_version),
+                       script.function_name ? 'l' : 's'}
+        .append(script.sha1);
   }
   // Returns how many steps have been used, if the initial budget was `given`.
   [[nodiscard]] std::uint64_t steps_used_of_budget(std::int64_t given) const {
@@ -171,15 +172,16 @@ class Interpreter {
   [[nodiscard]] Arena::Image create_initial_image();
   void collect_garbage();
   // Compiles a script or library, or restores it from the cache, and leaves its functions in Lua's
-  // registry. The returned pointer is valid until compile_or_restore() is called again. On failure,
+  // registry. The returned pointer is valid until compile_or_load_cached() is called again. On failure,
   // appends an error to `reply` and returns null.
-  [[nodiscard]] const Library* compile_or_restore(const Script& script, bool is_urgent,
-                                                  resp::Writer& reply);
-  [[nodiscard]] bool compile_body(const Script& script, std::int64_t steps, resp::Writer& reply);
+  [[nodiscard]] const LoadedLibrary* compile_or_load_cached(const ScriptCall& script,
+                                                            bool is_urgent, resp::Writer& reply);
+  [[nodiscard]] bool compile_body(const ScriptCall& script, std::int64_t steps,
+                                  resp::Writer& reply);
   // Runs the compiled library, so that it registers its functions. Returns false after an error.
-  [[nodiscard]] bool load_functions(resp::Writer& reply);
+  [[nodiscard]] bool run_library_body(resp::Writer& reply);
   // Caches an image of Lua's memory under `id`. Returns false if the image is too large.
-  bool add_to_cache(const std::string& id);
+  bool try_cache_image(const std::string& id);
 
   static constexpr std::size_t kMaxCachedScripts = 64;
   // The size limit for one cached image of Lua's memory. A script with a larger image is compiled
@@ -188,7 +190,7 @@ class Interpreter {
   static constexpr std::size_t kMaxScriptCacheBytes = 16 << 20;  // total size of all cached images
   // The memory limit while compiling. It does not depend on Limits. One node may have cached a
   // script under earlier Limits while another compiles it now, and both must get the same result.
-  static constexpr std::size_t kCompileMemoryBytes = 16 << 20;
+  static constexpr std::size_t kMaxCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
   // The lower step limit for compiling on a thread that must return quickly.
   static constexpr std::int64_t kMaxQuickCompileSteps = 1'000'000;
@@ -208,13 +210,13 @@ class Interpreter {
   std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> initial_images_;
   std::map<std::string, CachedScript, std::less<>> script_cache_;
   std::size_t script_cache_bytes_ = 0;
-  // The size limit of the script cache. run() derives it from Limits::memory_bytes.
+  // The size limit of the script cache. run() derives it from Limits::max_memory_bytes.
   std::size_t max_script_cache_bytes_ = 2 * kMaxImageBytes;
   // The number of hits and insertions in the script cache; serves as the clock for LRU eviction.
   std::uint64_t lru_clock_ = 0;
   std::uint64_t used_steps_ = 0;
   CompileResult last_compile_result_;
-  Library last_loaded_library_;
+  LoadedLibrary last_loaded_library_;
 };
 
 // =================================================================================================
@@ -226,7 +228,7 @@ namespace interpreter_detail {
 // The index of the compiled script in Lua's registry.
 inline constexpr int kScriptRegistryIndex = 1;
 
-inline int raise_unknown_global(lua_State* lua) {
+inline int raise_unknown_global_error(lua_State* lua) {
   const char* const name = lua_isstring(lua, 2) != 0 ? lua_tostring(lua, 2) : luaL_typename(lua, 2);
   return luaL_error(lua, "Script attempted to access nonexistent global variable '%s'", name);
 }
@@ -260,7 +262,7 @@ inline int add_error_location(lua_State* lua) {
     is_in_script = std::string_view(where.what) != "C";
   }
   if (is_in_script) {
-    text += " script: " + Runtime::of(lua).script_sha1 + ", on " + where.source + ":" +
+    text += " script: " + Runtime::from_lua_state(lua).script_sha1 + ", on " + where.source + ":" +
             std::to_string(where.currentline) + ".";
   }
   push_string(lua, text);
@@ -298,12 +300,12 @@ inline void push_registered_function(lua_State* lua, std::string_view name) {
 inline void open_os_library(lua_State* lua) {
   const auto clock = [](lua_State* thread) {
     constexpr double kStepsPerSecond = 250e6;
-    lua_pushnumber(thread,
-                   static_cast<double>(Runtime::of(thread).spent_steps()) / kStepsPerSecond);
+    lua_pushnumber(thread, static_cast<double>(Runtime::from_lua_state(thread).spent_steps()) /
+                               kStepsPerSecond);
     return 1;
   };
   lua_newtable(lua);
-  add_functions(lua, {{"clock", clock}});
+  add_functions_to_table(lua, {{"clock", clock}});
   lua_setglobal(lua, "os");
 }
 
@@ -317,11 +319,11 @@ inline int open_libraries(lua_State* lua) {
   open_json_library(lua);
   open_msgpack_library(lua);
   open_redis_library(lua);
-  if (Runtime::of(lua).version >= ClusterVersion::k1_1) open_os_library(lua);
+  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1) open_os_library(lua);
   disable_weak_tables(lua);
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
   lua_newtable(lua);
-  add_functions(lua, {{"__index", &raise_unknown_global}});
+  add_functions_to_table(lua, {{"__index", &raise_unknown_global_error}});
   lua_setmetatable(lua, -2);
   make_globals_read_only(lua);
   install_operator_functions(lua);
@@ -356,7 +358,7 @@ inline int load_library_in_pcall(lua_State* lua) {
 
 // The arguments of run_script_in_pcall().
 struct RunArguments {
-  const Script& script;
+  const ScriptCall& script;
   const Limits& limits;
   resp::Writer& reply;
 };
@@ -365,24 +367,25 @@ struct RunArguments {
 // RunArguments.
 inline int run_script_in_pcall(lua_State* lua) {
   const RunArguments& run = *static_cast<const RunArguments*>(lua_touserdata(lua, 1));
-  const Script& script = run.script;
-  if (!script.function) {
+  const ScriptCall& script = run.script;
+  if (!script.function_name) {
     set_global_string_array(lua, "KEYS", script.keys);
     set_global_string_array(lua, "ARGV", script.args);
   }
   lua_settop(lua, 0);
   lua_pushcfunction(lua, &add_error_location);
-  if (script.function) {
-    push_registered_function(lua, *script.function);
+  if (script.function_name) {
+    push_registered_function(lua, *script.function_name);
     push_string_array(lua, script.keys);
     push_string_array(lua, script.args);
   } else {
     lua_rawgeti(lua, LUA_REGISTRYINDEX, kScriptRegistryIndex);
   }
-  const int status = lua_pcall(lua, script.function ? 2 : 0, 1, 1);
+  const int status = lua_pcall(lua, script.function_name ? 2 : 0, 1, 1);
   rethrow_if_stopped(lua);
   if (status == 0) {
-    append_reply(lua, run.reply, std::min(run.limits.max_reply_bytes, run.limits.memory_bytes));
+    append_lua_value_to_reply(lua, run.reply,
+                              std::min(run.limits.max_reply_bytes, run.limits.max_memory_bytes));
   } else {
     run.reply.error(lua_isstring(lua, -1) != 0 ? string_at(lua, -1) : "ERR unknown error");
   }
@@ -396,12 +399,12 @@ inline Interpreter::Interpreter() {
     init_error_ = "the system refuses 256 MB of address space (see `ulimit -v`)";
     return;
   }
-  runtime_.hook = &instruction_count_hook;
+  runtime_.metering_hook = &instruction_count_hook;
   for (std::size_t version = 0; version < initial_images_.size(); ++version) {
     set_cluster_version(static_cast<ClusterVersion>(version));
     initial_images_[version] = create_initial_image();
   }
-  if (init_error_.empty() && !string_table::is_replacement_linked(lua_))
+  if (init_error_.empty() && !string_table::is_lua_string_table_replaced(lua_))
     init_error_ = "this program must link the static library of Lua, after Seshat";
 }
 
@@ -410,12 +413,13 @@ inline Arena::Image Interpreter::create_initial_image() {
   lua_ = lua_newstate(&Runtime::allocate, &runtime_);
   const bool is_open =
       lua_ != nullptr && lua_cpcall(lua_, &interpreter_detail::open_libraries, nullptr) == 0;
-  if (!is_open || !is_supported_lua(lua_)) {
+  if (!is_open || !is_lua_layout_supported(lua_)) {
     init_error_ = "this program was built with an unknown version of Lua; it needs 5.1.5";
     return {};
   }
   collect_garbage();
-  if (!runtime_.arena.begin_script_region()) init_error_ = "the interpreter needs too much memory";
+  if (!runtime_.arena.try_begin_script_region())
+    init_error_ = "the interpreter needs too much memory";
   return runtime_.arena.save();
 }
 
@@ -431,9 +435,8 @@ inline void Interpreter::collect_garbage() {
 
 // ---- Compiling ----------------------------------------------------------------------------------
 
-inline const Interpreter::Library* Interpreter::compile_or_restore(const Script& script,
-                                                                   bool is_urgent,
-                                                                   resp::Writer& reply) {
+inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
+    const ScriptCall& script, bool is_urgent, resp::Writer& reply) {
   const std::string id = cache_key(script);
   const auto known = script_cache_.find(id);
   if (known != script_cache_.end()) {
@@ -443,42 +446,42 @@ inline const Interpreter::Library* Interpreter::compile_or_restore(const Script&
     return &known->second.library;
   }
   last_loaded_library_ = {};
-  runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.version)]);
-  runtime_.arena.set_limit(kCompileMemoryBytes);
+  runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.cluster_version)]);
+  runtime_.arena.set_limit_bytes(kMaxCompileMemoryBytes);
   bool succeeded =
       compile_body(script, is_urgent ? kMaxQuickCompileSteps : kMaxCompileSteps, reply);
-  last_loaded_library_.has_large_string = runtime_.has_large_string();
-  if (succeeded && script.function) {
-    succeeded = load_functions(reply);
-    last_loaded_library_.has_large_string =
-        last_loaded_library_.has_large_string || runtime_.is_metering_exact();
+  last_loaded_library_.needs_exact_metering = runtime_.has_allocated_large_string();
+  if (succeeded && script.function_name) {
+    succeeded = run_library_body(reply);
+    last_loaded_library_.needs_exact_metering =
+        last_loaded_library_.needs_exact_metering || runtime_.is_metering_exact();
   }
   last_compile_result_ = {last_loaded_library_.steps, false, false, true};
   if (!succeeded) return nullptr;
   collect_garbage();
-  if (script.function && runtime_.arena.used_bytes() > kMaxImageBytes) {
+  if (script.function_name && runtime_.arena.used_bytes() > kMaxImageBytes) {
     reply.error("ERR Error registering functions: ERR the library needs too much memory");
     return nullptr;
   }
   last_compile_result_.succeeded = true;
-  last_compile_result_.is_cached = add_to_cache(id);
+  last_compile_result_.is_cached = try_cache_image(id);
   return &last_loaded_library_;
 }
 
 // Compiles the script's body into a function in Lua's registry. On failure, appends an error to
 // `reply` and returns false.
-inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
+inline bool Interpreter::compile_body(const ScriptCall& script, std::int64_t steps,
                                       resp::Writer& reply) {
   runtime_.begin_script(lua_, steps, 0);
   struct Source {
     std::string_view body;
     const char* name;
     int status = 0;
-  } source{script.body, script.function ? kLibraryChunkName : kScriptChunkName};
+  } source{script.body, script.function_name ? kLibraryChunkName : kScriptChunkName};
   const auto compile_source = [](lua_State* lua) {
     Source& to_compile = *static_cast<Source*>(lua_touserdata(lua, 1));
     const std::size_t min_steps = to_compile.body.size() * base_library::kStepsPerSourceByte;
-    if (std::cmp_greater(min_steps, Runtime::of(lua).steps_left()))
+    if (std::cmp_greater(min_steps, Runtime::from_lua_state(lua).steps_left()))
       stop_script(lua, StopReason::kStepLimit);
     to_compile.status = base_library::compile(lua, to_compile.body, to_compile.name);
     rethrow_if_stopped(lua);
@@ -492,13 +495,13 @@ inline bool Interpreter::compile_body(const Script& script, std::int64_t steps,
   if (!is_stopped && source.status == 0) return true;
   lua_rawgeti(lua_, LUA_REGISTRYINDEX, interpreter_detail::kScriptRegistryIndex);
   const std::string_view why = is_stopped ? "it is too large" : string_at(lua_, -1);
-  reply.error((script.function ? "ERR Error compiling function: "
-                               : "ERR Error compiling script (new function): ") +
+  reply.error((script.function_name ? "ERR Error compiling function: "
+                                    : "ERR Error compiling script (new function): ") +
               std::string(why));
   return false;
 }
 
-inline bool Interpreter::add_to_cache(const std::string& id) {
+inline bool Interpreter::try_cache_image(const std::string& id) {
   CachedScript compiled{runtime_.arena.save(), ++lru_clock_, last_loaded_library_};
   const std::size_t size_bytes = compiled.image.size_bytes();
   if (size_bytes > kMaxImageBytes) return false;
@@ -516,18 +519,18 @@ inline bool Interpreter::add_to_cache(const std::string& id) {
 
 // ---- Libraries ----------------------------------------------------------------------------------
 
-inline const Interpreter::Library* Interpreter::load_library(std::string_view sha1,
-                                                             std::string_view body,
-                                                             resp::Writer& reply) {
-  const Script script{.sha1 = sha1, .body = body, .keys = {}, .args = {}, .function = ""};
-  return compile_or_restore(script, false, reply);
+inline const Interpreter::LoadedLibrary* Interpreter::load_library(std::string_view sha1,
+                                                                   std::string_view body,
+                                                                   resp::Writer& reply) {
+  const ScriptCall script{.sha1 = sha1, .body = body, .keys = {}, .args = {}, .function_name = ""};
+  return compile_or_load_cached(script, false, reply);
 }
 
 // Runs the body of the compiled library. The body puts the library's functions into Lua's registry.
 // On failure, appends an error to `reply` and returns false.
-inline bool Interpreter::load_functions(resp::Writer& reply) {
+inline bool Interpreter::run_library_body(resp::Writer& reply) {
   std::string problem;
-  runtime_.commands = nullptr;
+  runtime_.host = nullptr;
   runtime_.registered_functions = &last_loaded_library_.functions;
   runtime_.begin_script(lua_, kMaxLibraryLoadSteps, 0);
   const bool is_stopped =
@@ -547,30 +550,31 @@ inline bool Interpreter::load_functions(resp::Writer& reply) {
 
 // ---- Running ------------------------------------------------------------------------------------
 
-inline StopReason Interpreter::run(const Script& script, const Limits& limits, ScriptHost& commands,
-                                   resp::Writer& reply) {
+inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limits,
+                                   ScriptHost& commands, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   used_steps_ = 0;
-  max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.memory_bytes / 2);
-  const Library* const prepared = compile_or_restore(script, limits.must_finish_quickly, reply);
+  max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.max_memory_bytes / 2);
+  const LoadedLibrary* const prepared =
+      compile_or_load_cached(script, limits.must_finish_quickly, reply);
   if (prepared == nullptr) {
     if (!limits.must_finish_quickly || runtime_.stop_reason() == StopReason::kNone)
       return StopReason::kNone;
     reply.cut_back(begin);
     return runtime_.stop_reason();
   }
-  runtime_.arena.set_limit(limits.memory_bytes);
-  runtime_.commands = &commands;
-  runtime_.script_sha1 = script.function.value_or(script.sha1);
-  runtime_.begin_script(lua_, limits.steps, limits.seed);
-  if (prepared->has_large_string) runtime_.enable_exact_metering();
+  runtime_.arena.set_limit_bytes(limits.max_memory_bytes);
+  runtime_.host = &commands;
+  runtime_.script_sha1 = script.function_name.value_or(script.sha1);
+  runtime_.begin_script(lua_, limits.max_steps, limits.seed);
+  if (prepared->needs_exact_metering) runtime_.enable_exact_metering();
   const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptRegionOffset;
-  (void)runtime_.spend_steps(kStepsToRestoreImage + restored_bytes / kBytesPerStep);
+  (void)runtime_.try_spend_steps(kStepsToRestoreImage + restored_bytes / kBytesCopiedPerStep);
   interpreter_detail::RunArguments run{script, limits, reply};
   const int status = lua_cpcall(lua_, &interpreter_detail::run_script_in_pcall, &run);
   runtime_.end_script();
   if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(StopReason::kStepLimit);
-  used_steps_ = steps_used_of_budget(limits.steps);
+  used_steps_ = steps_used_of_budget(limits.max_steps);
   if (runtime_.stop_reason() != StopReason::kNone) {
     reply.cut_back(begin);
   } else if (status != 0) {

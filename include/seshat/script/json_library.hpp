@@ -31,7 +31,7 @@ namespace seshat::script {
 namespace json_library {
 
 // The nesting limit for encoding and decoding. Both are recursive and must not overflow the stack.
-inline constexpr int kMaxDepth = 2000;
+inline constexpr int kMaxNestingDepth = 2000;
 
 inline constexpr std::uint64_t kStepsPerEscape = 8;
 
@@ -44,7 +44,8 @@ inline constexpr std::string_view kEscapeLetters = "\"\\/btnfr";
 // Converts a Lua value to JSON text.
 class Encoder {
  public:
-  explicit Encoder(lua_State* lua) : lua_(lua), settings_(Runtime::of(lua).json), out_(lua) {}
+  explicit Encoder(lua_State* lua)
+      : lua_(lua), settings_(Runtime::from_lua_state(lua).json_settings), out_(lua) {}
   // Pushes the encoded JSON text onto the Lua stack.
   int push_result() { return out_.push_result(); }
 
@@ -77,7 +78,7 @@ class Encoder {
   }
 
   void append_json_string(std::string_view text) {
-    charge_steps(lua_, text.size() / kCharactersPerStep);
+    charge_steps(lua_, text.size() / kCharsScannedPerStep);
     out_.append('"');
     std::size_t unwritten_from = 0;  // start of the part of `text` that is not written yet
     for (std::size_t i = 0; i < text.size(); ++i) {
@@ -120,10 +121,10 @@ class Encoder {
 
   // Returns the greatest index of the table at the top of the stack, or nullopt if the table must
   // be encoded as an object.
-  [[nodiscard]] std::optional<int> array_size() {
+  [[nodiscard]] std::optional<int> table_size_if_array() {
     double greatest = 0;
     double count = 0;
-    begin_traversal(lua_, -1);
+    begin_table_traversal(lua_, -1);
     while (next_table_entry(lua_, -2)) {
       charge_steps(lua_, 1);
       lua_pop(lua_, 1);
@@ -146,13 +147,14 @@ class Encoder {
   }
 
   void append_table(int depth) {
-    if (depth > std::min(settings_.max_encode_depth, kMaxDepth) || lua_checkstack(lua_, 3) == 0) {
+    if (depth > std::min(settings_.max_encode_depth, kMaxNestingDepth) ||
+        lua_checkstack(lua_, 3) == 0) {
       raise_error(lua_, "Cannot serialise, excessive nesting (%d)", depth);
     }
-    if (const std::optional<int> size = array_size()) return append_array(*size, depth);
+    if (const std::optional<int> size = table_size_if_array()) return append_array(*size, depth);
     out_.append('{');
     bool is_first = true;
-    begin_traversal(lua_, -1);
+    begin_table_traversal(lua_, -1);
     while (next_table_entry(lua_, -2)) {
       if (!is_first) out_.append(',');
       is_first = false;
@@ -209,7 +211,7 @@ inline int encode(lua_State* lua) {
 class Decoder {
  public:
   Decoder(lua_State* lua, std::string_view text)
-      : lua_(lua), settings_(Runtime::of(lua).json), text_(text) {}
+      : lua_(lua), settings_(Runtime::from_lua_state(lua).json_settings), text_(text) {}
 
   // Parses the JSON text, and pushes the decoded value onto the Lua stack.
   void decode() {
@@ -217,14 +219,14 @@ class Decoder {
       raise_error(lua_, "JSON parser does not support UTF-16 or UTF-32");
     }
     read_next_token();
-    push_value(0);
+    parse_and_push_value(0);
     read_next_token();
     if (token_type_ != kEndToken) raise_unexpected_token("the end");
   }
 
  private:
   // The token types, each named by its first character. '0' stands for any number.
-  static constexpr std::string_view kTokenTypes{"{}[]\"0tfn:,\0", 12};
+  static constexpr std::string_view kTokenTypeCharacters{"{}[]\"0tfn:,\0", 12};
   static constexpr char kEndToken = '\0';
   // The token type for invalid input.
   static constexpr char kErrorToken = '!';
@@ -237,8 +239,9 @@ class Decoder {
     constexpr std::array kTokenNames = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
                                         "T_STRING",    "T_NUMBER",  "T_BOOLEAN",   "T_BOOLEAN",
                                         "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
-    const char* const found =
-        token_type_ == kErrorToken ? token_error_ : kTokenNames.at(kTokenTypes.find(token_type_));
+    const char* const found = token_type_ == kErrorToken
+                                  ? token_error_
+                                  : kTokenNames.at(kTokenTypeCharacters.find(token_type_));
     raise_error(lua_, "Expected %s but found %s at character %d", what, found,
                 static_cast<int>(token_offset_ + 1));
   }
@@ -264,12 +267,12 @@ class Decoder {
     } else if (c == '"') {
       read_json_string();
     } else if (c == '-' || (c >= '0' && c <= '9')) {
-      if (!settings_.decodes_invalid_numbers && is_invalid_number())
+      if (!settings_.decodes_invalid_numbers && is_at_nonstandard_number())
         return set_error_token("invalid number");
       read_number();
     } else if (!try_read_literal("true") && !try_read_literal("false") &&
                !try_read_literal("null")) {
-      if (!settings_.decodes_invalid_numbers || !is_invalid_number())
+      if (!settings_.decodes_invalid_numbers || !is_at_nonstandard_number())
         return set_error_token("invalid token");
       read_number();
     }
@@ -291,22 +294,22 @@ class Decoder {
     ++position_;
     while (char_at(position_) != '"') {
       const std::size_t end =
-          std::min(text_.find_first_of(kStringDelimiters, position_), text_.size());
+          std::min(text_.find_first_of(kSpecialStringCharacters, position_), text_.size());
       charge_steps(lua_, kStepsPerEscape + end - position_);
       text.append(text_.substr(position_, end - position_));
       position_ = end;
       if (char_at(position_) == '\0') return set_error_token("unexpected end of string");
-      if (char_at(position_) == '\\' && !read_escape(text)) return;
+      if (char_at(position_) == '\\' && !try_read_escape(text)) return;
     }
     ++position_;
     text.push_result();
     token_type_ = '"';
   }
 
-  [[nodiscard]] bool read_escape(StringBuilder& text) {
+  [[nodiscard]] bool try_read_escape(StringBuilder& text) {
     const char c = char_at(position_ + 1);
     if (c == 'u') {
-      if (read_code_point(text)) return true;
+      if (try_read_code_point(text)) return true;
       set_error_token("invalid unicode escape code");
       return false;
     }
@@ -330,7 +333,7 @@ class Decoder {
     return error == std::errc() && parsed_end == end ? std::optional(code) : std::nullopt;
   }
 
-  [[nodiscard]] bool read_code_point(StringBuilder& text) {
+  [[nodiscard]] bool try_read_code_point(StringBuilder& text) {
     const std::optional<std::uint32_t> first = parse_unicode_escape(position_);
     if (!first) return false;
     std::uint32_t code = *first;
@@ -370,7 +373,7 @@ class Decoder {
 
   // Returns whether the token starts with "+", a leading zero, "0x", "inf" or "nan". JSON allows
   // none of these.
-  [[nodiscard]] bool is_invalid_number() const {
+  [[nodiscard]] bool is_at_nonstandard_number() const {
     if (char_at(position_) == '+') return true;
     const std::size_t first = position_ + (char_at(position_) == '-' ? 1 : 0);
     const auto lower = [&](std::size_t i) { return static_cast<char>(char_at(first + i) | 0x20); };
@@ -409,7 +412,7 @@ class Decoder {
   // ---- Values
 
   // Parses the JSON value that begins with the current token, and pushes it onto the Lua stack.
-  void push_value(int depth) {
+  void parse_and_push_value(int depth) {
     switch (token_type_) {
       case '"':
       case '0':
@@ -420,9 +423,9 @@ class Decoder {
       case 'n':
         return lua_pushlightuserdata(lua_, nullptr);
       case '{':
-        return push_object(depth + 1);
+        return parse_and_push_object(depth + 1);
       case '[':
-        return push_array(depth + 1);
+        return parse_and_push_array(depth + 1);
       default:
         raise_unexpected_token("value");
     }
@@ -431,14 +434,14 @@ class Decoder {
   // Raises a Lua error if `depth` exceeds the nesting limit, or if the Lua stack has no room for
   // `slots` more values.
   void check_nesting_depth(int depth, int slots) {
-    if (depth <= std::min(settings_.max_decode_depth, kMaxDepth) &&
+    if (depth <= std::min(settings_.max_decode_depth, kMaxNestingDepth) &&
         lua_checkstack(lua_, slots) != 0)
       return;
     raise_error(lua_, "Found too many nested data structures (%d) at character %d", depth,
                 static_cast<int>(position_));
   }
 
-  void push_object(int depth) {
+  void parse_and_push_object(int depth) {
     check_nesting_depth(depth, 4);
     lua_newtable(lua_);
     read_next_token();
@@ -448,7 +451,7 @@ class Decoder {
       read_next_token();
       if (token_type_ != ':') raise_unexpected_token("colon");
       read_next_token();
-      push_value(depth);
+      parse_and_push_value(depth);
       raw_set_field(lua_, -3);
       read_next_token();
       if (token_type_ == '}') return;
@@ -456,13 +459,13 @@ class Decoder {
     }
   }
 
-  void push_array(int depth) {
+  void parse_and_push_array(int depth) {
     check_nesting_depth(depth, 3);
     lua_newtable(lua_);
     read_next_token();
     if (token_type_ == ']') return;
     for (int i = 1;; ++i, read_next_token()) {
-      push_value(depth);
+      parse_and_push_value(depth);
       lua_rawseti(lua_, -2, i);
       read_next_token();
       if (token_type_ == ']') return;
@@ -471,7 +474,7 @@ class Decoder {
   }
 
   // The bytes that end a run of plain characters in a JSON string.
-  static constexpr std::string_view kStringDelimiters{"\"\\\0", 3};
+  static constexpr std::string_view kSpecialStringCharacters{"\"\\\0", 3};
 
   lua_State* lua_;
   const JsonSettings& settings_;
@@ -496,8 +499,8 @@ inline int decode(lua_State* lua) {
 inline constexpr int kMaxInt = std::numeric_limits<int>::max();
 
 // Sets a cjson setting from the optional integer argument at `index`, and pushes its current value.
-inline int update_setting(lua_State* lua, int index, int& setting, int minimum,
-                          int maximum = kMaxInt) {
+inline int update_and_push_setting(lua_State* lua, int index, int& setting, int minimum,
+                                   int maximum = kMaxInt) {
   if (!lua_isnoneornil(lua, index)) {
     const std::int64_t number = integer_argument(lua, index);
     if (number < minimum || number > maximum) {
@@ -512,7 +515,7 @@ inline int update_setting(lua_State* lua, int index, int& setting, int minimum,
   return 1;
 }
 
-inline int update_setting(lua_State* lua, int index, bool& setting) {
+inline int update_and_push_setting(lua_State* lua, int index, bool& setting) {
   if (!lua_isnoneornil(lua, index)) setting = lua_toboolean(lua, index) != 0;
   lua_pushboolean(lua, setting ? 1 : 0);
   return 1;
@@ -522,20 +525,22 @@ inline int update_setting(lua_State* lua, int index, bool& setting) {
 // kLimits holds the minimum and, optionally, the maximum.
 template <auto kSetting, int... kLimits>
 int get_or_set_setting(lua_State* lua) {
-  return update_setting(lua, 1, Runtime::of(lua).json.*kSetting, kLimits...);
+  return update_and_push_setting(lua, 1, Runtime::from_lua_state(lua).json_settings.*kSetting,
+                                 kLimits...);
 }
 
 inline int encode_sparse_array(lua_State* lua) {
-  JsonSettings& json = Runtime::of(lua).json;
+  JsonSettings& json = Runtime::from_lua_state(lua).json_settings;
   lua_settop(lua, 3);
-  return update_setting(lua, 1, json.encodes_sparse_array_as_object) +
-         update_setting(lua, 2, json.sparse_array_ratio, 0) +
-         update_setting(lua, 3, json.always_dense_array_size, 0);
+  return update_and_push_setting(lua, 1, json.encodes_sparse_array_as_object) +
+         update_and_push_setting(lua, 2, json.sparse_array_ratio, 0) +
+         update_and_push_setting(lua, 3, json.always_dense_array_size, 0);
 }
 // Implements cjson.encode_invalid_numbers(), the setting for how NaN and infinity are encoded.
 inline int encode_invalid_numbers(lua_State* lua) {
   using InvalidNumberEncoding = JsonSettings::InvalidNumberEncoding;
-  InvalidNumberEncoding& setting = Runtime::of(lua).json.invalid_number_encoding;
+  InvalidNumberEncoding& setting =
+      Runtime::from_lua_state(lua).json_settings.invalid_number_encoding;
   if (lua_type(lua, 1) == LUA_TSTRING) {
     const std::string_view name = string_at(lua, 1);
     luaL_argcheck(lua, name == "null" || name == "on" || name == "off", 1, "invalid option");
@@ -559,7 +564,7 @@ inline int new_cjson_table(lua_State* lua) {
   namespace lib = json_library;
   charge_steps(lua, 200);
   lua_newtable(lua);
-  add_functions(
+  add_functions_to_table(
       lua,
       {{"decode", &lib::decode},
        {"decode_invalid_numbers", &lib::get_or_set_setting<&JsonSettings::decodes_invalid_numbers>},

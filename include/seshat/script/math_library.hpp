@@ -31,14 +31,14 @@ namespace math_library {
 
 // Wraps the math function kFunction as a Lua function. Each call costs the script kSteps steps.
 template <double (*kFunction)(double), std::uint64_t kSteps = 200>
-int call_math_function(lua_State* lua) {
+int call_unary_function(lua_State* lua) {
   charge_steps(lua, kSteps);
   lua_pushnumber(lua, with_canonical_nan(kFunction(luaL_checknumber(lua, 1))));
   return 1;
 }
 
 template <double (*kFunction)(double, double), std::uint64_t kSteps>
-int call(lua_State* lua) {
+int call_binary_function(lua_State* lua) {
   charge_steps(lua, kSteps);
   const double first = luaL_checknumber(lua, 1);
   lua_pushnumber(lua, with_canonical_nan(kFunction(first, luaL_checknumber(lua, 2))));
@@ -48,11 +48,13 @@ int call(lua_State* lua) {
 // These call the C library directly. That is safe for replication, because IEEE 754 fixes the
 // results of sqrt and fmod, except for the sign of a NaN.
 inline double square_root(double number) { return std::sqrt(number); }
-inline double remainder(double number, double divisor) { return std::fmod(number, divisor); }
+inline double truncated_remainder(double number, double divisor) {
+  return std::fmod(number, divisor);
+}
 
 inline int random(lua_State* lua) {
   constexpr std::uint32_t kMaxRandom = 0x7fffffff;
-  const std::uint32_t drawn = Runtime::of(lua).random.next();
+  const std::uint32_t drawn = Runtime::from_lua_state(lua).random.next();
   const double fraction = static_cast<double>(drawn % kMaxRandom) / kMaxRandom;
   if (lua_gettop(lua) == 0) {
     lua_pushnumber(lua, fraction);
@@ -68,7 +70,7 @@ inline int random(lua_State* lua) {
 }
 
 inline int randomseed(lua_State* lua) {
-  Runtime::of(lua).random.seed(static_cast<std::uint32_t>(integer_argument(lua, 1)));
+  Runtime::from_lua_state(lua).random.seed(static_cast<std::uint32_t>(integer_argument(lua, 1)));
   return 0;
 }
 
@@ -77,25 +79,26 @@ inline int randomseed(lua_State* lua) {
 inline void open_math_library(lua_State* lua) {
   namespace lib = math_library;
   open_lua_library(lua, &luaopen_math, "math");
-  add_functions(lua, {{"exp", &lib::call_math_function<&elementary::exp>},
-                      {"log", &lib::call_math_function<&elementary::log>},
-                      {"log10", &lib::call_math_function<&elementary::log10>},
-                      {"sin", &lib::call_math_function<&elementary::sin>},
-                      {"cos", &lib::call_math_function<&elementary::cos>},
-                      {"tan", &lib::call_math_function<&elementary::tan>},
-                      {"asin", &lib::call_math_function<&elementary::asin>},
-                      {"acos", &lib::call_math_function<&elementary::acos>},
-                      {"atan", &lib::call_math_function<&elementary::atan>},
-                      {"atan2", &lib::call<&elementary::atan2, 200>},
-                      {"pow", &lib::call<&elementary::pow, kStepsPerExponentiation>},
-                      {"sinh", &lib::call_math_function<&elementary::sinh>},
-                      {"cosh", &lib::call_math_function<&elementary::cosh>},
-                      {"tanh", &lib::call_math_function<&elementary::tanh>},
-                      {"sqrt", &lib::call_math_function<&lib::square_root, 2>},
-                      {"fmod", &lib::call<&lib::remainder, 20>},
-                      {"mod", &lib::call<&lib::remainder, 20>},
-                      {"random", &lib::random},
-                      {"randomseed", &lib::randomseed}});
+  add_functions_to_table(
+      lua, {{"exp", &lib::call_unary_function<&elementary::exp>},
+            {"log", &lib::call_unary_function<&elementary::log>},
+            {"log10", &lib::call_unary_function<&elementary::log10>},
+            {"sin", &lib::call_unary_function<&elementary::sin>},
+            {"cos", &lib::call_unary_function<&elementary::cos>},
+            {"tan", &lib::call_unary_function<&elementary::tan>},
+            {"asin", &lib::call_unary_function<&elementary::asin>},
+            {"acos", &lib::call_unary_function<&elementary::acos>},
+            {"atan", &lib::call_unary_function<&elementary::atan>},
+            {"atan2", &lib::call_binary_function<&elementary::atan2, 200>},
+            {"pow", &lib::call_binary_function<&elementary::pow, kStepsPerExponentiation>},
+            {"sinh", &lib::call_unary_function<&elementary::sinh>},
+            {"cosh", &lib::call_unary_function<&elementary::cosh>},
+            {"tanh", &lib::call_unary_function<&elementary::tanh>},
+            {"sqrt", &lib::call_unary_function<&lib::square_root, 2>},
+            {"fmod", &lib::call_binary_function<&lib::truncated_remainder, 20>},
+            {"mod", &lib::call_binary_function<&lib::truncated_remainder, 20>},
+            {"random", &lib::random},
+            {"randomseed", &lib::randomseed}});
   lua_pop(lua, 1);
 }
 
@@ -173,18 +176,18 @@ inline int to_hex(lua_State* lua) {
 inline void open_bit_library(lua_State* lua) {
   namespace lib = bit_library;
   lua_newtable(lua);
-  add_functions(lua, {{"arshift", &lib::shift_right_arithmetic},
-                      {"band", &lib::fold_arguments<std::bit_and<>>},
-                      {"bnot", &lib::bitwise_not},
-                      {"bor", &lib::fold_arguments<std::bit_or<>>},
-                      {"bswap", &lib::swap_bytes},
-                      {"bxor", &lib::fold_arguments<std::bit_xor<>>},
-                      {"lshift", &lib::shift_left},
-                      {"rol", &lib::rotate_left},
-                      {"ror", &lib::rotate_right},
-                      {"rshift", &lib::shift_right},
-                      {"tobit", &lib::tobit},
-                      {"tohex", &lib::to_hex}});
+  add_functions_to_table(lua, {{"arshift", &lib::shift_right_arithmetic},
+                               {"band", &lib::fold_arguments<std::bit_and<>>},
+                               {"bnot", &lib::bitwise_not},
+                               {"bor", &lib::fold_arguments<std::bit_or<>>},
+                               {"bswap", &lib::swap_bytes},
+                               {"bxor", &lib::fold_arguments<std::bit_xor<>>},
+                               {"lshift", &lib::shift_left},
+                               {"rol", &lib::rotate_left},
+                               {"ror", &lib::rotate_right},
+                               {"rshift", &lib::shift_right},
+                               {"tobit", &lib::tobit},
+                               {"tohex", &lib::to_hex}});
   lua_setglobal(lua, "bit");
 }
 

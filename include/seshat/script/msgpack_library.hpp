@@ -24,11 +24,11 @@ namespace msgpack_library {
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-inline constexpr int kMaxDepth = 16;  // tables that are nested deeper are packed as nil
+inline constexpr int kMaxPackNestingDepth = 16;  // tables that are nested deeper are packed as nil
 
 // Appends the `type` byte, followed by `number` as `size` big-endian bytes.
-inline void append_type_and_number(StringBuilder& out, std::uint8_t type, std::uint64_t number,
-                                   std::size_t size) {
+inline void append_tagged_number(StringBuilder& out, std::uint8_t type, std::uint64_t number,
+                                 std::size_t size) {
   out.append(static_cast<char>(type));
   out.append({to_big_endian(number).data() + 8 - size, size});
 }
@@ -36,40 +36,40 @@ inline void append_type_and_number(StringBuilder& out, std::uint8_t type, std::u
 inline void append_integer(StringBuilder& out, std::int64_t number) {
   const auto bits = static_cast<std::uint64_t>(number);
   if (number >= 0) {
-    if (number <= 0x7f) return append_type_and_number(out, static_cast<std::uint8_t>(number), 0, 0);
-    if (number <= 0xff) return append_type_and_number(out, 0xcc, bits, 1);
-    if (number <= 0xffff) return append_type_and_number(out, 0xcd, bits, 2);
-    return number <= 0xffffffff ? append_type_and_number(out, 0xce, bits, 4)
-                                : append_type_and_number(out, 0xcf, bits, 8);
+    if (number <= 0x7f) return append_tagged_number(out, static_cast<std::uint8_t>(number), 0, 0);
+    if (number <= 0xff) return append_tagged_number(out, 0xcc, bits, 1);
+    if (number <= 0xffff) return append_tagged_number(out, 0xcd, bits, 2);
+    return number <= 0xffffffff ? append_tagged_number(out, 0xce, bits, 4)
+                                : append_tagged_number(out, 0xcf, bits, 8);
   }
-  if (number >= -32) return append_type_and_number(out, static_cast<std::uint8_t>(number), 0, 0);
-  if (number >= -0x80) return append_type_and_number(out, 0xd0, bits, 1);
-  if (number >= -0x8000) return append_type_and_number(out, 0xd1, bits, 2);
-  return number >= -0x80000000LL ? append_type_and_number(out, 0xd2, bits, 4)
-                                 : append_type_and_number(out, 0xd3, bits, 8);
+  if (number >= -32) return append_tagged_number(out, static_cast<std::uint8_t>(number), 0, 0);
+  if (number >= -0x80) return append_tagged_number(out, 0xd0, bits, 1);
+  if (number >= -0x8000) return append_tagged_number(out, 0xd1, bits, 2);
+  return number >= -0x80000000LL ? append_tagged_number(out, 0xd2, bits, 4)
+                                 : append_tagged_number(out, 0xd3, bits, 8);
 }
 
 inline void append_number(StringBuilder& out, double number) {
-  const std::int64_t integer = to_integer(number);
+  const std::int64_t integer = truncate_to_int64(number);
   const bool is_lowest = integer == std::numeric_limits<std::int64_t>::min();
   if (static_cast<double>(integer) == number && !is_lowest) return append_integer(out, integer);
   const auto as_float = static_cast<float>(number);
   if (static_cast<double>(as_float) == number) {
-    return append_type_and_number(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
+    return append_tagged_number(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
   }
-  append_type_and_number(
-      out, 0xcb, std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
+  append_tagged_number(out, 0xcb,
+                       std::bit_cast<std::uint64_t>(std::isnan(number) ? std::nan("") : number), 8);
 }
 
 inline void append_string(StringBuilder& out, std::string_view text) {
   const std::size_t size = text.size();
   if (size < 32) {
-    append_type_and_number(out, static_cast<std::uint8_t>(0xa0 | size), 0, 0);
+    append_tagged_number(out, static_cast<std::uint8_t>(0xa0 | size), 0, 0);
   } else if (size <= 0xff) {
-    append_type_and_number(out, 0xd9, size, 1);
+    append_tagged_number(out, 0xd9, size, 1);
   } else {
-    size <= 0xffff ? append_type_and_number(out, 0xda, size, 2)
-                   : append_type_and_number(out, 0xdb, size, 4);
+    size <= 0xffff ? append_tagged_number(out, 0xda, size, 2)
+                   : append_tagged_number(out, 0xdb, size, 4);
   }
   out.append(text);
 }
@@ -78,59 +78,58 @@ inline void append_string(StringBuilder& out, std::string_view text) {
 // 16-bit count: 0x90 and 0xdc for an array, 0x80 and 0xde for a map.
 inline void append_container_header(StringBuilder& out, std::size_t count, std::uint8_t small,
                                     std::uint8_t large) {
-  if (count <= 15)
-    return append_type_and_number(out, static_cast<std::uint8_t>(small | count), 0, 0);
-  if (count <= 0xffff) return append_type_and_number(out, large, count, 2);
-  append_type_and_number(out, static_cast<std::uint8_t>(large + 1), count, 4);
+  if (count <= 15) return append_tagged_number(out, static_cast<std::uint8_t>(small | count), 0, 0);
+  if (count <= 0xffff) return append_tagged_number(out, large, count, 2);
+  append_tagged_number(out, static_cast<std::uint8_t>(large + 1), count, 4);
 }
 
 // The number of keys in a Lua table, and whether the table is an array.
 struct TableShape {
-  std::size_t count = 0;
+  std::size_t key_count = 0;
   bool is_array = true;
 };
 
 // Counts the keys of the table at the top of the Lua stack, and checks whether it is an array.
-[[nodiscard]] inline TableShape inspect_table(lua_State* lua) {
+[[nodiscard]] inline TableShape measure_table_shape(lua_State* lua) {
   TableShape shape;
   double greatest = 0;
-  begin_traversal(lua, -1);
+  begin_table_traversal(lua, -1);
   while (next_table_entry(lua, -2)) {
     charge_steps(lua, 1);
     lua_pop(lua, 1);
     const double index = lua_type(lua, -1) == LUA_TNUMBER ? lua_tonumber(lua, -1) : 0;
     shape.is_array = shape.is_array && index > 0 && std::floor(index) == index;
     greatest = std::max(greatest, index);
-    ++shape.count;
+    ++shape.key_count;
   }
-  shape.is_array = shape.is_array && greatest == static_cast<double>(shape.count);
+  shape.is_array = shape.is_array && greatest == static_cast<double>(shape.key_count);
   return shape;
 }
 
 // Pops the value at the top of the Lua stack, and appends it to `out` as MessagePack.
-inline void append_value(lua_State* lua, StringBuilder& out, int depth);
+inline void pop_and_append_value(lua_State* lua, StringBuilder& out, int depth);
 
 inline void append_table(lua_State* lua, StringBuilder& out, int depth) {
   luaL_checkstack(lua, 4, "in function cmsgpack.pack");
-  const TableShape shape = inspect_table(lua);
+  const TableShape shape = measure_table_shape(lua);
   if (shape.is_array) {
-    append_container_header(out, shape.count, 0x90, 0xdc);
-    for (std::size_t i = 1; i <= shape.count; ++i) {
+    append_container_header(out, shape.key_count, 0x90, 0xdc);
+    for (std::size_t i = 1; i <= shape.key_count; ++i) {
       lua_rawgeti(lua, -1, static_cast<int>(i));
-      append_value(lua, out, depth + 1);
+      pop_and_append_value(lua, out, depth + 1);
     }
     return;
   }
-  append_container_header(out, shape.count, 0x80, 0xde);
-  begin_traversal(lua, -1);
+  append_container_header(out, shape.key_count, 0x80, 0xde);
+  begin_table_traversal(lua, -1);
   while (next_table_entry(lua, -2)) {
     lua_pushvalue(lua, -2);
-    append_value(lua, out, depth + 1);
-    append_value(lua, out, depth + 1);
+    pop_and_append_value(lua, out, depth + 1);
+    pop_and_append_value(lua, out, depth + 1);
   }
 }
 
-inline void append_value(lua_State* lua, StringBuilder& out, int depth) {
+inline void pop_and_append_value(lua_State* lua, StringBuilder& out, int depth) {
   charge_steps(lua, 10);
   const int type = lua_type(lua, -1);
   if (type == LUA_TSTRING) {
@@ -138,11 +137,11 @@ inline void append_value(lua_State* lua, StringBuilder& out, int depth) {
   } else if (type == LUA_TNUMBER) {
     append_number(out, lua_tonumber(lua, -1));
   } else if (type == LUA_TBOOLEAN) {
-    append_type_and_number(out, lua_toboolean(lua, -1) != 0 ? 0xc3 : 0xc2, 0, 0);
-  } else if (type == LUA_TTABLE && depth < kMaxDepth) {
+    append_tagged_number(out, lua_toboolean(lua, -1) != 0 ? 0xc3 : 0xc2, 0, 0);
+  } else if (type == LUA_TTABLE && depth < kMaxPackNestingDepth) {
     append_table(lua, out, depth);
   } else {
-    append_type_and_number(out, 0xc0, 0, 0);
+    append_tagged_number(out, 0xc0, 0, 0);
   }
   lua_pop(lua, 1);
 }
@@ -154,7 +153,7 @@ inline int pack(lua_State* lua) {
   StringBuilder out(lua);
   for (int i = 1; i <= count; ++i) {
     lua_pushvalue(lua, i);
-    append_value(lua, out, 0);
+    pop_and_append_value(lua, out, 0);
   }
   return out.push_result();
 }
@@ -162,22 +161,23 @@ inline int pack(lua_State* lua) {
 // ---- Reading ------------------------------------------------------------------------------------
 
 // Decodes MessagePack and pushes the values onto the Lua stack.
-class Reader {
+class Decoder {
  public:
-  Reader(lua_State* lua, std::string_view rest) : lua_(lua), unread_input_(rest) {}
+  Decoder(lua_State* lua, std::string_view rest) : lua_(lua), unread_input_(rest) {}
   [[nodiscard]] std::size_t bytes_left() const { return unread_input_.size(); }
 
   // Decodes the next MessagePack value, and pushes it onto the Lua stack.
   void read_next_value() {
     constexpr int kMaxDepth = 2000;  // the recursion must fit on the stack of a thread
-    if (++depth_ > kMaxDepth) raise_error(lua_, "stack overflow (in function cmsgpack.unpack)");
+    if (++nesting_depth_ > kMaxDepth)
+      raise_error(lua_, "stack overflow (in function cmsgpack.unpack)");
     luaL_checkstack(lua_, 3, "in function cmsgpack.unpack");
-    decode_by_type();
-    --depth_;
+    read_tagged_value();
+    --nesting_depth_;
   }
 
  private:
-  void decode_by_type() {
+  void read_tagged_value() {
     charge_steps(lua_, 10);
     const auto type = static_cast<std::uint8_t>(take_bytes(1)[0]);
     if (type <= 0x7f || type >= 0xe0) return lua_pushnumber(lua_, static_cast<std::int8_t>(type));
@@ -189,7 +189,7 @@ class Reader {
           lua_, static_cast<double>(take_unsigned_integer(std::size_t{1} << (type - 0xcc))));
     }
     if (type >= 0xd0 && type <= 0xd3) return read_signed_integer(std::size_t{1} << (type - 0xd0));
-    read_other_type(type);
+    read_non_integer_value(type);
   }
   // Consumes and returns the next `size` bytes. Raises a Lua error if the input is too short.
   [[nodiscard]] std::string_view take_bytes(std::size_t size) {
@@ -208,9 +208,9 @@ class Reader {
         static_cast<std::int64_t>(take_unsigned_integer(size) << unused_bits) >> unused_bits;
     lua_pushnumber(lua_, static_cast<double>(value));
   }
-  // Decodes the types that decode_by_type() does not handle itself, such as nil, booleans and
+  // Decodes the types that read_tagged_value() does not handle itself, such as nil, booleans and
   // floats.
-  void read_other_type(std::uint8_t type) {
+  void read_non_integer_value(std::uint8_t type) {
     switch (type) {
       case 0xc0:
         return lua_pushnil(lua_);
@@ -256,10 +256,10 @@ class Reader {
 
   lua_State* lua_;
   std::string_view unread_input_;
-  int depth_ = 0;
+  int nesting_depth_ = 0;
 };
 
-inline constexpr std::int64_t kNoValueLimit = std::numeric_limits<std::int64_t>::max();
+inline constexpr std::int64_t kUnlimitedValueCount = std::numeric_limits<std::int64_t>::max();
 
 // Decodes up to `max_values` MessagePack values from the first Lua argument, starting at byte
 // `offset`, and pushes them.
@@ -274,17 +274,17 @@ inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t o
                 static_cast<int>(data.size()));
   }
   lua_settop(lua, 1);
-  Reader reader(lua, data.substr(static_cast<std::size_t>(offset)));
+  Decoder reader(lua, data.substr(static_cast<std::size_t>(offset)));
   int results = 0;
   for (; reader.bytes_left() > 0 && results < max_values; ++results) reader.read_next_value();
-  if (max_values == kNoValueLimit) return results;
+  if (max_values == kUnlimitedValueCount) return results;
   const std::size_t end = data.size() - reader.bytes_left();
   lua_pushnumber(lua, reader.bytes_left() == 0 ? -1 : static_cast<double>(end));
   lua_insert(lua, 2);
   return results + 1;
 }
 
-inline int unpack(lua_State* lua) { return unpack_values(lua, kNoValueLimit, 0); }
+inline int unpack(lua_State* lua) { return unpack_values(lua, kUnlimitedValueCount, 0); }
 inline int unpack_one(lua_State* lua) { return unpack_values(lua, 1, integer_argument(lua, 2, 0)); }
 // Implements cmsgpack.unpack_limit(data, limit [, offset]), which decodes at most `limit` values.
 inline int unpack_limit(lua_State* lua) {
@@ -296,10 +296,10 @@ inline int unpack_limit(lua_State* lua) {
 inline void open_msgpack_library(lua_State* lua) {
   namespace lib = msgpack_library;
   lua_newtable(lua);
-  add_functions(lua, {{"pack", &lib::pack},
-                      {"unpack", &lib::unpack},
-                      {"unpack_limit", &lib::unpack_limit},
-                      {"unpack_one", &lib::unpack_one}});
+  add_functions_to_table(lua, {{"pack", &lib::pack},
+                               {"unpack", &lib::unpack},
+                               {"unpack_limit", &lib::unpack_limit},
+                               {"unpack_one", &lib::unpack_one}});
   lua_pushliteral(lua, "cmsgpack");
   lua_setfield(lua, -2, "_NAME");
   lua_pushliteral(lua, "lua-cmsgpack 0.4.0");

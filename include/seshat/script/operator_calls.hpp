@@ -82,12 +82,12 @@ class Lexer {
       token_end_ = std::min(source_.find_first_not_of(" \t\n\v\f\r", token_end_), source_.size());
       if (peek() != '-' || peek(1) != '-') return;
       token_end_ += 2;
-      if (!skip_long_string())
+      if (!try_skip_long_string())
         token_end_ = std::min(source_.find_first_of("\n\r", token_end_), source_.size());
     }
   }
   // Skips a string of the form [[...]] or [==[...]==]. Returns false if none begins here.
-  [[nodiscard]] bool skip_long_string() {
+  [[nodiscard]] bool try_skip_long_string() {
     if (peek() != '[') return false;
     std::size_t level = 0;
     while (peek(1 + level) == '=') ++level;
@@ -122,7 +122,7 @@ inline Lexer::TokenKind Lexer::scan_token() {
     return std::ranges::binary_search(kKeywords, token_text()) ? TokenKind::kKeyword
                                                                : TokenKind::kName;
   }
-  if (skip_long_string()) return TokenKind::kString;
+  if (try_skip_long_string()) return TokenKind::kString;
   ++token_end_;
   if (first == '"' || first == '\'') {
     while (token_end_ < source_.size() && peek() != first) token_end_ += peek() == '\\' ? 2 : 1;
@@ -134,9 +134,9 @@ inline Lexer::TokenKind Lexer::scan_token() {
 }
 
 // A recursive descent parser that records the edits that turn operators into calls.
-class Rewriter {
+class OperatorRewriter {
  public:
-  explicit Rewriter(std::string_view source) : source_(source), lexer_(source) {}
+  explicit OperatorRewriter(std::string_view source) : source_(source), lexer_(source) {}
   // Returns the Lua source with the operators ^, % and / replaced by function calls, or nullopt if
   // nothing needs replacing.
   [[nodiscard]] std::optional<std::string> rewrite();
@@ -145,7 +145,7 @@ class Rewriter {
   using Kind = Lexer::TokenKind;
   // The text that an edit adds to the source: a call's opening, comma or closing parenthesis, or a
   // semicolon between statements.
-  enum class EditKind : std::uint8_t { kOpening, kComma, kClosing, kSemicolon };
+  enum class EditKind : std::uint8_t { kCallOpening, kComma, kCallClosing, kSemicolon };
   // A change to the source text, made to turn operators into calls.
   struct Edit {
     std::uint32_t offset;
@@ -167,7 +167,7 @@ class Rewriter {
         lexer_.advance();
       }
     }
-    --depth_;
+    --nesting_depth_;
   }
   // Parses factors that are joined by *, / or %.
   void parse_product() {
@@ -180,7 +180,7 @@ class Rewriter {
       parse_factor();
       const std::string_view divisor = source_.substr(right, lexer_.previous_token_end() - right);
       if (source_[at] == '%' || (source_[at] == '/' && !is_nonzero_literal(divisor)))
-        replace_by_call(begin, at);
+        replace_operator_with_call(begin, at);
     }
     // If the next statement begins with "(", insert a semicolon. Otherwise Lua would parse that
     // statement as arguments for the result of the inserted call.
@@ -199,8 +199,8 @@ class Rewriter {
     if (!accept_token("^")) return;
     enter_nesting_level();
     parse_factor();
-    --depth_;
-    replace_by_call(begin, at);
+    --nesting_depth_;
+    replace_operator_with_call(begin, at);
   }
   void parse_operand() {
     const bool has_suffixes = lexer_.token_kind() == Kind::kName || lexer_.token_equals("(");
@@ -220,8 +220,8 @@ class Rewriter {
   // Enters a nesting level. If the nesting is too deep, skips the remaining source; Lua will reject
   // the source anyway, because it allows only 200 levels.
   void enter_nesting_level() {
-    constexpr int kMaxDepth = 250;
-    if (++depth_ <= kMaxDepth) return;
+    constexpr int kMaxNestingDepth = 250;
+    if (++nesting_depth_ <= kMaxNestingDepth) return;
     while (lexer_.token_kind() != Kind::kEnd) lexer_.advance();
   }
   // Consumes the current token if it equals `text`, and returns whether it did.
@@ -234,11 +234,12 @@ class Rewriter {
     return accept_token(")") || accept_token("]") || accept_token("}") || accept_token("end");
   }
   [[nodiscard]] bool is_at_operand_start() const {
-    constexpr auto kOperandStarts = std::to_array<std::string_view>(
+    constexpr auto kOperandStartTokens = std::to_array<std::string_view>(
         {"(", "{", "-", "#", "...", "not", "nil", "true", "false", "function"});
     const bool is_symbol_or_keyword =
         lexer_.token_kind() == Kind::kSymbol || lexer_.token_kind() == Kind::kKeyword;
-    return !is_symbol_or_keyword || std::ranges::count(kOperandStarts, lexer_.token_text()) != 0;
+    return !is_symbol_or_keyword ||
+           std::ranges::count(kOperandStartTokens, lexer_.token_text()) != 0;
   }
   // Returns whether `text` is a nonzero literal such as 1000. Dividing by it never creates a NaN.
   [[nodiscard]] static bool is_nonzero_literal(std::string_view text) {
@@ -247,27 +248,27 @@ class Rewriter {
   }
   // Turns the operator at offset `at` into a call. Its left operand starts at `begin`, and its
   // right operand ends with the previous token.
-  void replace_by_call(std::size_t begin, std::size_t at) {
-    add_edit(begin, EditKind::kOpening, source_[at]);
+  void replace_operator_with_call(std::size_t begin, std::size_t at) {
+    add_edit(begin, EditKind::kCallOpening, source_[at]);
     add_edit(at, EditKind::kComma);
-    add_edit(lexer_.previous_token_end(), EditKind::kClosing);
+    add_edit(lexer_.previous_token_end(), EditKind::kCallClosing);
   }
   // Records an edit of the source at offset `at`. In a % b % c, two calls begin at the same offset.
-  // The outer call is found last but must be written first, so kOpening edits sort in reverse
+  // The outer call is found last but must be written first, so kCallOpening edits sort in reverse
   // order.
   void add_edit(std::size_t at, EditKind edit_kind, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
     edits_.push_back({static_cast<std::uint32_t>(at),
-                      edit_kind == EditKind::kOpening ? -order : order, edit_kind, symbol});
+                      edit_kind == EditKind::kCallOpening ? -order : order, edit_kind, symbol});
   }
 
   std::string_view source_;
   Lexer lexer_;
   std::vector<Edit> edits_;
-  int depth_ = 0;
+  int nesting_depth_ = 0;
 };
 
-inline std::optional<std::string> Rewriter::rewrite() {
+inline std::optional<std::string> OperatorRewriter::rewrite() {
   parse_until_closing_token();
   if (edits_.empty()) return std::nullopt;
   std::ranges::sort(edits_, {},
@@ -278,10 +279,10 @@ inline std::optional<std::string> Rewriter::rewrite() {
     out += source_.substr(copied, edit.offset - copied);
     // A comma replaces the operator, so skip the operator's character.
     copied = edit.offset + (edit.edit_kind == EditKind::kComma ? 1 : 0);
-    if (edit.edit_kind == EditKind::kOpening)
+    if (edit.edit_kind == EditKind::kCallOpening)
       out.append("((\"\")[\"").append(1, edit.symbol).append("\"](");
     if (edit.edit_kind == EditKind::kComma) out += ',';
-    if (edit.edit_kind == EditKind::kClosing) out += "))";
+    if (edit.edit_kind == EditKind::kCallClosing) out += "))";
     if (edit.edit_kind == EditKind::kSemicolon) out += ';';
   }
   return out.append(source_.substr(copied));
@@ -290,7 +291,7 @@ inline std::optional<std::string> Rewriter::rewrite() {
 }  // namespace operator_calls
 
 inline std::optional<std::string> rewrite_operators_as_calls(std::string_view source) {
-  return operator_calls::Rewriter(source).rewrite();
+  return operator_calls::OperatorRewriter(source).rewrite();
 }
 
 }  // namespace seshat::script

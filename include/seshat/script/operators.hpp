@@ -74,8 +74,8 @@ inline void install_operator_functions(lua_State* lua) {
   push_backing_table(lua, lua_gettop(lua));
   lua_newtable(lua);
   lua_newtable(lua);
-  add_functions(lua,
-                {{"^", &operators::power}, {"%", &operators::modulo}, {"/", &operators::divide}});
+  add_functions_to_table(
+      lua, {{"^", &operators::power}, {"%", &operators::modulo}, {"/", &operators::divide}});
   lua_setfield(lua, -2, "__index");
   lua_setmetatable(lua, -2);
   lua_pop(lua, 2);

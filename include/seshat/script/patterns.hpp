@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/patterns.hpp - the patterns of string.find, match, gmatch and gsub.
 //
-//   Matcher(lua, "key = value", "(%w+) = (%w+)").match(0) ──> end of the match; push_captures()
+//   PatternMatcher(lua, "key = value", "(%w+) = (%w+)").match(0) ──> end of the match; push_captures()
 //
 // The language is that of the Lua 5.1 reference manual, §5.4.1. The matcher backtracks at every
 // `*`, `+`, `-` and `?`, so even a short pattern can take years. Therefore each attempt to match a
@@ -24,22 +24,22 @@
 namespace seshat::script {
 
 // Matches a Lua pattern against a string, for string.find, match, gmatch and gsub.
-class Matcher {
+class PatternMatcher {
  public:
   static constexpr std::size_t kNoMatch = std::string_view::npos;
 
   // Creates a matcher. `subject` and `pattern` must outlive it. A leading `^` has no special
   // meaning: to anchor a pattern, the caller removes the `^` and tries only one position.
-  Matcher(lua_State* lua, std::string_view subject, std::string_view pattern)
+  PatternMatcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
-    if (Runtime::of(lua).version >= ClusterVersion::k1_1)
-      charge_steps(lua, pattern_.size() / kBytesPerStep);
+    if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1)
+      charge_steps(lua, pattern_.size() / kBytesCopiedPerStep);
   }
 
   // Returns the end of the match that begins at `from`, or kNoMatch if there is none.
   [[nodiscard]] std::size_t match(std::size_t from) {
     capture_count_ = 0;
-    depth_ = 0;
+    recursion_depth_ = 0;
     return match_remaining_pattern(from, 0);
   }
 
@@ -61,13 +61,13 @@ class Matcher {
     const Capture& capture = captures_[number];
     if (capture.size == kUnfinishedCapture) raise_error(lua_, "unfinished capture");
     if (capture.size == kPositionCapture)
-      return lua_pushnumber(lua_, static_cast<double>(capture.from + 1));
-    push_string(lua_, subject_.substr(capture.from, capture.size));
+      return lua_pushnumber(lua_, static_cast<double>(capture.start_offset + 1));
+    push_string(lua_, subject_.substr(capture.start_offset, capture.size));
   }
 
  private:
   struct Capture {
-    std::size_t from = 0;
+    std::size_t start_offset = 0;
     std::size_t size = 0;  // length in bytes, or one of the two special values below
   };
   // Special values of Capture::size. kUnfinishedCapture means that the closing ")" is not reached
@@ -75,22 +75,22 @@ class Matcher {
   static constexpr std::size_t kUnfinishedCapture = kNoMatch;
   static constexpr std::size_t kPositionCapture = kNoMatch - 1;
   static constexpr std::size_t kMaxCaptures = 32;
-  static constexpr int kMaxDepth = 1000;
+  static constexpr int kMaxRecursionDepth = 1000;
   // How many match attempts accumulate before they are charged to the script's work limit.
-  static constexpr std::uint32_t kMatchAttemptsPerCharge = 256;
+  static constexpr std::uint32_t kMaxUnchargedAttempts = 256;
 
   // In the functions below, `from` is an offset in the subject and `at` an offset in the pattern.
-  // The functions up to close_capture() match the whole remaining pattern. The later functions
+  // The functions up to close_capture_and_match_rest() match the whole remaining pattern. The later functions
   // match a single pattern item.
 
   [[nodiscard]] std::size_t match_remaining_pattern(std::size_t from, std::size_t at) {
-    if (++depth_ > kMaxDepth) raise_error(lua_, "pattern too complex");
+    if (++recursion_depth_ > kMaxRecursionDepth) raise_error(lua_, "pattern too complex");
     std::size_t end = kContinueMatching;
     while (end == kContinueMatching) {
-      count_match_attempts();
+      charge_match_attempts();
       end = at == pattern_.size() ? from : match_item(from, at);
     }
-    --depth_;
+    --recursion_depth_;
     return end;
   }
 
@@ -100,10 +100,10 @@ class Matcher {
     const char c = pattern_[at];
     const char next = at + 1 < pattern_.size() ? pattern_[at + 1] : '\0';
     if (c == '(') {
-      return next == ')' ? open_capture(from, at + 2, kPositionCapture)
-                         : open_capture(from, at + 1, kUnfinishedCapture);
+      return next == ')' ? open_capture_and_match_rest(from, at + 2, kPositionCapture)
+                         : open_capture_and_match_rest(from, at + 1, kUnfinishedCapture);
     }
-    if (c == ')') return close_capture(from, at + 1);
+    if (c == ')') return close_capture_and_match_rest(from, at + 1);
     if (c == '$' && at + 1 == pattern_.size()) return from == subject_.size() ? from : kNoMatch;
     if (c == '%' && (next == 'b' || (next >= '0' && next <= '9'))) {
       from = next == 'b' ? match_balanced(from, at + 2) : match_back_reference(from, next);
@@ -156,7 +156,8 @@ class Matcher {
     }
   }
 
-  [[nodiscard]] std::size_t open_capture(std::size_t from, std::size_t at, std::size_t size) {
+  [[nodiscard]] std::size_t open_capture_and_match_rest(std::size_t from, std::size_t at,
+                                                        std::size_t size) {
     if (capture_count_ == kMaxCaptures) raise_error(lua_, "too many captures");
     captures_[capture_count_] = {from, size};
     ++capture_count_;
@@ -166,12 +167,12 @@ class Matcher {
   }
 
   // Handles ")" in a pattern: ends the innermost open capture, and matches the rest of the pattern.
-  [[nodiscard]] std::size_t close_capture(std::size_t from, std::size_t at) {
+  [[nodiscard]] std::size_t close_capture_and_match_rest(std::size_t from, std::size_t at) {
     std::size_t number = capture_count_;
     while (number > 0 && captures_[number - 1].size != kUnfinishedCapture) --number;
     if (number == 0) raise_error(lua_, "invalid pattern capture");
     Capture& capture = captures_[number - 1];
-    capture.size = from - capture.from;
+    capture.size = from - capture.start_offset;
     const std::size_t end = match_remaining_pattern(from, at);
     if (end == kNoMatch) capture.size = kUnfinishedCapture;
     return end;
@@ -186,7 +187,7 @@ class Matcher {
     if (from >= subject_.size() || subject_[from] != opening) return kNoMatch;
     std::size_t open = 1;
     for (std::size_t i = from + 1; i < subject_.size(); ++i) {
-      count_match_attempts();
+      charge_match_attempts();
       if (subject_[i] == closing) {
         if (--open == 0) return i + 1;
       } else if (subject_[i] == opening) {
@@ -202,8 +203,8 @@ class Matcher {
       raise_error(lua_, "invalid capture index");
     if (captures_[number].size == kPositionCapture) return kNoMatch;
     const std::string_view captured =
-        subject_.substr(captures_[number].from, captures_[number].size);
-    count_match_attempts(1 + captured.size() / kBytesPerStep);
+        subject_.substr(captures_[number].start_offset, captures_[number].size);
+    charge_match_attempts(1 + captured.size() / kBytesCopiedPerStep);
     return subject_.substr(from).starts_with(captured) ? from + captured.size() : kNoMatch;
   }
 
@@ -212,7 +213,7 @@ class Matcher {
   [[nodiscard]] bool match_frontier(std::size_t from, std::size_t set, std::size_t set_end) {
     const char before = from == 0 ? '\0' : subject_[from - 1];
     const char after = from < subject_.size() ? subject_[from] : '\0';
-    return !match_set(before, set, set_end) && match_set(after, set, set_end);
+    return !is_in_character_set(before, set, set_end) && is_in_character_set(after, set, set_end);
   }
 
   // ---- Single characters
@@ -229,7 +230,7 @@ class Matcher {
     // A "]" directly after "[" or "[^" is a member of the set.
     for (const std::size_t first = at;
          at == first || at >= pattern_.size() || pattern_[at] != ']';) {
-      count_match_attempts();
+      charge_match_attempts();
       if (at < pattern_.size() && pattern_[at] == '%') ++at;
       if (at >= pattern_.size()) raise_error(lua_, "malformed pattern (missing ']')");
       ++at;
@@ -239,7 +240,7 @@ class Matcher {
 
   // Returns whether the subject's character at `from` matches the pattern item [at, item_end).
   [[nodiscard]] bool match_one_character(std::size_t from, std::size_t at, std::size_t item_end) {
-    count_match_attempts();
+    charge_match_attempts();
     if (from >= subject_.size()) return false;
     const char c = subject_[from];
     switch (pattern_[at]) {
@@ -248,21 +249,21 @@ class Matcher {
       case '%':
         return is_in_character_class(c, pattern_[at + 1]);
       case '[':
-        return match_set(c, at, item_end);
+        return is_in_character_set(c, at, item_end);
       default:
         return pattern_[at] == c;
     }
   }
 
   // Returns whether `c` is in the set "[...]" that starts at `at` and ends before `set_end`.
-  [[nodiscard]] bool match_set(char c, std::size_t at, std::size_t set_end) {
+  [[nodiscard]] bool is_in_character_set(char c, std::size_t at, std::size_t set_end) {
     const auto code = static_cast<unsigned char>(c);
     const std::size_t last = set_end - 1;
     ++at;
     const bool is_negated = pattern_[at] == '^';
     if (is_negated) ++at;
     for (; at < last; ++at) {
-      count_match_attempts();
+      charge_match_attempts();
       if (pattern_[at] == '%') {
         ++at;
         if (is_in_character_class(c, pattern_[at])) return !is_negated;
@@ -313,9 +314,9 @@ class Matcher {
   }
 
   // Counts match attempts, and charges them to the script's work limit in batches.
-  void count_match_attempts(std::size_t count = 1) {
+  void charge_match_attempts(std::size_t count = 1) {
     uncharged_attempts_ += count;
-    if (uncharged_attempts_ < kMatchAttemptsPerCharge) return;
+    if (uncharged_attempts_ < kMaxUnchargedAttempts) return;
     charge_steps(lua_, uncharged_attempts_ * 3 / 2);
     uncharged_attempts_ = 0;
   }
@@ -331,7 +332,7 @@ class Matcher {
   std::array<Capture, kMaxCaptures> captures_{};
   // The match attempts that have not been charged to the script's work limit yet.
   std::size_t uncharged_attempts_ = 0;
-  int depth_ = 0;
+  int recursion_depth_ = 0;
 };
 
 }  // namespace seshat::script

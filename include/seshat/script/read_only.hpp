@@ -25,7 +25,7 @@ namespace seshat::script {
 namespace read_only {
 
 // The metatable of a read-only table has the following three integer keys. The first marks the
-// table as read-only: its value is refuse_assignment(), which no script can obtain.
+// table as read-only: its value is raise_read_only_error(), which no script can obtain.
 inline constexpr int kReadOnlyMarkerKey = 1;
 inline constexpr int kBackingTableKey = 2;      // key of the table that holds the real contents
 inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmetatable() returns
@@ -33,14 +33,14 @@ inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmeta
 inline constexpr const char* kReadOnlyError = "Attempt to modify a readonly table";
 
 // Raises the Lua error for an assignment to a read-only table.
-inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyError); }
+inline int raise_read_only_error(lua_State* lua) { return luaL_error(lua, kReadOnlyError); }
 
 // Pushes metatable[part] of the read-only table at `index`. Returns false and pushes nothing if the
 // value at `index` is not a read-only table.
-[[nodiscard]] inline bool try_push_metatable_field(lua_State* lua, int index, int part) {
+[[nodiscard]] inline bool try_push_read_only_metafield(lua_State* lua, int index, int part) {
   if (lua_getmetatable(lua, index) == 0) return false;
   lua_rawgeti(lua, -1, kReadOnlyMarkerKey);
-  const bool is_read_only = lua_tocfunction(lua, -1) == &refuse_assignment;
+  const bool is_read_only = lua_tocfunction(lua, -1) == &raise_read_only_error;
   lua_pop(lua, 1);
   if (is_read_only) lua_rawgeti(lua, -1, part);
   lua_remove(lua, is_read_only ? -2 : -1);
@@ -51,11 +51,13 @@ inline int refuse_assignment(lua_State* lua) { return luaL_error(lua, kReadOnlyE
 
 // Calls the original C function, which is stored in the wrapper's first upvalue. The original
 // function must have no upvalues of its own.
-inline int call_wrapped(lua_State* lua) { return lua_tocfunction(lua, lua_upvalueindex(1))(lua); }
+inline int call_wrapped_function(lua_State* lua) {
+  return lua_tocfunction(lua, lua_upvalueindex(1))(lua);
+}
 
 // Calls the wrapped table-modifying function, or raises an error if the table is read-only.
 inline int table_write_wrapper(lua_State* lua) {
-  if (!try_push_metatable_field(lua, 1, kBackingTableKey)) return call_wrapped(lua);
+  if (!try_push_read_only_metafield(lua, 1, kBackingTableKey)) return call_wrapped_function(lua);
   lua_pushstring(lua, kReadOnlyError);
   return lua_error(lua);
 }
@@ -63,14 +65,15 @@ inline int table_write_wrapper(lua_State* lua) {
 // Calls a wrapped Lua function that reads a table, such as rawget(). If the first argument is a
 // read-only table, passes its backing table instead.
 inline int table_read_wrapper(lua_State* lua) {
-  if (try_push_metatable_field(lua, 1, kBackingTableKey)) lua_replace(lua, 1);
-  return call_wrapped(lua);
+  if (try_push_read_only_metafield(lua, 1, kBackingTableKey)) lua_replace(lua, 1);
+  return call_wrapped_function(lua);
 }
 
 // Replaces Lua's getmetatable(). For a read-only table, hides the real metatable and returns the
 // value under kVisibleMetatableKey. For other values, calls the original function.
 inline int getmetatable_wrapper(lua_State* lua) {
-  return try_push_metatable_field(lua, 1, kVisibleMetatableKey) ? 1 : call_wrapped(lua);
+  return try_push_read_only_metafield(lua, 1, kVisibleMetatableKey) ? 1
+                                                                    : call_wrapped_function(lua);
 }
 
 // Replaces each named function of the table at the top of the stack by its wrapper. The original
@@ -86,7 +89,7 @@ inline void install_wrappers(lua_State* lua, std::initializer_list<NamedFunction
 // ---- Protecting ---------------------------------------------------------------------------------
 
 // Pushes a new table, and moves the contents of the table at `index` to it.
-inline void move_to_new_table(lua_State* lua, int index) {
+inline void move_entries_to_new_table(lua_State* lua, int index) {
   lua_newtable(lua);
   const int contents = lua_gettop(lua);
   for (lua_pushnil(lua); lua_next(lua, index) != 0;) {
@@ -106,7 +109,7 @@ void replace_by_read_only_copy(lua_State* lua);
 // Makes the table at the top of the stack read-only.
 inline void make_table_read_only(lua_State* lua) {
   const int table = lua_gettop(lua);
-  move_to_new_table(lua, table);
+  move_entries_to_new_table(lua, table);
   const int contents = lua_gettop(lua);
   lua_newtable(lua);
   const int metatable = lua_gettop(lua);
@@ -121,7 +124,7 @@ inline void make_table_read_only(lua_State* lua) {
     lua_rawseti(lua, metatable, part);
     lua_setfield(lua, metatable, event);
   };
-  lua_pushcfunction(lua, &refuse_assignment);
+  lua_pushcfunction(lua, &raise_read_only_error);
   set(kReadOnlyMarkerKey, "__newindex");
   lua_pushvalue(lua, contents);
   set(kBackingTableKey, "__index");
@@ -169,7 +172,7 @@ inline void make_globals_read_only(lua_State* lua) {
   for (lua_pushnil(lua); lua_next(lua, globals) != 0; lua_pop(lua, 1)) {
     if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals) != 0) continue;
     // A table with two global names is visited twice, but must be protected only once.
-    read_only::try_push_metatable_field(lua, lua_gettop(lua), read_only::kBackingTableKey)
+    read_only::try_push_read_only_metafield(lua, lua_gettop(lua), read_only::kBackingTableKey)
         ? lua_pop(lua, 1)
         : read_only::make_table_read_only(lua);
   }
@@ -179,7 +182,7 @@ inline void make_globals_read_only(lua_State* lua) {
 
 // Pushes the writable table that holds the contents of the read-only table at `index`.
 inline void push_backing_table(lua_State* lua, int index) {
-  if (!read_only::try_push_metatable_field(lua, index, read_only::kBackingTableKey))
+  if (!read_only::try_push_read_only_metafield(lua, index, read_only::kBackingTableKey))
     raise_error(lua, "it is not read-only");
 }
 

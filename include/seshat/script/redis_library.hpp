@@ -42,7 +42,7 @@ inline constexpr int kFunctionsRegistryIndex = 2;
 namespace redis_library {
 
 [[noreturn]] inline void raise_redis_error(lua_State* lua, std::string_view problem) {
-  push_error(lua, "ERR " + std::string(problem));
+  push_error_table(lua, "ERR " + std::string(problem));
   (void)lua_error(lua);
   std::abort();
 }
@@ -52,10 +52,10 @@ namespace redis_library {
 // The arguments of a command, as strings. Numbers are formatted without loss of precision.
 struct CommandArguments {
   // The cost of formatting one number, in steps (simple Lua instructions).
-  static constexpr std::uint64_t kStepsPerNumber = 60;
+  static constexpr std::uint64_t kStepsPerFormattedNumber = 60;
 
   std::vector<std::string_view> words;
-  std::vector<std::string> numbers;  // storage for the formatted numbers in `words`
+  std::vector<std::string> formatted_numbers;  // storage for the formatted numbers in `words`
   std::size_t size_bytes = 0;
 
   // Reads the arguments from the Lua stack. Returns an error message, or null on success.
@@ -65,11 +65,12 @@ struct CommandArguments {
     words.reserve(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       if (lua_type(lua, i) == LUA_TNUMBER) {
-        numbers.reserve(static_cast<std::size_t>(count));  // keeps the views in `words` valid
-        charge_steps(lua, kStepsPerNumber);
+        formatted_numbers.reserve(
+            static_cast<std::size_t>(count));  // keeps the views in `words` valid
+        charge_steps(lua, kStepsPerFormattedNumber);
         const double number = lua_tonumber(lua, i) + 0.0;  // -0 becomes 0
-        words.push_back(
-            numbers.emplace_back(std::isnan(number) ? "-nan" : resp::number_text(number)));
+        words.push_back(formatted_numbers.emplace_back(
+            std::isnan(number) ? "-nan" : resp::number_text(number)));
       } else if (lua_type(lua, i) == LUA_TSTRING) {
         words.push_back(string_at(lua, i));
       } else {
@@ -82,60 +83,60 @@ struct CommandArguments {
 };
 
 // Runs the command on the Lua stack and pushes its reply. Returns whether the reply is an error.
-inline bool call_and_push_reply(lua_State* lua) {
+inline bool run_command_and_push_reply(lua_State* lua) {
   constexpr std::uint64_t kStepsPerCommand = 200;  // about a microsecond
-  if (Runtime::of(lua).commands == nullptr) {
+  if (Runtime::from_lua_state(lua).host == nullptr) {
     raise_error(lua, "commands can't be called while a library is loaded");
   }
   CommandArguments arguments;
   if (const char* const problem = arguments.read_from_stack(lua)) {
-    push_error(lua, problem);
+    push_error_table(lua, problem);
     return true;
   }
-  charge_steps(lua, kStepsPerCommand + arguments.size_bytes / kCharactersPerStep);
-  Runtime& runtime = Runtime::of(lua);
-  charge_steps(lua, runtime.commands->extra_steps(arguments.words));
+  charge_steps(lua, kStepsPerCommand + arguments.size_bytes / kCharsScannedPerStep);
+  Runtime& runtime = Runtime::from_lua_state(lua);
+  charge_steps(lua, runtime.host->extra_steps_for_command(arguments.words));
   // Arguments can exceed the memory limit: a script may pass one string many times, and the command
   // copies it each time.
   if (arguments.size_bytes > runtime.arena.limit_bytes())
     stop_script(lua, StopReason::kMemoryLimit);
   std::string reply;
   if (!runtime.sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
-  if (!runtime.commands->call(arguments.words, runtime.protocol, reply)) {
+  if (!runtime.host->run_command(arguments.words, runtime.protocol, reply)) {
     stop_script(lua, StopReason::kAbortedByHost);
   }
   if (!runtime.sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
-  charge_steps(lua, reply.size() / kBytesPerStep);
+  charge_steps(lua, reply.size() / kBytesCopiedPerStep);
   lua_settop(lua, 0);  // pop the arguments to make room for the reply
-  push_reply(lua, reply);
+  push_reply_as_lua_value(lua, reply);
   return reply.starts_with('-');
 }
 
 // Implements redis.call().
 inline int call(lua_State* lua) {
-  if (call_and_push_reply(lua)) return lua_error(lua);
+  if (run_command_and_push_reply(lua)) return lua_error(lua);
   return 1;
 }
 
 // Implements redis.pcall(), which returns a command's error instead of raising it.
 inline int protected_call(lua_State* lua) {
-  (void)call_and_push_reply(lua);
+  (void)run_command_and_push_reply(lua);
   return 1;
 }
 
 // Implements redis.acl_check_cmd(), which tells whether the user may run a command.
 inline int acl_check_cmd(lua_State* lua) {
-  constexpr std::uint64_t kStepsPerCheck = 200;
-  const ScriptHost* const commands = Runtime::of(lua).commands;
+  constexpr std::uint64_t kStepsPerAclCheck = 200;
+  const ScriptHost* const commands = Runtime::from_lua_state(lua).host;
   if (commands == nullptr) raise_error(lua, "commands can't be checked while a library is loaded");
   CommandArguments arguments;
   if (const char* const problem = arguments.read_from_stack(lua)) {
-    push_error(lua, problem);
+    push_error_table(lua, problem);
     return lua_error(lua);
   }
-  charge_steps(lua, kStepsPerCheck + 16 * arguments.words.size() + arguments.size_bytes);
+  charge_steps(lua, kStepsPerAclCheck + 16 * arguments.words.size() + arguments.size_bytes);
   const std::optional<bool> is_allowed = commands->is_command_allowed(arguments.words);
-  if (!Runtime::of(lua).sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
+  if (!Runtime::from_lua_state(lua).sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
   if (!is_allowed) raise_redis_error(lua, "Invalid command passed to redis.acl_check_cmd()");
   lua_pushboolean(lua, *is_allowed ? 1 : 0);
   return 1;
@@ -145,23 +146,24 @@ inline int acl_check_cmd(lua_State* lua) {
 
 // Calls push(text) if the only argument is a string. Otherwise pushes an error.
 template <class Push>
-int with_string_argument(lua_State* lua, Push push) {
+int apply_to_string_argument(lua_State* lua, Push push) {
   const bool is_text = lua_gettop(lua) == 1 && lua_type(lua, 1) == LUA_TSTRING;
-  is_text ? push(string_at(lua, 1)) : push_error(lua, "ERR wrong number or type of arguments");
+  is_text ? push(string_at(lua, 1))
+          : push_error_table(lua, "ERR wrong number or type of arguments");
   return 1;
 }
 
 inline int error_reply(lua_State* lua) {
-  return with_string_argument(lua, [&](std::string_view text) {
+  return apply_to_string_argument(lua, [&](std::string_view text) {
     if (text.starts_with('-')) text.remove_prefix(1);
     // A message of a single word has no error code, so prefix it with "ERR".
     const bool has_code = text.find(' ') != text.npos;
-    push_error(lua, has_code ? std::string(text) : "ERR " + std::string(text));
+    push_error_table(lua, has_code ? std::string(text) : "ERR " + std::string(text));
   });
 }
 
 inline int status_reply(lua_State* lua) {
-  return with_string_argument(lua, [&](std::string_view) {
+  return apply_to_string_argument(lua, [&](std::string_view) {
     lua_createtable(lua, 0, 1);
     lua_pushvalue(lua, 1);
     lua_setfield(lua, -2, "ok");
@@ -174,7 +176,8 @@ inline int set_protocol(lua_State* lua) {
   if (version != 2 && version != 3) {
     raise_redis_error(lua, "RESP version must be 2 or 3.");
   }
-  Runtime::of(lua).protocol = version == 3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
+  Runtime::from_lua_state(lua).protocol =
+      version == 3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
   return 0;
 }
 
@@ -205,7 +208,7 @@ inline int log(lua_State* lua) {
     text += string_at(lua, i).substr(0, kMaxMessageBytes);
   }
   charge_steps(lua, 1000);
-  ScriptHost* const commands = Runtime::of(lua).commands;
+  ScriptHost* const commands = Runtime::from_lua_state(lua).host;
   if (commands != nullptr) commands->log(static_cast<int>(level), text);
   return 0;
 }
@@ -290,7 +293,7 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   LibraryFunction function;
   bool has_name = false;
   lua_pushnil(lua);
-  begin_traversal(lua, kTableStackIndex);
+  begin_table_traversal(lua, kTableStackIndex);
   for (; next_table_entry(lua, kTableStackIndex); lua_settop(lua, kNameStackIndex)) {
     const bool is_text = lua_type(lua, kNameStackIndex) == LUA_TSTRING;
     const std::string_view name = is_text ? string_at(lua, kNameStackIndex) : std::string_view();
@@ -327,7 +330,7 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
 // Implements redis.register_function(). Refuses a name that differs from a registered name only in
 // case, because FCALL ignores case.
 inline int register_function(lua_State* lua) {
-  std::vector<LibraryFunction>* const functions = Runtime::of(lua).registered_functions;
+  std::vector<LibraryFunction>* const functions = Runtime::from_lua_state(lua).registered_functions;
   if (functions == nullptr) {
     raise_redis_error(lua, "redis.register_function can only be called on FUNCTION LOAD command");
   }
@@ -340,7 +343,7 @@ inline int register_function(lua_State* lua) {
   const std::size_t size_bytes = function.name.size() + function.description.value_or("").size();
   charge_steps(lua, 100 + functions->size() / 16 + size_bytes);
   if (!is_valid_function_name(function.name)) {
-    push_error(lua, kInvalidLibraryNameError);
+    push_error_table(lua, kInvalidLibraryNameError);
     return lua_error(lua);
   }
   const bool is_known = std::ranges::any_of(*functions, [&](const LibraryFunction& other) {
@@ -371,18 +374,18 @@ inline void set_register_function_visible(lua_State* lua, int index, bool is_all
 inline void open_redis_library(lua_State* lua) {
   namespace lib = redis_library;
   lua_newtable(lua);
-  add_functions(lua, {{"acl_check_cmd", &lib::acl_check_cmd},
-                      {"breakpoint", &lib::breakpoint},
-                      {"call", &lib::call},
-                      {"debug", &lib::debug_stub},
-                      {"error_reply", &lib::error_reply},
-                      {"log", &lib::log},
-                      {"pcall", &lib::protected_call},
-                      {"replicate_commands", &lib::replicate_commands},
-                      {"set_repl", &lib::set_repl},
-                      {"setresp", &lib::set_protocol},
-                      {"sha1hex", &lib::sha1hex},
-                      {"status_reply", &lib::status_reply}});
+  add_functions_to_table(lua, {{"acl_check_cmd", &lib::acl_check_cmd},
+                               {"breakpoint", &lib::breakpoint},
+                               {"call", &lib::call},
+                               {"debug", &lib::debug_stub},
+                               {"error_reply", &lib::error_reply},
+                               {"log", &lib::log},
+                               {"pcall", &lib::protected_call},
+                               {"replicate_commands", &lib::replicate_commands},
+                               {"set_repl", &lib::set_repl},
+                               {"setresp", &lib::set_protocol},
+                               {"sha1hex", &lib::sha1hex},
+                               {"status_reply", &lib::status_reply}});
   struct Constant {
     const char* name;
     int value;

@@ -23,7 +23,7 @@
 namespace seshat::script {
 
 // Pushes an error as Redis represents it, {err = text}. `text` begins with an error code.
-inline void push_error(lua_State* lua, std::string_view text) {
+inline void push_error_table(lua_State* lua, std::string_view text) {
   lua_createtable(lua, 0, 1);
   push_string(lua, text);
   lua_setfield(lua, -2, "err");
@@ -32,12 +32,12 @@ inline void push_error(lua_State* lua, std::string_view text) {
 namespace reply_detail {
 
 // Converts the RESP reply of a command to Lua values.
-class ReplyReader {
+class RespToLuaConverter {
  public:
-  ReplyReader(lua_State* lua, std::string_view rest)
+  RespToLuaConverter(lua_State* lua, std::string_view rest)
       : lua_(lua),
         unread_input_(rest),
-        is_resp3_(Runtime::of(lua).protocol == resp::Protocol::kResp3) {}
+        is_resp3_(Runtime::from_lua_state(lua).protocol == resp::Protocol::kResp3) {}
 
   // Parses the next RESP value, and pushes it onto the Lua stack.
   void push_next_value() {
@@ -51,7 +51,7 @@ class ReplyReader {
       case '+':
         return push_single_field_table("ok", line);
       case '-':
-        push_error(lua_, line);
+        push_error_table(lua_, line);
         lua_pushboolean(lua_, 1);
         return lua_setfield(lua_, -2, "ignore_error_stats_update");
       case '$':
@@ -77,7 +77,7 @@ class ReplyReader {
       case '(':
         return push_single_field_table("big_number", line);
       case '=':
-        return push_verbatim(take_bulk_string(line));
+        return push_verbatim_string(take_bulk_string(line));
       default:
         return lua_pushnil(lua_);
     }
@@ -135,10 +135,10 @@ class ReplyReader {
     }
     wrap_in_table(name);
   }
-  void push_verbatim(std::string_view text) {
-    constexpr std::size_t kFormatSize = 3;
-    push_single_field_table("format", text.substr(0, kFormatSize));
-    push_string(lua_, text.substr(kFormatSize + 1));
+  void push_verbatim_string(std::string_view text) {
+    constexpr std::size_t kFormatPrefixBytes = 3;
+    push_single_field_table("format", text.substr(0, kFormatPrefixBytes));
+    push_string(lua_, text.substr(kFormatPrefixBytes + 1));
     lua_setfield(lua_, -2, "string");
     wrap_in_table("verbatim_string");
   }
@@ -149,31 +149,32 @@ class ReplyReader {
 };
 
 // Converts the Lua value that a script returns to a RESP reply.
-class ReplyBuilder {
+class LuaToRespConverter {
  public:
-  ReplyBuilder(lua_State* lua, resp::Writer& reply, std::size_t max_bytes)
-      : lua_(lua), reply_(reply), reply_start_offset_(reply.size()), max_bytes_(max_bytes) {}
+  LuaToRespConverter(lua_State* lua, resp::Writer& reply, std::size_t max_bytes)
+      : lua_(lua), reply_(reply), reply_start_offset_(reply.size()), max_reply_bytes_(max_bytes) {}
 
   // Pops the value at the top of the Lua stack, and appends it to the RESP reply.
   void pop_and_append_value(int depth) {
-    if (depth > kMaxDepth || lua_checkstack(lua_, 4) == 0) {
+    if (depth > kMaxNestingDepth || lua_checkstack(lua_, 4) == 0) {
       reply_.error("ERR reached lua stack limit");
     } else {
       append_value(depth);
     }
     lua_pop(lua_, 1);
     const std::size_t size = reply_.size() - reply_start_offset_;
-    if (size > max_bytes_)
-      stop_script(lua_, size > Runtime::of(lua_).arena.limit_bytes() ? StopReason::kMemoryLimit
-                                                                     : StopReason::kReplyTooLarge);
-    charge_steps(lua_, 12 + (size - charged_bytes_) / kBytesPerStep);
+    if (size > max_reply_bytes_)
+      stop_script(lua_, size > Runtime::from_lua_state(lua_).arena.limit_bytes()
+                            ? StopReason::kMemoryLimit
+                            : StopReason::kReplyTooLarge);
+    charge_steps(lua_, 12 + (size - charged_bytes_) / kBytesCopiedPerStep);
     charged_bytes_ = size;
   }
 
  private:
   // The nesting limit for a script's reply. The reply is parsed again later, so this must not
   // exceed resp::Limits::none().max_nesting.
-  static constexpr int kMaxDepth = 30;
+  static constexpr int kMaxNestingDepth = 30;
 
   // Appends the Lua value at the top of the stack to the RESP reply.
   void append_value(int depth) {
@@ -181,7 +182,7 @@ class ReplyBuilder {
       case LUA_TSTRING:
         return reply_.bulk(string_at(lua_, -1));
       case LUA_TNUMBER:
-        return reply_.integer(to_integer(lua_tonumber(lua_, -1)));
+        return reply_.integer(truncate_to_int64(lua_tonumber(lua_, -1)));
       case LUA_TBOOLEAN:
         return append_boolean(lua_toboolean(lua_, -1) != 0);
       case LUA_TTABLE:
@@ -192,7 +193,8 @@ class ReplyBuilder {
   }
 
   void append_boolean(bool value) {
-    if (Runtime::of(lua_).protocol == resp::Protocol::kResp3) return reply_.boolean(value);
+    if (Runtime::from_lua_state(lua_).protocol == resp::Protocol::kResp3)
+      return reply_.boolean(value);
     value ? reply_.integer(1) : reply_.null();
   }
 
@@ -200,7 +202,7 @@ class ReplyBuilder {
   // if the field does not have the Lua type `type`.
   [[nodiscard]] bool try_push_field(const char* name, int type) {
     lua_pushstring(lua_, name);
-    charge_lookup(lua_, -2, -1);
+    charge_table_lookup(lua_, -2, -1);
     lua_rawget(lua_, -2);
     if (lua_type(lua_, -1) == type) return true;
     lua_pop(lua_, 1);
@@ -222,7 +224,7 @@ class ReplyBuilder {
     } else if (try_push_field("big_number", LUA_TSTRING)) {
       append_big_number();
     } else if (try_push_field("verbatim_string", LUA_TTABLE)) {
-      append_verbatim();
+      append_verbatim_string();
     } else {
       return append_array(depth);
     }
@@ -237,7 +239,7 @@ class ReplyBuilder {
   }
 
   // Appends a RESP3 verbatim string, from the Lua table's fields "format" and "string".
-  void append_verbatim() {
+  void append_verbatim_string() {
     const bool has_text = try_push_field("string", LUA_TSTRING);
     if (!has_text) return reply_.null();
     const std::string_view text = string_at(lua_, -1);
@@ -251,13 +253,13 @@ class ReplyBuilder {
   // its keys.
   void append_map_or_set(int depth, bool with_values) {
     std::size_t count = 0;
-    begin_traversal(lua_, -1);
+    begin_table_traversal(lua_, -1);
     for (; next_table_entry(lua_, -2); ++count) {
       charge_steps(lua_, 1);
       lua_pop(lua_, 1);
     }
     with_values ? reply_.map(count) : reply_.set(count);
-    begin_traversal(lua_, -1);
+    begin_table_traversal(lua_, -1);
     while (next_table_entry(lua_, -2)) {
       lua_pushvalue(lua_, -2);
       pop_and_append_value(depth + 1);
@@ -279,7 +281,7 @@ class ReplyBuilder {
       count += is_end ? 0 : 1;
       lua_pop(lua_, 1);
     }
-    charge_item_lookups(lua_, -1, 1, count + 1, 2);
+    charge_integer_key_lookups(lua_, -1, 1, count + 1, 2);
     reply_.array(static_cast<std::size_t>(count));
     for (int i = 1; i <= count; ++i) {
       lua_rawgeti(lua_, -1, i);
@@ -290,7 +292,7 @@ class ReplyBuilder {
   lua_State* lua_;
   resp::Writer& reply_;
   const std::size_t reply_start_offset_;
-  const std::size_t max_bytes_;
+  const std::size_t max_reply_bytes_;
   // The bytes of the reply that were already charged to the script's work limit.
   std::size_t charged_bytes_ = 0;
 };
@@ -299,15 +301,15 @@ class ReplyBuilder {
 
 // Converts a command's RESP reply to a Lua value, and pushes that value. `reply` must be
 // well-formed, and in the RESP version that the script has selected.
-inline void push_reply(lua_State* lua, std::string_view reply) {
-  reply_detail::ReplyReader(lua, reply).push_next_value();
+inline void push_reply_as_lua_value(lua_State* lua, std::string_view reply) {
+  reply_detail::RespToLuaConverter(lua, reply).push_next_value();
 }
 
 // Appends the value at the top of the Lua stack to `reply`, as RESP. Stops the script if the
 // encoded value exceeds `max_bytes`.
-inline void append_reply(lua_State* lua, resp::Writer& reply, std::size_t max_bytes) {
+inline void append_lua_value_to_reply(lua_State* lua, resp::Writer& reply, std::size_t max_bytes) {
   lua_pushvalue(lua, -1);
-  reply_detail::ReplyBuilder(lua, reply, max_bytes).pop_and_append_value(0);
+  reply_detail::LuaToRespConverter(lua, reply, max_bytes).pop_and_append_value(0);
 }
 
 }  // namespace seshat::script

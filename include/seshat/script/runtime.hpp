@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/runtime.hpp - counts what a running script uses, and stops it at its limits.
 //
-//   instructions ── hook ──┬──> Runtime::spend_steps() <── charge_steps() ── library functions
+//   instructions ── hook ──┬──> Runtime::try_spend_steps() <── charge_steps() ── library functions
 //   allocations  ──────────┘      │
 //                                 └── no steps left ──> stop_script(), which no script can catch
 //
@@ -50,9 +50,9 @@ namespace seshat::script {
 // The size limit for strings in a script. Larger ones could not be stored anyway.
 inline constexpr std::size_t kMaxLuaStringBytes = 64 << 20;
 // Copying or comparing this many bytes costs one step (the time of a simple Lua instruction).
-inline constexpr std::size_t kBytesPerStep = 32;
+inline constexpr std::size_t kBytesCopiedPerStep = 32;
 // Scanning this many characters one by one costs one step.
-inline constexpr std::size_t kCharactersPerStep = 2;
+inline constexpr std::size_t kCharsScannedPerStep = 2;
 inline constexpr std::uint64_t kStepsToFormatNumber = 150;
 
 // Why a script was stopped.
@@ -61,7 +61,7 @@ enum class StopReason : std::uint8_t {
   kStepLimit,      // the script ran too long
   kMemoryLimit,    // the script needed too much memory
   kReplyTooLarge,  // the script's reply was too large
-  kAbortedByHost,  // ScriptHost::call() returned false
+  kAbortedByHost,  // ScriptHost::run_command() returned false
 };
 
 // The interface through which a script runs Redis commands (redis.call) and logs (redis.log).
@@ -70,11 +70,11 @@ class ScriptHost {
   virtual ~ScriptHost() = default;
   // Runs the command in `args` (name first), and appends its reply in `protocol`. Returns false if
   // the script must stop at once; the script's result is then discarded.
-  [[nodiscard]] virtual bool call(std::span<const std::string_view> args, resp::Protocol protocol,
-                                  std::string& reply) = 0;
-  // Returns what the command in `args` costs beyond the usual cost of call(), in steps (simple Lua
+  [[nodiscard]] virtual bool run_command(std::span<const std::string_view> args,
+                                         resp::Protocol protocol, std::string& reply) = 0;
+  // Returns what the command in `args` costs beyond the usual cost of run_command(), in steps (simple Lua
   // instructions).
-  [[nodiscard]] virtual std::uint64_t extra_steps(
+  [[nodiscard]] virtual std::uint64_t extra_steps_for_command(
       std::span<const std::string_view> /*args*/) const {
     return 0;
   }
@@ -154,13 +154,13 @@ class Runtime {
  public:
   // The instruction hook runs at random intervals of up to about this many instructions; see
   // vm_costs.hpp.
-  static constexpr int kMaxHookInterval = 1024;
+  static constexpr int kMaxInstructionsBetweenHooks = 1024;
   // The sampling rate for costs that are slow to measure: one call in this many is measured, and
   // its cost is multiplied by this number.
   static constexpr std::uint64_t kCallsPerCostSample = 8;
 
   // Returns the Runtime that belongs to `lua`. The Runtime is stored as the allocator's user data.
-  [[nodiscard]] static Runtime& of(lua_State* lua) {
+  [[nodiscard]] static Runtime& from_lua_state(lua_State* lua) {
     void* self = nullptr;
     (void)lua_getallocf(lua, &self);
     return *static_cast<Runtime*>(self);
@@ -170,15 +170,15 @@ class Runtime {
   void begin_script(lua_State* lua, std::int64_t steps, std::uint32_t seed) {
     constexpr std::uint32_t kSeedMixer = 0x9e3779b9;
     protocol = resp::Protocol::kResp2;
-    json = {};
+    json_settings = {};
     traversal_cursors = {};
     random.seed(seed);
-    sampling_random_.seed(seed * kSeedMixer + kSeedMixer);
+    cost_sampling_rng_.seed(seed * kSeedMixer + kSeedMixer);
     steps_left_ = steps;
     spent_steps_ = 0;
     stop_reason_ = StopReason::kNone;
     is_metering_exact_ = false;
-    has_large_string_ = false;
+    has_allocated_large_string_ = false;
     peak_arena_bytes_ = arena.used_bytes();
     is_running_ = true;
     current_thread_ = lua;
@@ -187,11 +187,11 @@ class Runtime {
   // Marks the script as finished, so that resource usage is no longer counted.
   void end_script() { is_running_ = false; }
   // Returns whether a string longer than kLargeAllocationBytes was allocated since begin_script().
-  [[nodiscard]] bool has_large_string() const { return has_large_string_; }
+  [[nodiscard]] bool has_allocated_large_string() const { return has_allocated_large_string_; }
   // Returns whether every Lua instruction is metered, instead of only a sample.
   [[nodiscard]] bool is_metering_exact() const { return is_metering_exact_; }
   // Deducts `steps` from the script's execution budget. Returns false if the budget is exceeded.
-  [[nodiscard]] bool spend_steps(std::uint64_t steps) {
+  [[nodiscard]] bool try_spend_steps(std::uint64_t steps) {
     if (!is_running_) return true;
     spent_steps_ += steps;
     steps_left_ -= static_cast<std::int64_t>(std::min<std::uint64_t>(steps, 1ULL << 40));
@@ -204,7 +204,7 @@ class Runtime {
   // Synchronizes the script's execution budget with that of the commands it calls. Returns false if
   // the budget is exceeded.
   [[nodiscard]] bool sync_step_budget() {
-    steps_left_ = commands->sync_step_budget(steps_left_);
+    steps_left_ = host->sync_step_budget(steps_left_);
     return steps_left_ >= 0;
   }
   // Returns the extra cost of accessing a Lua object when the heap is too large for the CPU cache.
@@ -224,18 +224,18 @@ class Runtime {
   void set_current_thread(lua_State* thread) {
     current_thread_ = thread;
     const bool counts_each = lua_gethookcount(thread) == 1;
-    if (lua_gethook(thread) != hook || counts_each != is_metering_exact_)
+    if (lua_gethook(thread) != metering_hook || counts_each != is_metering_exact_)
       schedule_metering_hook(thread);
   }
   // Sets the number of instructions after which Lua next calls the hook that meters `thread`.
   void schedule_metering_hook(lua_State* thread) {
-    const auto drawn = static_cast<int>(sampling_random_.next() % kMaxHookInterval);
-    lua_sethook(thread, hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + drawn);
+    const auto drawn = static_cast<int>(cost_sampling_rng_.next() % kMaxInstructionsBetweenHooks);
+    lua_sethook(thread, metering_hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + drawn);
   }
   // Returns whether the caller should measure the cost of its operation this time. The result is
   // true once in kCallsPerCostSample calls on average, as determined by the script's seed.
   [[nodiscard]] bool should_sample_cost() {
-    return sampling_random_.next() % kCallsPerCostSample == 0;
+    return cost_sampling_rng_.next() % kCallsPerCostSample == 0;
   }
   // Meters every instruction from now on instead of a sample, because a single instruction on a
   // very large string or array can take long. May be called at any time, even during an allocation.
@@ -251,18 +251,18 @@ class Runtime {
     Runtime& runtime = *static_cast<Runtime*>(self);
     if (size > old_size && runtime.is_running_) {
       if (runtime.stop_reason_ != StopReason::kNone) return nullptr;
-      if (!runtime.spend_steps(runtime.steps_to_allocate(size))) {
+      if (!runtime.try_spend_steps(runtime.steps_to_allocate(size))) {
         runtime.set_stop_reason(StopReason::kStepLimit);
         return nullptr;
       }
       if (is_hash_part_allocation(old_size, size) &&
-          !runtime.spend_steps(runtime.steps_to_rehash(size / sizeof(vm::HashNode)))) {
+          !runtime.try_spend_steps(runtime.steps_to_rehash(size / sizeof(vm::HashNode)))) {
         runtime.set_stop_reason(StopReason::kStepLimit);
         return nullptr;
       }
       if (is_large_allocation(old_size, size)) {
         // Only a new block can be a string, because Lua never resizes strings.
-        runtime.has_large_string_ = runtime.has_large_string_ || old_size == 0;
+        runtime.has_allocated_large_string_ = runtime.has_allocated_large_string_ || old_size == 0;
         runtime.enable_exact_metering();
       }
     }
@@ -273,29 +273,30 @@ class Runtime {
 
   Arena arena;
   // The cluster version whose rules the script follows.
-  ClusterVersion version = ClusterVersion::kNewest;
-  ScriptHost* commands = nullptr;  // runs redis.call(); null while a library is being loaded
+  ClusterVersion cluster_version = ClusterVersion::kNewest;
+  ScriptHost* host = nullptr;  // runs redis.run_command(); null while a library is being loaded
   // The list to which redis.register_function() adds; null unless a library is being loaded.
   std::vector<LibraryFunction>* registered_functions = nullptr;
   std::string script_sha1;
-  resp::Protocol protocol = resp::Protocol::kResp2;  // protocol of the replies to redis.call()
+  resp::Protocol protocol =
+      resp::Protocol::kResp2;  // protocol of the replies to redis.run_command()
   Random random;
   // The settings of the cjson library.
-  JsonSettings json;
+  JsonSettings json_settings;
   TraversalCursors traversal_cursors;
   // The instruction hook, which Lua calls to count the script's work.
-  lua_Hook hook = nullptr;
+  lua_Hook metering_hook = nullptr;
 
  private:
   // Returns the cost of an allocation, including garbage collection and the page faults of memory
   // that is used for the first time.
   [[nodiscard]] std::uint64_t steps_to_allocate(std::size_t size) {
-    constexpr std::uint64_t kStepsPerBlock = 16;
-    constexpr std::size_t kNewBytesPerStep = 4;
+    constexpr std::uint64_t kStepsPerAllocation = 16;
+    constexpr std::size_t kHeapGrowthBytesPerStep = 4;
     const std::size_t before = peak_arena_bytes_;
     peak_arena_bytes_ = std::max(before, arena.used_bytes());
-    return kStepsPerBlock + 2 * cache_miss_steps() + size / kBytesPerStep +
-           (peak_arena_bytes_ - before) / kNewBytesPerStep;
+    return kStepsPerAllocation + 2 * cache_miss_steps() + size / kBytesCopiedPerStep +
+           (peak_arena_bytes_ - before) / kHeapGrowthBytesPerStep;
   }
   // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
   // nodes. is_large_allocation() ignores such blocks, because no Lua instruction copies them.
@@ -324,14 +325,14 @@ class Runtime {
   // Whether Lua's count hook runs for every instruction, instead of at random intervals.
   bool is_metering_exact_ = false;
   // The random generator that picks the instructions and calls whose cost is measured.
-  Random sampling_random_;
-  bool has_large_string_ = false;
+  Random cost_sampling_rng_;
+  bool has_allocated_large_string_ = false;
   std::size_t peak_arena_bytes_ = 0;  // peak usage of the arena since begin_script()
 };
 
 // Aborts the running script for `reason`, by raising an error that the script can't catch.
 [[noreturn]] inline void stop_script(lua_State* lua, StopReason reason) {
-  Runtime::of(lua).set_stop_reason(reason);
+  Runtime::from_lua_state(lua).set_stop_reason(reason);
   (void)lua_newuserdata(lua, 1);  // allocations now fail, so this raises a Lua error
   std::abort();
 }
@@ -339,19 +340,20 @@ class Runtime {
 // Aborts the script again if stop_script() has been called. Every function that catches Lua errors
 // must call this function, so that a script can't escape its limits.
 inline void rethrow_if_stopped(lua_State* lua) {
-  const StopReason reason = Runtime::of(lua).stop_reason();
+  const StopReason reason = Runtime::from_lua_state(lua).stop_reason();
   if (reason != StopReason::kNone) stop_script(lua, reason);
 }
 
 // Deducts `steps` from the script's budget, and stops the script if the budget is exceeded.
 inline void charge_steps(lua_State* lua, std::uint64_t steps) {
-  if (!Runtime::of(lua).spend_steps(steps)) stop_script(lua, StopReason::kStepLimit);
+  if (!Runtime::from_lua_state(lua).try_spend_steps(steps))
+    stop_script(lua, StopReason::kStepLimit);
 }
 
 // Aborts the script again if stop_script() has been called. Otherwise, charges the script for a
 // caught Lua error if `has_caught` is set. A Lua error is a C++ exception, so it takes a few
 // microseconds.
-inline void finish_protected_call(lua_State* lua, bool has_caught) {
+inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
   if (has_caught) charge_steps(lua, kStepsPerError);
@@ -366,8 +368,8 @@ inline void finish_protected_call(lua_State* lua, bool has_caught) {
 [[nodiscard]] inline std::uint64_t string_collision_steps(lua_State* lua, const vm::Value& text) {
   constexpr std::size_t kMaxUnchargedCollisions = 4;
   const std::size_t count = vm::string_chain_length(lua, text);
-  const std::uint64_t each =
-      2 + Runtime::of(lua).cache_miss_steps() + vm::string_length(text) / kBytesPerStep;
+  const std::uint64_t each = 2 + Runtime::from_lua_state(lua).cache_miss_steps() +
+                             vm::string_length(text) / kBytesCopiedPerStep;
   return count <= kMaxUnchargedCollisions ? 0 : count * each;
 }
 
@@ -378,7 +380,7 @@ inline void finish_protected_call(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerSegment = 10;
   const std::string_view shorter = a.size() < b.size() ? a : b;
   const auto parts = static_cast<std::uint64_t>(std::ranges::count(shorter, '\0'));
-  return kStepsPerSegment * (1 + parts) + shorter.size() / kCharactersPerStep / 4;
+  return kStepsPerSegment * (1 + parts) + shorter.size() / kCharsScannedPerStep / 4;
 }
 
 inline constexpr std::uint64_t kStepsPerExponentiation = 400;
@@ -398,21 +400,22 @@ template <class... Values>
 }
 
 // Truncates `number` to an integer. If it is out of range, returns INT64_MIN on every machine.
-[[nodiscard]] inline std::int64_t to_integer(double number) {
+[[nodiscard]] inline std::int64_t truncate_to_int64(double number) {
   constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
   const bool fits = number >= -kTwoToThe63 && number < kTwoToThe63;
   return fits ? static_cast<std::int64_t>(number) : std::numeric_limits<std::int64_t>::min();
 }
 
 // Truncates `number` to an unsigned integer, identically on every machine. Negative numbers wrap.
-[[nodiscard]] inline std::uint64_t to_unsigned(double number) {
+[[nodiscard]] inline std::uint64_t truncate_to_uint64(double number) {
   constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
-  if (number < kTwoToThe63) return static_cast<std::uint64_t>(to_integer(number));
-  return static_cast<std::uint64_t>(to_integer(number - kTwoToThe63)) + (std::uint64_t{1} << 63);
+  if (number < kTwoToThe63) return static_cast<std::uint64_t>(truncate_to_int64(number));
+  return static_cast<std::uint64_t>(truncate_to_int64(number - kTwoToThe63)) +
+         (std::uint64_t{1} << 63);
 }
 
 [[nodiscard]] inline std::int64_t integer_argument(lua_State* lua, int index) {
-  return to_integer(luaL_checknumber(lua, index));
+  return truncate_to_int64(luaL_checknumber(lua, index));
 }
 [[nodiscard]] inline std::int64_t integer_argument(lua_State* lua, int index,
                                                    std::int64_t fallback) {
@@ -421,7 +424,7 @@ template <class... Values>
 
 // Charges for converting a number at `index` to a string, and normalizes the sign of a NaN. Call it
 // before Lua converts the value.
-inline void prepare_string_conversion(lua_State* lua, int index) {
+inline void prepare_number_for_tostring(lua_State* lua, int index) {
   if (lua_type(lua, index) != LUA_TNUMBER) return;
   charge_steps(lua, kStepsToFormatNumber);
   const double number = lua_tonumber(lua, index);
@@ -435,14 +438,14 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
 // Returns the argument at `index` as a string; a number is converted. As with string_at(), the view
 // is valid while the value is on the stack.
 [[nodiscard]] inline std::string_view string_argument(lua_State* lua, int index) {
-  prepare_string_conversion(lua, index);
+  prepare_number_for_tostring(lua, index);
   std::size_t size = 0;
   const char* const text = luaL_checklstring(lua, index, &size);
   return {text, size};
 }
 // Returns the string at `index` of the Lua stack. A number is converted to a string.
 [[nodiscard]] inline std::string_view string_at(lua_State* lua, int index) {
-  prepare_string_conversion(lua, index);
+  prepare_number_for_tostring(lua, index);
   std::size_t size = 0;
   const char* const text = lua_tolstring(lua, index, &size);
   return {text, size};
@@ -452,8 +455,8 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
 // real sign differs between machines.
 [[nodiscard]] inline std::string format_lua_number(lua_State* lua, double number, int digits = 14) {
   // The cost of formatting one number, which counts towards the script's work limit.
-  constexpr std::uint64_t kSteps = 40;
-  charge_steps(lua, kSteps);
+  constexpr std::uint64_t kFormattingSteps = 40;
+  charge_steps(lua, kFormattingSteps);
   if (std::isnan(number)) return "-nan";
   std::array<char, 40> text{};
   const auto written =
@@ -462,13 +465,14 @@ inline void prepare_string_conversion(lua_State* lua, int index) {
 }
 
 inline void push_string(lua_State* lua, std::string_view text) {
-  if (text.size() > Runtime::kLargeAllocationBytes) Runtime::of(lua).enable_exact_metering();
+  if (text.size() > Runtime::kLargeAllocationBytes)
+    Runtime::from_lua_state(lua).enable_exact_metering();
   lua_pushlstring(lua, text.data(), text.size());
-  if (Runtime::of(lua).should_sample_cost()) {
+  if (Runtime::from_lua_state(lua).should_sample_cost()) {
     constexpr std::uint64_t kStepsPerLookup = 6;
-    const std::uint64_t steps = kStepsPerLookup + Runtime::of(lua).cache_miss_steps() +
-                                text.size() / kBytesPerStep +
-                                string_collision_steps(lua, vm::value_at(lua, -1));
+    const std::uint64_t steps = kStepsPerLookup + Runtime::from_lua_state(lua).cache_miss_steps() +
+                                text.size() / kBytesCopiedPerStep +
+                                string_collision_steps(lua, vm::stack_value_at(lua, -1));
     charge_steps(lua, Runtime::kCallsPerCostSample * steps);
   }
 }
@@ -501,17 +505,18 @@ class StringBuilder {
   // Charges `size` more bytes to the script's memory and work limits. Stops the script if that
   // exceeds either limit.
   void charge_bytes(std::size_t size) {
-    constexpr std::size_t kNewBytesPerStep = 8;  // bytes per step of cost, page faults included
+    constexpr std::size_t kBytesAppendedPerStep =
+        8;  // bytes per step of cost, page faults included
     if (size > kMaxLuaStringBytes - bytes_.size() ||
         !runtime_.arena.try_charge_external_bytes(size))
       stop_script(lua_, StopReason::kMemoryLimit);
     charged_bytes_ += size;
-    if (!runtime_.spend_steps(4 + size / kNewBytesPerStep))
+    if (!runtime_.try_spend_steps(4 + size / kBytesAppendedPerStep))
       stop_script(lua_, StopReason::kStepLimit);
   }
 
   lua_State* lua_;
-  Runtime& runtime_ = Runtime::of(lua_);
+  Runtime& runtime_ = Runtime::from_lua_state(lua_);
   // The string built so far.
   std::string bytes_;
   // The bytes that this builder has charged to the script's memory limit.
@@ -525,7 +530,7 @@ class StringBuilder {
 
 // Charges for scanning all slots of the table, and pushes nil as the initial key for
 // next_table_entry().
-inline void begin_traversal(lua_State* lua, int index) {
+inline void begin_table_traversal(lua_State* lua, int index) {
   constexpr std::size_t kSlotsPerStep = 8;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
   charge_steps(lua, vm::capacity_of(table) / kSlotsPerStep);
@@ -533,39 +538,39 @@ inline void begin_traversal(lua_State* lua, int index) {
 }
 
 // Charges for looking up the key at `key_index` in the table. Call it before the lookup.
-inline void charge_lookup(lua_State* lua, int index, int key_index) {
-  if (!Runtime::of(lua).should_sample_cost() || lua_isnil(lua, key_index)) return;
+inline void charge_table_lookup(lua_State* lua, int index, int key_index) {
+  if (!Runtime::from_lua_state(lua).should_sample_cost() || lua_isnil(lua, key_index)) return;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
   lua_pushvalue(lua, key_index);
-  const std::size_t count = vm::key_chain_length(table, vm::value_at(lua, -1));
+  const std::size_t count = vm::key_chain_length(table, vm::stack_value_at(lua, -1));
   lua_pop(lua, 1);
   constexpr std::uint64_t kStepsPerLookup = 8;
-  charge_steps(
-      lua, Runtime::kCallsPerCostSample * (kStepsPerLookup + Runtime::of(lua).cache_miss_steps() +
-                                           hash_collision_steps(count)));
+  charge_steps(lua, Runtime::kCallsPerCostSample *
+                        (kStepsPerLookup + Runtime::from_lua_state(lua).cache_miss_steps() +
+                         hash_collision_steps(count)));
 }
 
 // Calls lua_next(), and charges for the lookup.
 [[nodiscard]] inline bool next_table_entry(lua_State* lua, int index) {
-  charge_lookup(lua, index, -1);
+  charge_table_lookup(lua, index, -1);
   return lua_next(lua, index) != 0;
 }
 
 // Calls lua_rawset(), and charges for the lookup.
 inline void raw_set_field(lua_State* lua, int index) {
-  charge_lookup(lua, index, -2);
+  charge_table_lookup(lua, index, -2);
   lua_rawset(lua, index);
 }
 
 // Charges the script for accessing table[first] to table[last]. `times` is the number of accesses
 // to each element. Call this function before the accesses.
-inline void charge_item_lookups(lua_State* lua, int index, std::int64_t first, std::int64_t last,
-                                std::uint64_t times = 1) {
+inline void charge_integer_key_lookups(lua_State* lua, int index, std::int64_t first,
+                                       std::int64_t last, std::uint64_t times = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
-  if (std::size_t{1} << table.header.log2_nodes <= vm::kMaxUnchargedChainLength) return;
+  if (std::size_t{1} << table.header.log2_hash_node_count <= vm::kMaxUnchargedChainLength) return;
   for (std::int64_t i = first; i <= last; ++i) {
     vm::LookupCostCounter lookups(lua);
-    (void)lookups.has_item(table, i);
+    (void)lookups.probe_integer_key(table, i);
     charge_steps(lua, 1 + times * lookups.steps());
   }
 }
@@ -584,7 +589,7 @@ struct NamedFunction {
   lua_CFunction function;
 };
 // Adds functions to the table at the top of the stack.
-inline void add_functions(lua_State* lua, std::initializer_list<NamedFunction> functions) {
+inline void add_functions_to_table(lua_State* lua, std::initializer_list<NamedFunction> functions) {
   for (const auto& [name, function] : functions) {
     lua_pushcfunction(lua, function);
     lua_setfield(lua, -2, name);

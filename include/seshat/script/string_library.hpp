@@ -90,7 +90,7 @@ template <class Change>
 int push_transformed_string(lua_State* lua, Change change) {
   StringBuilder text(lua);
   text.append(string_argument(lua, 1));
-  charge_steps(lua, text.bytes().size() / kCharactersPerStep);
+  charge_steps(lua, text.bytes().size() / kCharsScannedPerStep);
   change(text.bytes());
   return text.push_result();
 }
@@ -163,10 +163,10 @@ inline int find_or_match(lua_State* lua, bool wants_positions) {
   }
   const bool is_anchored = pattern.starts_with('^');
   if (is_anchored) pattern.remove_prefix(1);
-  Matcher matcher(lua, text, pattern);
+  PatternMatcher matcher(lua, text, pattern);
   for (; from <= text.size(); ++from) {
     const std::size_t end = matcher.match(from);
-    if (end != Matcher::kNoMatch) {
+    if (end != PatternMatcher::kNoMatch) {
       if (wants_positions) push_range(from, end);
       return (wants_positions ? 2 : 0) + matcher.push_captures(from, end, !wants_positions);
     }
@@ -182,11 +182,11 @@ inline int match(lua_State* lua) { return find_or_match(lua, false); }
 // Implements the iterator of string.gmatch(). Upvalues: the subject, the pattern, the next offset.
 inline int gmatch_next(lua_State* lua) {
   const std::string_view text = string_at(lua, lua_upvalueindex(1));
-  Matcher matcher(lua, text, string_at(lua, lua_upvalueindex(2)));
+  PatternMatcher matcher(lua, text, string_at(lua, lua_upvalueindex(2)));
   const double continues_at = lua_tonumber(lua, lua_upvalueindex(3));
   for (auto from = static_cast<std::size_t>(continues_at); from <= text.size(); ++from) {
     const std::size_t end = matcher.match(from);
-    if (end == Matcher::kNoMatch) continue;
+    if (end == PatternMatcher::kNoMatch) continue;
     lua_pushnumber(lua, static_cast<double>(end == from ? end + 1 : end));
     lua_replace(lua, lua_upvalueindex(3));
     return matcher.push_captures(from, end);
@@ -205,9 +205,9 @@ inline int gmatch(lua_State* lua) {
 
 // One match that gsub() replaces.
 struct Match {
-  Matcher& matcher;
+  PatternMatcher& matcher;
   std::string_view text;
-  std::size_t from;
+  std::size_t begin;
   std::size_t end;
 };
 
@@ -226,9 +226,9 @@ inline void expand_replacement_string(lua_State* lua, const Match& match, String
     if (c < '0' || c > '9') {
       out.append(c);
     } else if (c == '0') {
-      out.append(match.text.substr(match.from, match.end - match.from));
+      out.append(match.text.substr(match.begin, match.end - match.begin));
     } else {
-      match.matcher.push_capture(static_cast<std::size_t>(c - '1'), match.from, match.end);
+      match.matcher.push_capture(static_cast<std::size_t>(c - '1'), match.begin, match.end);
       out.append(string_at(lua, -1));
       lua_pop(lua, 1);
     }
@@ -242,14 +242,14 @@ inline void append_gsub_replacement(lua_State* lua, const Match& match, StringBu
   if (type == LUA_TSTRING || type == LUA_TNUMBER) return expand_replacement_string(lua, match, out);
   if (type == LUA_TFUNCTION) {
     lua_pushvalue(lua, 3);
-    lua_call(lua, match.matcher.push_captures(match.from, match.end), 1);
+    lua_call(lua, match.matcher.push_captures(match.begin, match.end), 1);
   } else {
-    match.matcher.push_capture(0, match.from, match.end);
-    charge_lookup(lua, 3, -1);
+    match.matcher.push_capture(0, match.begin, match.end);
+    charge_table_lookup(lua, 3, -1);
     lua_gettable(lua, 3);
   }
   if (lua_toboolean(lua, -1) == 0) {
-    out.append(match.text.substr(match.from, match.end - match.from));
+    out.append(match.text.substr(match.begin, match.end - match.begin));
   } else if (lua_isstring(lua, -1) != 0) {
     out.append(string_at(lua, -1));
   } else {
@@ -270,17 +270,17 @@ inline int gsub(lua_State* lua) {
       integer_argument(lua, 4, static_cast<std::int64_t>(text.size()) + 1);
   const bool is_anchored = pattern.starts_with('^');
   if (is_anchored) pattern.remove_prefix(1);
-  Matcher matcher(lua, text, pattern);
+  PatternMatcher matcher(lua, text, pattern);
   StringBuilder out(lua);
   std::size_t from = 0;
   std::int64_t count = 0;
   while (count < max_replacements) {
     const std::size_t end = matcher.match(from);
-    if (end != Matcher::kNoMatch) {
+    if (end != PatternMatcher::kNoMatch) {
       ++count;
       append_gsub_replacement(lua, {matcher, text, from, end}, out);
     }
-    if (end != Matcher::kNoMatch && end > from) {
+    if (end != PatternMatcher::kNoMatch && end > from) {
       from = end;
     } else if (from < text.size()) {
       out.append(text[from++]);
@@ -310,11 +310,11 @@ struct FormatSpecifier {
 
 // Parses the specifier that follows a "%", and advances `rest` past it.
 inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& rest) {
-  constexpr std::string_view kFlags = "-+ #0";
+  constexpr std::string_view kFlagCharacters = "-+ #0";
   const auto at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
-  std::size_t end =
-      std::min(rest.substr(0, kFlags.size() + 1).find_first_not_of(kFlags), rest.size());
-  if (end > kFlags.size()) raise_error(lua, "invalid format (repeated flags)");
+  std::size_t end = std::min(
+      rest.substr(0, kFlagCharacters.size() + 1).find_first_not_of(kFlagCharacters), rest.size());
+  if (end > kFlagCharacters.size()) raise_error(lua, "invalid format (repeated flags)");
   const auto skip_number = [&] {
     for (int digits = 0; digits < 2 && is_digit(at(end)); ++digits) ++end;
   };
@@ -366,7 +366,7 @@ inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& con
                                       StringBuilder& out) {
   // Strings of at least this size bypass printf() and are copied unchanged, unless "%s" has a
   // precision.
-  constexpr std::size_t kMinVerbatimBytes = 100;
+  constexpr std::size_t kMinBytesToBypassPrintf = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;
   const auto is_one_of = [&](std::string_view types) { return types.find(type) != types.npos; };
@@ -375,8 +375,8 @@ inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& con
   } else if (is_one_of("di")) {
     append_with_snprintf<long long>(conversion, integer_argument(lua, index), out);
   } else if (is_one_of("ouxX")) {
-    append_with_snprintf<unsigned long long>(conversion, to_unsigned(luaL_checknumber(lua, index)),
-                                             out);
+    append_with_snprintf<unsigned long long>(conversion,
+                                             truncate_to_uint64(luaL_checknumber(lua, index)), out);
   } else if (is_one_of("eEfgG")) {
     const double number = luaL_checknumber(lua, index);
     // snprintf() computes every decimal digit, so its cost grows with the exponent.
@@ -389,7 +389,7 @@ inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& con
     append_quoted(string_argument(lua, index), out);
   } else if (type == 's') {
     const std::string_view text = string_argument(lua, index);
-    const bool is_verbatim = !conversion.has_precision && text.size() >= kMinVerbatimBytes;
+    const bool is_verbatim = !conversion.has_precision && text.size() >= kMinBytesToBypassPrintf;
     is_verbatim ? out.append(text) : append_with_snprintf(conversion, text.data(), out);
   } else {
     raise_error(lua, "invalid option '%%%c' to 'format'", type);
@@ -423,20 +423,20 @@ inline int format(lua_State* lua) {
 inline void open_string_library(lua_State* lua) {
   namespace lib = string_library;
   lua_newtable(lua);
-  add_functions(lua, {{"byte", &lib::byte},
-                      {"char", &lib::string_from_char_codes},
-                      {"find", &lib::find},
-                      {"format", &lib::format},
-                      {"gfind", &lib::gmatch},
-                      {"gmatch", &lib::gmatch},
-                      {"gsub", &lib::gsub},
-                      {"len", &lib::length},
-                      {"lower", &lib::lower},
-                      {"match", &lib::match},
-                      {"rep", &lib::repeat},
-                      {"reverse", &lib::reverse},
-                      {"sub", &lib::sub},
-                      {"upper", &lib::upper}});
+  add_functions_to_table(lua, {{"byte", &lib::byte},
+                               {"char", &lib::string_from_char_codes},
+                               {"find", &lib::find},
+                               {"format", &lib::format},
+                               {"gfind", &lib::gmatch},
+                               {"gmatch", &lib::gmatch},
+                               {"gsub", &lib::gsub},
+                               {"len", &lib::length},
+                               {"lower", &lib::lower},
+                               {"match", &lib::match},
+                               {"rep", &lib::repeat},
+                               {"reverse", &lib::reverse},
+                               {"sub", &lib::sub},
+                               {"upper", &lib::upper}});
   // Set the metatable that all strings share.
   lua_newtable(lua);
   lua_pushvalue(lua, -2);

@@ -62,18 +62,18 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns the head of the bucket for `hash` in Lua's table of interned strings.
 [[nodiscard]] inline vm::String*& bucket_head(vm::GlobalState& global, std::uint32_t hash) {
-  return global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)];
+  return global.strings[hash & static_cast<std::uint32_t>(global.string_bucket_count - 1)];
 }
 
 // Allocates an object followed by `size + padding` bytes. Raises a Lua error if memory runs out.
 template <class Object>
-[[nodiscard]] Object& new_object(lua_State* lua, std::uint8_t type, std::size_t size,
-                                 std::size_t padding) {
+[[nodiscard]] Object& allocate_gc_object(lua_State* lua, std::uint8_t type, std::size_t size,
+                                         std::size_t padding) {
   constexpr std::size_t kMaxAllocationBytes = std::numeric_limits<std::size_t>::max() / 2;
   auto& object = *new (reallocate(
       lua, nullptr, 0, sizeof(Object) + std::min(size, kMaxAllocationBytes) + padding)) Object{};
   object.type = type;
-  object.marked = global_state_of(lua).current_white & kGcWhiteBits;
+  object.gc_mark_bits = global_state_of(lua).current_white & kGcWhiteBits;
   object.size = size;
   return object;
 }
@@ -82,10 +82,10 @@ template <class Object>
   constexpr std::uint8_t kSweepStringsPhase = 2;
   vm::GlobalState& global = global_state_of(lua);
   if (global.collector_state == kSweepStringsPhase) return;
-  const std::span old(global.strings, static_cast<std::size_t>(global.string_buckets));
+  const std::span old(global.strings, static_cast<std::size_t>(global.string_bucket_count));
   global.strings = static_cast<vm::String**>(
       reallocate(lua, nullptr, 0, static_cast<std::size_t>(buckets) * sizeof(void*)));
-  global.string_buckets = buckets;
+  global.string_bucket_count = buckets;
   std::fill_n(global.strings, buckets, nullptr);
   for (vm::String* chain : old) {
     while (chain != nullptr) {
@@ -101,24 +101,25 @@ template <class Object>
   const std::string_view wanted(bytes, size);
   const bool is_ours = global.allocate == &Runtime::allocate;
   Runtime* const runtime = is_ours ? static_cast<Runtime*>(global.allocator_user_data) : nullptr;
-  const ClusterVersion version = is_ours ? runtime->version : ClusterVersion::k1_0;
+  const ClusterVersion version = is_ours ? runtime->cluster_version : ClusterVersion::k1_0;
   const std::uint32_t hash = hash_of(wanted, version);
   for (vm::String* text = bucket_head(global, hash); text != nullptr; text = text->next) {
     if (text->hash != hash ||
         wanted != std::string_view(reinterpret_cast<char*>(text + 1), text->size))
       continue;
-    const bool was_garbage = (text->marked & ~global.current_white & kGcWhiteBits) != 0;
-    if (was_garbage) text->marked ^= kGcWhiteBits;
+    const bool was_garbage = (text->gc_mark_bits & ~global.current_white & kGcWhiteBits) != 0;
+    if (was_garbage) text->gc_mark_bits ^= kGcWhiteBits;
     // Charge for hashing and comparing the string. If that exceeds the budget, the instruction hook
     // stops the script. New strings are charged by the allocator instead.
-    if (version >= ClusterVersion::k1_1) (void)runtime->spend_steps(2 * (size / kBytesPerStep));
+    if (version >= ClusterVersion::k1_1)
+      (void)runtime->try_spend_steps(2 * (size / kBytesCopiedPerStep));
     return text;
   }
-  auto& text = new_object<vm::String>(lua, LUA_TSTRING, size, 1);
+  auto& text = allocate_gc_object<vm::String>(lua, LUA_TSTRING, size, 1);
   *std::copy_n(bytes, size, reinterpret_cast<char*>(&text + 1)) = '\0';
   text.hash = hash;
   text.next = std::exchange(bucket_head(global, hash), &text);
-  const int buckets = global.string_buckets;
+  const int buckets = global.string_bucket_count;
   if (std::cmp_greater(++global.string_count, buckets) && buckets < 1 << 30)
     resize(lua, 2 * buckets);
   return &text;
@@ -126,7 +127,7 @@ template <class Object>
 
 [[gnu::used]] inline vm::UserData* new_user_data(lua_State* lua, std::size_t size,
                                                  const vm::Table* environment) {
-  auto& data = new_object<vm::UserData>(lua, LUA_TUSERDATA, size, 0);
+  auto& data = allocate_gc_object<vm::UserData>(lua, LUA_TUSERDATA, size, 0);
   data.environment = environment;
   data.next =
       std::exchange(global_state_of(lua).main_thread->next, reinterpret_cast<vm::GcHeader*>(&data));
@@ -135,11 +136,11 @@ template <class Object>
 
 // Returns whether this file's string table functions have replaced those of the Lua library. `lua`
 // must be an interpreter for a cluster version above 1.0.
-[[nodiscard]] inline bool is_replacement_linked(lua_State* lua) {
+[[nodiscard]] inline bool is_lua_string_table_replaced(lua_State* lua) {
   constexpr std::string_view kProbeText = "a text of which Lua would hash only a part";
   lua_pushlstring(lua, kProbeText.data(), kProbeText.size());
   const std::uint32_t hash =
-      reinterpret_cast<const vm::String*>(vm::value_at(lua, -1).object)->hash;
+      reinterpret_cast<const vm::String*>(vm::stack_value_at(lua, -1).object)->hash;
   lua_pop(lua, 1);
   return hash == hash_of(kProbeText, ClusterVersion::k1_1);
 }

@@ -32,7 +32,7 @@ namespace seshat::script {
 namespace struct_library {
 
 // The characters that stand for integer types in a format string.
-inline constexpr std::string_view kIntegerOptions = "bBhHlLTiI";
+inline constexpr std::string_view kIntegerFormatCodes = "bBhHlLTiI";
 
 // A parser for the format strings of the `struct` library.
 class FormatParser {
@@ -42,39 +42,39 @@ class FormatParser {
 
   // Reads the next option of the format string. `position` is the current offset in the packed
   // data, and determines the padding. Returns false at the end of the format string.
-  [[nodiscard]] bool read_next_option(std::size_t position) {
+  [[nodiscard]] bool read_next_format_code(std::size_t position) {
     if (unread_format_.empty()) return false;
-    option_ = unread_format_[0];
+    format_code_ = unread_format_[0];
     unread_format_.remove_prefix(1);
-    value_size_ = read_size();
+    value_size_ = read_value_size();
     padding_ = 0;
-    if (value_size_ != 0 && option_ != 'c') {
+    if (value_size_ != 0 && format_code_ != 'c') {
       const std::size_t alignment = std::min(value_size_, alignment_);
       padding_ = (alignment - (position & (alignment - 1))) & (alignment - 1);
     }
-    charge_steps(lua_, 12 + value_size_ / kBytesPerStep);
+    charge_steps(lua_, 12 + value_size_ / kBytesCopiedPerStep);
     return true;
   }
-  [[nodiscard]] char option() const { return option_; }
+  [[nodiscard]] char format_code() const { return format_code_; }
   [[nodiscard]] std::size_t value_size() const { return value_size_; }
   [[nodiscard]] std::size_t padding() const { return padding_; }
   [[nodiscard]] bool is_little_endian() const { return is_little_endian_; }
-  [[nodiscard]] bool is_integer() const {
-    return kIntegerOptions.find(option_) != kIntegerOptions.npos;
+  [[nodiscard]] bool is_integer_format_code() const {
+    return kIntegerFormatCodes.find(format_code_) != kIntegerFormatCodes.npos;
   }
 
   // Applies the current option, which sets the byte order or alignment. Raises a Lua error if the
   // option is unknown.
-  void apply_layout_option() {
-    if (option_ == '<' || option_ == '>') {
-      is_little_endian_ = option_ == '<';
-    } else if (option_ == '!') {
+  void set_byte_order_or_alignment() {
+    if (format_code_ == '<' || format_code_ == '>') {
+      is_little_endian_ = format_code_ == '<';
+    } else if (format_code_ == '!') {
       alignment_ = read_number(8);
       if (!std::has_single_bit(alignment_)) {
         raise_error(lua_, "alignment %d is not a power of 2", static_cast<int>(alignment_));
       }
-    } else if (option_ != ' ') {
-      luaL_argerror(lua_, 1, lua_pushfstring(lua_, "invalid format option '%c'", option_));
+    } else if (format_code_ != ' ') {
+      luaL_argerror(lua_, 1, lua_pushfstring(lua_, "invalid format option '%c'", format_code_));
     }
   }
 
@@ -94,28 +94,28 @@ class FormatParser {
   }
   // Returns the size in bytes of the current format option. For 'c', 'i' and 'I', it parses the
   // size from the format string.
-  [[nodiscard]] std::size_t read_size() {
-    constexpr std::size_t kMaxIntegerSize = 32;
+  [[nodiscard]] std::size_t read_value_size() {
+    constexpr std::size_t kMaxIntegerBytes = 32;
     const auto is_one_of = [&](std::string_view options) {
-      return options.find(option_) != options.npos;
+      return options.find(format_code_) != options.npos;
     };
     if (is_one_of("bBx")) return 1;
     if (is_one_of("hH")) return 2;
-    if (option_ == 'f') return 4;
+    if (format_code_ == 'f') return 4;
     if (is_one_of("lLTd")) return 8;
-    if (option_ == 'c') return read_number(1);
+    if (format_code_ == 'c') return read_number(1);
     if (!is_one_of("iI")) return 0;
     const std::size_t size = read_number(4);
-    if (size <= kMaxIntegerSize) return size;
+    if (size <= kMaxIntegerBytes) return size;
     raise_error(lua_, "integral size %d is larger than limit of %d", static_cast<int>(size),
-                static_cast<int>(kMaxIntegerSize));
+                static_cast<int>(kMaxIntegerBytes));
   }
 
   lua_State* lua_;
   std::string_view unread_format_;
   // The current character of the format string, such as 'i' or '<'.
-  char option_ = '\0';
-  // The size in bytes of the value that `option_` describes.
+  char format_code_ = '\0';
+  // The size in bytes of the value that `format_code_` describes.
   std::size_t value_size_ = 0;
   std::size_t padding_ = 0;
   bool is_little_endian_ = true;
@@ -153,32 +153,32 @@ inline void pack_string(lua_State* lua, const FormatParser& format, int index, S
   const std::size_t size = format.value_size() == 0 ? text.size() : format.value_size();
   luaL_argcheck(lua, text.size() >= size, index + 1, "string too short");
   out.append(text.substr(0, size));
-  if (format.option() == 's') out.append('\0');
+  if (format.format_code() == 's') out.append('\0');
 }
 
 inline int pack(lua_State* lua) {
   FormatParser format(lua, string_argument(lua, 1));
   StringBuilder out(lua);
   int index = 1;
-  while (format.read_next_option(out.bytes().size())) {
+  while (format.read_next_format_code(out.bytes().size())) {
     out.append(format.padding(), '\0');
     const bool is_little_endian = format.is_little_endian();
-    if (format.is_integer()) {
-      append_integer(out, to_unsigned(luaL_checknumber(lua, ++index)), format.value_size(),
+    if (format.is_integer_format_code()) {
+      append_integer(out, truncate_to_uint64(luaL_checknumber(lua, ++index)), format.value_size(),
                      is_little_endian);
-    } else if (format.option() == 'x') {
+    } else if (format.format_code() == 'x') {
       out.append('\0');
-    } else if (format.option() == 'f') {
+    } else if (format.format_code() == 'f') {
       const auto number = static_cast<float>(with_canonical_nan(luaL_checknumber(lua, ++index)));
       append_integer(out, std::bit_cast<std::uint32_t>(number), sizeof(float), is_little_endian);
-    } else if (format.option() == 'd') {
+    } else if (format.format_code() == 'd') {
       append_integer(
           out, std::bit_cast<std::uint64_t>(with_canonical_nan(luaL_checknumber(lua, ++index))),
           sizeof(double), is_little_endian);
-    } else if (format.option() == 'c' || format.option() == 's') {
+    } else if (format.format_code() == 'c' || format.format_code() == 's') {
       pack_string(lua, format, ++index, out);
     } else {
-      format.apply_layout_option();
+      format.set_byte_order_or_alignment();
     }
   }
   return out.push_result();
@@ -189,7 +189,7 @@ inline int pack(lua_State* lua) {
 inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std::string_view rest,
                                  int& results) {
   std::size_t size = format.value_size();
-  if (format.option() == 's') {
+  if (format.format_code() == 's') {
     size = rest.find('\0');
     if (size == rest.npos) raise_error(lua, "unfinished string in data");
     push_string(lua, rest.substr(0, size));
@@ -199,7 +199,7 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std
   if (size == 0) {
     if (results == 0 || lua_isnumber(lua, -1) == 0)
       raise_error(lua, "format 'c0' needs a previous size");
-    size = static_cast<std::size_t>(to_integer(lua_tonumber(lua, -1)));
+    size = static_cast<std::size_t>(truncate_to_int64(lua_tonumber(lua, -1)));
     lua_pop(lua, 1);
     --results;
     luaL_argcheck(lua, size <= rest.size(), 2, "data string too short");
@@ -216,7 +216,7 @@ inline int unpack(lua_State* lua) {
   luaL_argcheck(lua, first > 0, 3, "offset must be 1 or greater");
   std::size_t position = static_cast<std::size_t>(first - 1);
   int results = 0;
-  while (format.read_next_option(position)) {
+  while (format.read_next_format_code(position)) {
     position += format.padding();
     std::size_t size = format.value_size();
     luaL_argcheck(lua, size <= data.size() && position <= data.size() - size, 2,
@@ -224,21 +224,22 @@ inline int unpack(lua_State* lua) {
     luaL_checkstack(lua, 2, "too many results");
     const std::string_view rest = data.substr(position);
     const std::uint64_t number =
-        format.option() == 'c' ? 0 : read_integer(rest.substr(0, size), format.is_little_endian());
-    if (format.is_integer()) {
-      const bool is_signed = format.option() >= 'a';
+        format.format_code() == 'c' ? 0
+                                    : read_integer(rest.substr(0, size), format.is_little_endian());
+    if (format.is_integer_format_code()) {
+      const bool is_signed = format.format_code() >= 'a';
       lua_pushnumber(lua, integer_to_lua_number(number, size, is_signed));
       ++results;
-    } else if (format.option() == 'f') {
+    } else if (format.format_code() == 'f') {
       lua_pushnumber(lua, std::bit_cast<float>(static_cast<std::uint32_t>(number)));
       ++results;
-    } else if (format.option() == 'd') {
+    } else if (format.format_code() == 'd') {
       lua_pushnumber(lua, std::bit_cast<double>(number));
       ++results;
-    } else if (format.option() == 'c' || format.option() == 's') {
+    } else if (format.format_code() == 'c' || format.format_code() == 's') {
       size = unpack_string(lua, format, rest, results);
-    } else if (format.option() != 'x') {
-      format.apply_layout_option();
+    } else if (format.format_code() != 'x') {
+      format.set_byte_order_or_alignment();
     }
     position += size;
   }
@@ -249,14 +250,15 @@ inline int unpack(lua_State* lua) {
 inline int size(lua_State* lua) {
   FormatParser format(lua, string_argument(lua, 1));
   std::size_t position = 0;
-  while (format.read_next_option(position)) {
+  while (format.read_next_format_code(position)) {
     position += format.padding();
-    const char option = format.option();
+    const char option = format.format_code();
     if (option == 's') luaL_argerror(lua, 1, "option 's' has no fixed size");
     if (option == 'c' && format.value_size() == 0) {
       luaL_argerror(lua, 1, "option 'c0' has no fixed size");
     }
-    if (format.value_size() == 0 && !format.is_integer()) format.apply_layout_option();
+    if (format.value_size() == 0 && !format.is_integer_format_code())
+      format.set_byte_order_or_alignment();
     position += format.value_size();
   }
   lua_pushnumber(lua, static_cast<double>(position));
@@ -268,7 +270,8 @@ inline int size(lua_State* lua) {
 inline void open_struct_library(lua_State* lua) {
   namespace lib = struct_library;
   lua_newtable(lua);
-  add_functions(lua, {{"pack", &lib::pack}, {"size", &lib::size}, {"unpack", &lib::unpack}});
+  add_functions_to_table(lua,
+                         {{"pack", &lib::pack}, {"size", &lib::size}, {"unpack", &lib::unpack}});
   lua_setglobal(lua, "struct");
 }
 

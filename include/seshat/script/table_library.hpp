@@ -41,7 +41,7 @@ inline int concat(lua_State* lua) {
   const int count = table_argument_length(lua);
   const int first = clamped_index_argument(lua, 3, 1);
   const int last = clamped_index_argument(lua, 4, count);
-  charge_item_lookups(lua, 1, first, last);
+  charge_integer_key_lookups(lua, 1, first, last);
   StringBuilder text(lua);
   for (int i = first; i <= last; ++i) {
     charge_steps(lua, 6);
@@ -72,12 +72,12 @@ inline int insert(lua_State* lua) {
   if (lua_gettop(lua) == 3) {
     (void)luaL_checknumber(lua, 2);
     at = clamped_index_argument(lua, 2, end);
-    charge_item_lookups(lua, 1, at, end, 2);
+    charge_integer_key_lookups(lua, 1, at, end, 2);
     shift_elements_up(lua, at, std::max(at, end));
   } else if (lua_gettop(lua) != 2) {
     raise_error(lua, "wrong number of arguments to 'insert'");
   }
-  charge_item_lookups(lua, 1, at, at);
+  charge_integer_key_lookups(lua, 1, at, at);
   lua_rawseti(lua, 1, at);
   return 0;
 }
@@ -85,7 +85,7 @@ inline int insert(lua_State* lua) {
 inline int remove(lua_State* lua) {
   const int last = table_argument_length(lua);
   const int at = clamped_index_argument(lua, 2, last);
-  if (at >= 1) charge_item_lookups(lua, 1, at, last, 2);
+  if (at >= 1) charge_integer_key_lookups(lua, 1, at, last, 2);
   if (at < 1 || at > last) return 0;
   charge_steps(lua, kStepsToMoveElement * static_cast<std::uint64_t>(last - at));
   lua_rawgeti(lua, 1, at);
@@ -99,10 +99,10 @@ inline int remove(lua_State* lua) {
 }
 
 // Implements table.maxn(): finds the largest positive numeric key of a table.
-inline int greatest_index(lua_State* lua) {
+inline int largest_numeric_key(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   double greatest = 0;
-  begin_traversal(lua, 1);
+  begin_table_traversal(lua, 1);
   while (next_table_entry(lua, 1)) {
     charge_steps(lua, 1);
     lua_pop(lua, 1);
@@ -116,7 +116,7 @@ inline int greatest_index(lua_State* lua) {
 inline int for_each(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TTABLE);
   luaL_checktype(lua, 2, LUA_TFUNCTION);
-  begin_traversal(lua, 1);
+  begin_table_traversal(lua, 1);
   while (next_table_entry(lua, 1)) {
     lua_pushvalue(lua, 2);
     lua_pushvalue(lua, -3);
@@ -140,7 +140,7 @@ inline int for_each_array_element(lua_State* lua) {
   for (int i = 1; i <= count; ++i) {
     constexpr std::uint64_t kStepsPerCallback = 10;
     charge_steps(lua, kStepsPerCallback);
-    charge_item_lookups(lua, 1, i, i);
+    charge_integer_key_lookups(lua, 1, i, i);
     lua_pushvalue(lua, 2);
     lua_pushinteger(lua, i);
     lua_rawgeti(lua, 1, i);
@@ -163,7 +163,7 @@ inline int default_comparator(lua_State* lua) {
 // which the instruction hook does not meter, so each call is charged here.
 inline int call_comparator(lua_State* lua) {
   constexpr std::uint64_t kStepsPerComparatorCall = 30;
-  charge_steps(lua, kStepsPerComparatorCall + Runtime::of(lua).cache_miss_steps());
+  charge_steps(lua, kStepsPerComparatorCall + Runtime::from_lua_state(lua).cache_miss_steps());
   lua_pushvalue(lua, lua_upvalueindex(1));
   lua_insert(lua, 1);
   lua_call(lua, 2, 1);
@@ -173,7 +173,7 @@ inline int call_comparator(lua_State* lua) {
 // Implements table.sort(): calls Lua's own sort, which is the upvalue, and charges for its work.
 inline int sort(lua_State* lua) {
   const int count = table_argument_length(lua);
-  charge_item_lookups(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));
+  charge_integer_key_lookups(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));
   if (!lua_isnoneornil(lua, 2)) luaL_checktype(lua, 2, LUA_TFUNCTION);
   lua_settop(lua, 2);
   if (lua_isnil(lua, 2)) {
@@ -192,13 +192,13 @@ inline int sort(lua_State* lua) {
 inline void open_table_library(lua_State* lua) {
   namespace lib = table_library;
   open_lua_library(lua, &luaopen_table, "table");
-  add_functions(lua, {{"concat", &lib::concat},
-                      {"foreach", &lib::for_each},
-                      {"foreachi", &lib::for_each_array_element},
-                      {"getn", &lib::getn},
-                      {"insert", &lib::insert},
-                      {"maxn", &lib::greatest_index},
-                      {"remove", &lib::remove}});
+  add_functions_to_table(lua, {{"concat", &lib::concat},
+                               {"foreach", &lib::for_each},
+                               {"foreachi", &lib::for_each_array_element},
+                               {"getn", &lib::getn},
+                               {"insert", &lib::insert},
+                               {"maxn", &lib::largest_numeric_key},
+                               {"remove", &lib::remove}});
   lua_getfield(lua, -1, "sort");
   lua_pushcclosure(lua, &lib::sort, 1);
   lua_setfield(lua, -2, "sort");

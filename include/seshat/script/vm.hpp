@@ -4,7 +4,7 @@
 // Slow instructions and hash collisions could let a script run for hours while few steps are
 // counted. Lua's API shows neither the current instruction nor collisions, so this header mirrors
 // the necessary structures from lobject.h, lstate.h and lopcodes.h. These will not change, because
-// 5.1.5 is the last release of Lua 5.1. Before any script runs, is_supported_lua() in vm_costs.hpp
+// 5.1.5 is the last release of Lua 5.1. Before any script runs, is_lua_layout_supported() in vm_costs.hpp
 // checks that they match the linked library.
 //
 // Threads: those of the interpreter.
@@ -25,9 +25,9 @@ struct GcHeader {
   GcHeader* next;
   std::uint8_t type;
   // The mark bits of Lua's garbage collector.
-  std::uint8_t marked;
+  std::uint8_t gc_mark_bits;
   std::uint8_t flags;
-  std::uint8_t log2_nodes;  // tables only: log2 of the number of hash nodes
+  std::uint8_t log2_hash_node_count;  // tables only: log2 of the number of hash nodes
 };
 // A Lua value with its type tag (Lua's TValue).
 struct Value {
@@ -42,9 +42,9 @@ struct Value {
 struct String {
   String* next;
   std::uint8_t type;
-  std::uint8_t marked;
+  std::uint8_t gc_mark_bits;
   // Nonzero if the string is a reserved word of Lua.
-  std::uint8_t keyword;
+  std::uint8_t keyword_id;
   std::uint32_t hash;
   std::size_t size;
 };
@@ -67,13 +67,13 @@ struct Table {
 struct UserData {
   GcHeader* next;
   std::uint8_t type;
-  std::uint8_t marked;
+  std::uint8_t gc_mark_bits;
   const Table* metatable;
   const Table* environment;
   std::size_t size;
 };
 // The first fields of Lua's Proto: the compiled code of a function.
-struct Prototype {
+struct FunctionPrototype {
   GcHeader header;
   const Value* constants;
   const std::uint32_t* code;
@@ -83,7 +83,7 @@ struct Closure {
   GcHeader header;
   void* gray_list;
   const Table* environment;
-  const Prototype* prototype;
+  const FunctionPrototype* prototype;
 };
 // The first fields of Lua's CallInfo: one frame of the call stack.
 struct CallInfo {
@@ -94,7 +94,7 @@ struct CallInfo {
 struct GlobalState {
   String** strings;  // hash table of all interned strings
   std::uint32_t string_count;
-  int string_buckets;
+  int string_bucket_count;
   lua_Alloc allocate;
   void* allocator_user_data;
   // The garbage collector's current "white" color: the mark of objects not yet reached.
@@ -113,7 +113,7 @@ struct Thread {
   const Value* base;
   // The interpreter state that all coroutines share.
   GlobalState* global;
-  const CallInfo* call;
+  const CallInfo* current_call;
   const std::uint32_t* next_instruction;
 };
 static_assert(sizeof(void*) == 8 && sizeof(GcHeader) == 16 && sizeof(Value) == 16);
@@ -128,7 +128,7 @@ enum Opcode : std::uint8_t {
   kSelf = 11,
   kAdd = 12,
   kPower = 17,
-  kMinus = 18,
+  kUnaryMinus = 18,
   kLength = 20,
   kConcat = 21,
   kEqual = 23,
@@ -148,11 +148,11 @@ struct Instruction {
   std::uint32_t code;
   [[nodiscard]] unsigned opcode() const { return code & 0x3f; }
   // These return the operand fields, under their names in Lua's lopcodes.h.
-  [[nodiscard]] unsigned a() const { return code >> 6 & 0xff; }
-  [[nodiscard]] unsigned b() const { return code >> 23; }
-  [[nodiscard]] unsigned c() const { return code >> 14 & 0x1ff; }
+  [[nodiscard]] unsigned operand_a() const { return code >> 6 & 0xff; }
+  [[nodiscard]] unsigned operand_b() const { return code >> 23; }
+  [[nodiscard]] unsigned operand_c() const { return code >> 14 & 0x1ff; }
   // Returns the instruction's operand Bx, which spans the bits of B and C.
-  [[nodiscard]] unsigned bx() const { return code >> 14; }
+  [[nodiscard]] unsigned operand_bx() const { return code >> 14; }
 };
 
 // A view of the call frame of the running Lua function, for use in Lua's debug hooks.
@@ -163,7 +163,7 @@ class Frame {
   // Returns whether the running function is written in Lua and has reached its first instruction.
   // Inside the instruction hook, the result is always true.
   [[nodiscard]] bool has_current_instruction() const {
-    const Value& function = *thread_.call->function;
+    const Value& function = *thread_.current_call->function;
     const bool is_in_lua = function.type == LUA_TFUNCTION && function.object->flags == 0;
     return is_in_lua && thread_.next_instruction != closure().prototype->code;
   }
@@ -179,7 +179,7 @@ class Frame {
     return closure().prototype->constants[number];
   }
   // Returns the register or the constant that an operand refers to ("RK" in Lua's source).
-  [[nodiscard]] const Value& operand(unsigned number) const {
+  [[nodiscard]] const Value& register_or_constant(unsigned number) const {
     constexpr unsigned kFirstConstantOperand = 256;
     return number < kFirstConstantOperand ? register_value(number)
                                           : constant(number - kFirstConstantOperand);
@@ -189,19 +189,19 @@ class Frame {
     return {{.object = &globals().header}, LUA_TTABLE};
   }
   // Returns the number of values from register `from` to the top of the stack.
-  [[nodiscard]] std::uint64_t count_values_to_top(unsigned from) const {
-    return distance(thread_.base + from, thread_.top);
+  [[nodiscard]] std::uint64_t value_count_to_stack_top(unsigned from) const {
+    return stack_slots_between(thread_.base + from, thread_.top);
   }
   // Returns the number of stack slots that the running vararg function and its arguments occupy.
   [[nodiscard]] std::uint64_t vararg_slot_count() const {
-    return distance(thread_.call->function, thread_.base);
+    return stack_slots_between(thread_.current_call->function, thread_.base);
   }
 
  private:
   [[nodiscard]] const Closure& closure() const {
-    return *reinterpret_cast<const Closure*>(thread_.call->function->object);
+    return *reinterpret_cast<const Closure*>(thread_.current_call->function->object);
   }
-  [[nodiscard]] static std::uint64_t distance(const Value* from, const Value* to) {
+  [[nodiscard]] static std::uint64_t stack_slots_between(const Value* from, const Value* to) {
     return to > from ? static_cast<std::uint64_t>(to - from) : 0;
   }
   const Thread& thread_;
@@ -220,7 +220,8 @@ class Frame {
 
 // Returns the number of slots in the table's array and hash parts. A traversal visits them all.
 [[nodiscard]] inline std::size_t capacity_of(const Table& table) {
-  return static_cast<std::size_t>(table.array_size) + (std::size_t{1} << table.header.log2_nodes);
+  return static_cast<std::size_t>(table.array_size) +
+         (std::size_t{1} << table.header.log2_hash_node_count);
 }
 
 // ---- Collisions ---------------------------------------------------------------------------------
@@ -255,7 +256,8 @@ template <class Link>
 // Returns the length of the hash chain that Lua searches for this key.
 [[nodiscard]] inline std::size_t key_chain_length(const Table& table, const Value& key) {
   if (key.type == LUA_TNIL) return 0;  // nil can't be hashed: its value bits are arbitrary
-  return hash_chain_length(table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes));
+  return hash_chain_length(table.nodes +
+                           bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count));
 }
 
 // Returns the length of the hash chain that Lua searches when it interns this string.
@@ -263,15 +265,15 @@ template <class Link>
   const GlobalState& global = *reinterpret_cast<const Thread*>(lua)->global;
   const std::uint32_t hash = reinterpret_cast<const String*>(text.object)->hash;
   return hash_chain_length(
-      global.strings[hash & static_cast<std::uint32_t>(global.string_buckets - 1)]);
+      global.strings[hash & static_cast<std::uint32_t>(global.string_bucket_count - 1)]);
 }
 
 // Statistics of the hash tables that Lua uses while it compiles source code.
 struct HashChainStats {
-  static constexpr std::size_t kMaxLength = 200;  // chain length at which counting stops
+  static constexpr std::size_t kMaxCountedLength = 200;  // chain length at which counting stops
   // The length of the longest hash chain.
-  std::size_t longest = 0;
-  std::size_t buckets = 0;  // total number of buckets in all tables
+  std::size_t longest_chain_length = 0;
+  std::size_t bucket_count = 0;  // total number of buckets in all tables
 };
 
 // Measures the hash chains of the interned strings and of the tables on the stack. Lua's compiler
@@ -279,23 +281,24 @@ struct HashChainStats {
 [[nodiscard]] inline HashChainStats measure_compiler_hash_chains(lua_State* lua) {
   HashChainStats chains;
   const auto follow = [&](const auto* next) {
-    chains.longest = std::max(chains.longest, hash_chain_length(next, HashChainStats::kMaxLength));
-    ++chains.buckets;
+    chains.longest_chain_length = std::max(
+        chains.longest_chain_length, hash_chain_length(next, HashChainStats::kMaxCountedLength));
+    ++chains.bucket_count;
   };
   const Thread& thread = *reinterpret_cast<const Thread*>(lua);
-  const auto texts = static_cast<std::size_t>(thread.global->string_buckets);
+  const auto texts = static_cast<std::size_t>(thread.global->string_bucket_count);
   for (std::size_t i = 0; i < texts; ++i) follow(thread.global->strings[i]);
   for (const Value* value = thread.base; value < thread.top; ++value) {
     if (value->type != LUA_TTABLE) continue;
     const Table& table = *reinterpret_cast<const Table*>(value->object);
-    const std::size_t nodes = std::size_t{1} << table.header.log2_nodes;
+    const std::size_t nodes = std::size_t{1} << table.header.log2_hash_node_count;
     for (std::size_t i = 0; i < nodes; ++i) follow(table.nodes + i);
   }
   return chains;
 }
 
 // Returns the value at a negative stack index; -1 is the top.
-[[nodiscard]] inline const Value& value_at(lua_State* lua, int index) {
+[[nodiscard]] inline const Value& stack_value_at(lua_State* lua, int index) {
   return reinterpret_cast<const Thread*>(lua)->top[index];
 }
 

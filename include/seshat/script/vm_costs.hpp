@@ -45,10 +45,11 @@ namespace seshat::script {
 [[nodiscard]] inline std::uint64_t call_instruction_steps(const vm::Frame& frame,
                                                           vm::Instruction call) {
   constexpr std::uint64_t kStepsPerCall = 10;
-  const std::uint64_t values = call.b() == 0 ? frame.count_values_to_top(call.a()) : call.b();
+  const std::uint64_t values =
+      call.operand_b() == 0 ? frame.value_count_to_stack_top(call.operand_a()) : call.operand_b();
   std::uint64_t steps = kStepsPerCall + values;
   for (unsigned i = 1; i < values; ++i)
-    steps += steps_to_parse_number(frame.register_value(call.a() + i));
+    steps += steps_to_parse_number(frame.register_value(call.operand_a() + i));
   return steps;
 }
 
@@ -61,39 +62,41 @@ namespace seshat::script {
   const vm::Instruction current = frame.current_instruction();
   const unsigned opcode = current.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return 1 + steps_to_parse_number(frame.operand(current.b())) +
-           steps_to_parse_number(frame.operand(current.c()));
+    return 1 + steps_to_parse_number(frame.register_or_constant(current.operand_b())) +
+           steps_to_parse_number(frame.register_or_constant(current.operand_c()));
   }
   std::uint64_t steps = 0;
   switch (opcode) {
-    case vm::kMinus:
-      return steps_to_parse_number(frame.operand(current.b()));
+    case vm::kUnaryMinus:
+      return steps_to_parse_number(frame.register_or_constant(current.operand_b()));
     case vm::kForPrepare:
       for (unsigned i = 0; i < 3; ++i)
-        steps += steps_to_parse_number(frame.register_value(current.a() + i));
+        steps += steps_to_parse_number(frame.register_value(current.operand_a() + i));
       return steps;
     case vm::kForIn:
       return kStepsPerIteratorCall;
     case vm::kConcat:
-      for (unsigned i = current.b(); i <= current.c(); ++i) {
+      for (unsigned i = current.operand_b(); i <= current.operand_c(); ++i) {
         const vm::Value& part = frame.register_value(i);
         steps += part.type == LUA_TNUMBER ? kStepsToFormatNumber
-                                          : 2 + vm::string_length(part) / kBytesPerStep;
+                                          : 2 + vm::string_length(part) / kBytesCopiedPerStep;
       }
       return kStepsPerConcat + steps;
     case vm::kLess:
     case vm::kLessOrEqual:
-      if (frame.operand(current.b()).type != LUA_TSTRING) return 0;
-      return steps_to_compare_strings(vm::string_view_of(frame.operand(current.b())),
-                                      vm::string_view_of(frame.operand(current.c())));
+      if (frame.register_or_constant(current.operand_b()).type != LUA_TSTRING) return 0;
+      return steps_to_compare_strings(
+          vm::string_view_of(frame.register_or_constant(current.operand_b())),
+          vm::string_view_of(frame.register_or_constant(current.operand_c())));
     case vm::kCall:
     case vm::kTailCall:
       return call_instruction_steps(frame, current);
     case vm::kReturn:
     case vm::kSetList:
-      return current.b() == 0 ? frame.count_values_to_top(current.a()) : current.b();
+      return current.operand_b() == 0 ? frame.value_count_to_stack_top(current.operand_a())
+                                      : current.operand_b();
     case vm::kVarArg:
-      return current.b() == 0 ? frame.vararg_slot_count() : current.b();
+      return current.operand_b() == 0 ? frame.vararg_slot_count() : current.operand_b();
     default:
       return 0;
   }
@@ -108,35 +111,37 @@ namespace seshat::script {
   std::size_t count = 0;
   std::uint64_t steps = 0;
   if (previous.opcode() == vm::kConcat) {
-    const vm::Value& concatenated = frame.register_value(previous.a());
+    const vm::Value& concatenated = frame.register_value(previous.operand_a());
     if (concatenated.type == LUA_TSTRING) steps = string_collision_steps(lua, concatenated);
   }
   const auto look_up = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
-    steps += 2 + Runtime::of(lua).cache_miss_steps();
+    steps += 2 + Runtime::from_lua_state(lua).cache_miss_steps();
     count += vm::key_chain_length(*reinterpret_cast<const vm::Table*>(table.object), key);
   };
   switch (current.opcode()) {
     case vm::kGetGlobal:
     case vm::kSetGlobal:
-      count += vm::key_chain_length(frame.globals(), frame.constant(current.bx()));
+      count += vm::key_chain_length(frame.globals(), frame.constant(current.operand_bx()));
       break;
     case vm::kGetTable:
     case vm::kSelf:
-      look_up(frame.register_value(current.b()), frame.operand(current.c()));
+      look_up(frame.register_value(current.operand_b()),
+              frame.register_or_constant(current.operand_c()));
       break;
     case vm::kSetTable:
-      look_up(frame.register_value(current.a()), frame.operand(current.b()));
+      look_up(frame.register_value(current.operand_a()),
+              frame.register_or_constant(current.operand_b()));
       break;
     default:
       break;
   }
-  return steps + hash_collision_steps(count) + vm::metatable_and_length_steps(lua);
+  return steps + hash_collision_steps(count) + vm::implicit_lookup_steps(lua);
 }
 
 // Implements Lua's count hook: charges the script for the instructions since the hook last ran.
 inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
-  Runtime& runtime = Runtime::of(lua);
+  Runtime& runtime = Runtime::from_lua_state(lua);
   const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
   if (instructions == 1) {
     const std::uint64_t collisions =
@@ -146,7 +151,7 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
     return charge_steps(lua, kStepsPerHookCall + extra_instruction_steps(lua) + collisions);
   }
   charge_steps(lua,
-               instructions + Runtime::kMaxHookInterval / 2 *
+               instructions + Runtime::kMaxInstructionsBetweenHooks / 2 *
                                   (extra_instruction_steps(lua) + instruction_lookup_steps(lua)));
   runtime.schedule_metering_hook(lua);
 }
@@ -154,13 +159,13 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
 // Returns whether the structures in vm.hpp match the linked Lua library. To find out, it measures
 // the cost of a string comparison and checks it against the expected cost. No script may be running
 // in `lua`.
-[[nodiscard]] inline bool is_supported_lua(lua_State* lua) {
+[[nodiscard]] inline bool is_lua_layout_supported(lua_State* lua) {
   const std::string text(10'000, 'a');
   const auto steps = static_cast<std::int64_t>(steps_to_compare_strings(text, text));
   if (luaL_loadstring(lua, "local a, b = ... return a < b") != 0) return false;
   push_string(lua, text);
   push_string(lua, text + 'b');
-  Runtime& runtime = Runtime::of(lua);
+  Runtime& runtime = Runtime::from_lua_state(lua);
   runtime.begin_script(lua, 100 * steps, 0);
   runtime.enable_exact_metering();
   const std::int64_t before = runtime.steps_left();

@@ -43,7 +43,7 @@ class LookupCostCounter {
   [[nodiscard]] std::uint64_t steps() const { return steps_; }
 
   // Returns whether table[index] is not nil.
-  bool has_item(const Table& table, std::int64_t index) {
+  bool probe_integer_key(const Table& table, std::int64_t index) {
     if (index >= 1 && index <= table.array_size) return table.array[index - 1].type != LUA_TNIL;
     return find_table_value(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) !=
            nullptr;
@@ -53,17 +53,17 @@ class LookupCostCounter {
   void add_length_operator_cost(const Table& table) {
     std::int64_t last = table.array_size;
     // If the array part ends with nil, Lua searches only the array part, without any hash lookup.
-    if (last > 0 && !has_item(table, last)) return;
+    if (last > 0 && !probe_integer_key(table, last)) return;
     std::int64_t after = last + 1;
-    for (; has_item(table, after); after *= 2) {
+    for (; probe_integer_key(table, after); after *= 2) {
       last = after;
       if (2 * after <= std::numeric_limits<int>::max()) continue;
-      for (std::int64_t i = 1; has_item(table, i); ++i) ++steps_;
+      for (std::int64_t i = 1; probe_integer_key(table, i); ++i) ++steps_;
       return;
     }
     while (after - last > 1) {
       const std::int64_t middle = (last + after) / 2;
-      (has_item(table, middle) ? last : after) = middle;
+      (probe_integer_key(table, middle) ? last : after) = middle;
     }
   }
   // Adds the cost of looking up every metamethod of `value`.
@@ -73,7 +73,7 @@ class LookupCostCounter {
   // Calls visit(table) for each table in the __index chain that starts at `value`. If `is_store` is
   // set, follows __newindex instead.
   template <class Visit>
-  void walk_metatables(const Value& value, bool is_store, Visit visit) {
+  void for_each_table_in_index_chain(const Value& value, bool is_store, Visit visit) {
     const Value* next = &value;
     for (int i = 0; i < kMaxMetatableChainLength && next != nullptr; ++i) {
       if (const Table* table = as_table(*next)) visit(*table);
@@ -85,7 +85,7 @@ class LookupCostCounter {
   void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_store) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int tables = 0;
-    walk_metatables(value, is_store, [&](const Table& table) {
+    for_each_table_in_index_chain(value, is_store, [&](const Table& table) {
       if (tables++ == 0 && value.type == LUA_TTABLE) return;
       steps_ += kStepsPerTable;
       add_hash_chain_cost(key_chain_length(table, key));
@@ -99,7 +99,8 @@ class LookupCostCounter {
   }
   // Returns table[key], or null if that is nil. `key` must be a string, or a number other than 0.
   const Value* find_table_value(const Table& table, const Value& key) {
-    const HashNode* node = table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_nodes);
+    const HashNode* node =
+        table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count);
     std::size_t keys = 0;
     for (; node != nullptr && !(node->key.type == key.type && node->key.bits == key.bits); ++keys) {
       node = node->next;
@@ -122,7 +123,7 @@ class LookupCostCounter {
 
 // Returns what the current instruction costs for metatable lookups and for the length operator.
 // Only the instruction hook may call this function.
-[[nodiscard]] inline std::uint64_t metatable_and_length_steps(lua_State* lua) {
+[[nodiscard]] inline std::uint64_t implicit_lookup_steps(lua_State* lua) {
   const Frame frame(lua);
   const Instruction current = frame.current_instruction();
   const unsigned opcode = current.opcode();
@@ -131,23 +132,23 @@ class LookupCostCounter {
     if (value.type == LUA_TTABLE) lookups.add_metamethod_lookup_cost(value);
   };
   if (opcode == kGetTable || opcode == kSelf) {
-    lookups.add_inherited_lookup_cost(frame.register_value(current.b()), frame.operand(current.c()),
-                                      false);
+    lookups.add_inherited_lookup_cost(frame.register_value(current.operand_b()),
+                                      frame.register_or_constant(current.operand_c()), false);
   } else if (opcode == kSetTable) {
-    lookups.add_inherited_lookup_cost(frame.register_value(current.a()), frame.operand(current.b()),
-                                      true);
+    lookups.add_inherited_lookup_cost(frame.register_value(current.operand_a()),
+                                      frame.register_or_constant(current.operand_b()), true);
   } else if (opcode == kGetGlobal || opcode == kSetGlobal) {
-    lookups.add_inherited_lookup_cost(frame.globals_as_value(), frame.constant(current.bx()),
-                                      opcode == kSetGlobal);
+    lookups.add_inherited_lookup_cost(frame.globals_as_value(),
+                                      frame.constant(current.operand_bx()), opcode == kSetGlobal);
   } else if (opcode == kLength) {
-    if (const Table* table = as_table(frame.register_value(current.b())))
+    if (const Table* table = as_table(frame.register_value(current.operand_b())))
       lookups.add_length_operator_cost(*table);
   } else if (opcode == kCall || opcode == kTailCall) {
-    find_metamethods(frame.register_value(current.a()));
-  } else if ((opcode >= kAdd && opcode <= kMinus) || opcode == kConcat ||
+    find_metamethods(frame.register_value(current.operand_a()));
+  } else if ((opcode >= kAdd && opcode <= kUnaryMinus) || opcode == kConcat ||
              (opcode >= kEqual && opcode <= kLessOrEqual)) {
-    find_metamethods(frame.operand(current.b()));
-    if (opcode != kMinus) find_metamethods(frame.operand(current.c()));
+    find_metamethods(frame.register_or_constant(current.operand_b()));
+    if (opcode != kUnaryMinus) find_metamethods(frame.register_or_constant(current.operand_c()));
   }
   return lookups.steps();
 }
@@ -164,16 +165,18 @@ class LookupCostCounter {
   const Frame frame(lua);
   if (!frame.has_current_instruction()) {
     // Search the top of the stack, where C functions and Lua's compiler keep the table they fill.
-    constexpr std::ptrdiff_t kSearchedSlots = 8;
+    constexpr std::ptrdiff_t kMaxStackSlotsToSearch = 8;
     const Thread& thread = *reinterpret_cast<const Thread*>(lua);
-    for (std::ptrdiff_t i = 1; i <= std::min(kSearchedSlots, thread.top - thread.base); ++i) {
+    for (std::ptrdiff_t i = 1; i <= std::min(kMaxStackSlotsToSearch, thread.top - thread.base);
+         ++i) {
       if (const Table* table = as_table(thread.top[-i])) check_table(*table);
     }
   } else if (frame.current_instruction().opcode() == kSetTable) {
-    LookupCostCounter(lua).walk_metatables(frame.register_value(frame.current_instruction().a()),
-                                           true, check_table);
+    LookupCostCounter(lua).for_each_table_in_index_chain(
+        frame.register_value(frame.current_instruction().operand_a()), true, check_table);
   } else if (frame.current_instruction().opcode() == kSetGlobal) {
-    LookupCostCounter(lua).walk_metatables(frame.globals_as_value(), true, check_table);
+    LookupCostCounter(lua).for_each_table_in_index_chain(frame.globals_as_value(), true,
+                                                         check_table);
   }
   return found;
 }
@@ -183,7 +186,7 @@ class LookupCostCounter {
 [[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t nodes) {
   std::vector<std::uint32_t> chain_lengths(nodes);
   std::uint64_t steps = 0;
-  for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_nodes; ++i) {
+  for (std::size_t i = 0; i < std::size_t{1} << table.header.log2_hash_node_count; ++i) {
     const HashNode& node = table.nodes[i];
     if (node.value.type == LUA_TNIL) continue;
     const double number = node.key.type == LUA_TNUMBER ? node.key.number : 0;

@@ -52,7 +52,7 @@ namespace seshat {
   return client == local_host || (is_loopback(client) && is_loopback(local_host));
 }
 
-using acl::kDefaultUser;
+using acl::kDefaultUserName;
 
 // Error messages, worded as in Redis.
 inline constexpr std::string_view kNoAuthError = "NOAUTH Authentication required.";
@@ -76,13 +76,13 @@ inline constexpr std::string_view kProtectedModeError =
 class AclLog {
  public:
   struct Entry {
-    std::string_view reason;   // "command", "key", "channel" or "auth"
-    std::string_view context;  // "toplevel", "multi" or "lua"
-    std::string object;        // the command, key or channel that was denied
+    std::string_view reason;    // "command", "key", "channel" or "auth"
+    std::string_view context;   // "toplevel", "multi" or "lua"
+    std::string denied_object;  // the command, key or channel that was denied
     std::string user;
-    std::string client;  // the most recently refused client, as a line of CLIENT LIST
+    std::string client_info;  // the most recently refused client, as a line of CLIENT LIST
     // The time of the most recent denial in this entry.
-    std::uint64_t at_ms = 0;
+    std::uint64_t last_denied_at_ms = 0;
     std::uint64_t count = 1;
     std::uint64_t id = 0;
     std::uint64_t first_denied_at_ms = 0;
@@ -92,18 +92,20 @@ class AclLog {
   void add(Entry entry) {
     ++denial_counts_[entry.reason];
     // Truncate the strings that clients control. resize() would not free the excess memory.
-    for (std::string* text : {&entry.object, &entry.user}) {
+    for (std::string* text : {&entry.denied_object, &entry.user}) {
       if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
     }
     const auto end = entries_.begin() +
                      static_cast<std::ptrdiff_t>(std::min(kDuplicateSearchDepth, entries_.size()));
     const auto duplicate = std::find_if(entries_.begin(), end, [&](const Entry& known) {
       return known.reason == entry.reason && known.context == entry.context &&
-             known.object == entry.object && known.user == entry.user &&
-             entry.at_ms - std::min(known.at_ms, entry.at_ms) <= kMergeWindowMs;
+             known.denied_object == entry.denied_object && known.user == entry.user &&
+             entry.last_denied_at_ms - std::min(known.last_denied_at_ms, entry.last_denied_at_ms) <=
+                 kMergeWindowMs;
     });
     entry.id = duplicate != end ? duplicate->id : next_id_++;
-    entry.first_denied_at_ms = duplicate != end ? duplicate->first_denied_at_ms : entry.at_ms;
+    entry.first_denied_at_ms =
+        duplicate != end ? duplicate->first_denied_at_ms : entry.last_denied_at_ms;
     if (duplicate != end) {
       entry.count += duplicate->count;
       entries_.erase(duplicate);
@@ -139,19 +141,19 @@ class AclLog {
 class AccessControl {
  public:
   // The four fields below may be changed while the server runs.
-  std::string password;  // the default user's password on this node; empty: none
+  std::string default_user_password;  // the default user's password on this node; empty: none
   bool protected_mode = true;
   Users users;
   AclLog acl_log;
 
   // Whether this node is new, and expects to receive the cluster's ACL users soon. While the server
   // keeps this flag set, requests of new clients wait instead of failing the permission check.
-  bool awaits_users = false;
+  bool should_wait_for_acl_users = false;
 
   // Returns whether new clients have to log in.
-  [[nodiscard]] bool needs_password() const {
+  [[nodiscard]] bool requires_authentication() const {
     const acl::User& user = users.default_account().user;
-    return !password.empty() || !user.has_no_password || !user.is_enabled;
+    return !default_user_password.empty() || !user.accepts_any_password || !user.is_enabled;
   }
   // Checks the password in `given`, and returns the user's account. Returns null if the user does
   // not exist, is disabled, or has another password. As in Redis, a user without a password accepts
@@ -162,30 +164,30 @@ class AccessControl {
     const Account* account = users.find(user);
     bool is_accepted = (account == nullptr ? kNobody : account->user).accepts_password(given);
     if (account == nullptr || !account->user.is_enabled) return nullptr;
-    if (user == kDefaultUser && !password.empty()) {
-      const bool matches_acl_password = is_accepted && !account->user.has_no_password;
-      is_accepted = constant_time_equals(given, password) || matches_acl_password;
+    if (user == kDefaultUserName && !default_user_password.empty()) {
+      const bool matches_acl_password = is_accepted && !account->user.accepts_any_password;
+      is_accepted = constant_time_equals(given, default_user_password) || matches_acl_password;
     }
     return is_accepted ? account : nullptr;
   }
   [[nodiscard]] bool is_denied_by_protected_mode(std::string_view address,
                                                  std::string_view local_address) const {
-    return protected_mode && !needs_password() && !is_local_client(address, local_address);
+    return protected_mode && !requires_authentication() && !is_local_client(address, local_address);
   }
 
   // ---- CLIENT PAUSE
   enum class PauseMode : std::uint8_t { kNone, kWrites, kAll };
   // Pauses clients. If a pause is active, the stricter mode and the later end apply, as in Redis.
-  void pause(PauseMode what, std::uint64_t until_ms, std::uint64_t now_ms) {
-    if (is_paused() && paused_until_ms_ > now_ms) {
+  void pause_clients(PauseMode what, std::uint64_t until_ms, std::uint64_t now_ms) {
+    if (are_clients_paused() && paused_until_ms_ > now_ms) {
       what = std::max(what, pause_mode_);
       until_ms = std::max(until_ms, paused_until_ms_);
     }
     pause_mode_ = what;
     paused_until_ms_ = until_ms;
   }
-  void unpause() { pause_mode_ = PauseMode::kNone; }
-  [[nodiscard]] bool is_paused() const { return pause_mode_ != PauseMode::kNone; }
+  void unpause_clients() { pause_mode_ = PauseMode::kNone; }
+  [[nodiscard]] bool are_clients_paused() const { return pause_mode_ != PauseMode::kNone; }
   [[nodiscard]] std::uint64_t paused_until_ms() const { return paused_until_ms_; }
   // Returns whether the current CLIENT PAUSE holds back a command.
   [[nodiscard]] bool is_command_paused(bool is_write) const {
@@ -195,7 +197,7 @@ class AccessControl {
   // ---- Elections
   // Whether this node can't reach a leader, but expects an election to end soon. While the server
   // keeps this flag set, requests that must be forwarded to the leader wait.
-  bool awaits_leader = false;
+  bool should_wait_for_leader = false;
 
  private:
   PauseMode pause_mode_ = PauseMode::kNone;

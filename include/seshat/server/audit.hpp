@@ -25,10 +25,10 @@ namespace audit_detail {
 
 // Formats a command's arguments for the audit log, with passwords and their hashes hidden.
 inline std::string redacted_arguments(std::string_view name, Args args) {
-  constexpr std::size_t kMaxBytes = 500;
+  constexpr std::size_t kMaxLoggedBytes = 500;
   std::string text;
   for (std::size_t i = name.find('|') == name.npos ? 1 : 2;
-       i < args.size() && text.size() < kMaxBytes; ++i) {
+       i < args.size() && text.size() < kMaxLoggedBytes; ++i) {
     bool is_secret = name == "acl|setuser" && args[i].find_first_of("><#!") != args[i].npos;
     if (name == "config|set" && i % 2 == 1) {
       const std::string setting = to_lower(args[i - 1]);
@@ -42,7 +42,8 @@ inline std::string redacted_arguments(std::string_view name, Args args) {
       is_secret =
           !is_database && std::ranges::count(kSubcommandsWithoutPassword, to_lower(args[1])) == 0;
     }
-    text.append(text.empty() ? "" : " ") += is_secret ? "(hidden)" : args[i].substr(0, kMaxBytes);
+    text.append(text.empty() ? "" : " ") +=
+        is_secret ? "(hidden)" : args[i].substr(0, kMaxLoggedBytes);
   }
   return text;
 }

@@ -39,9 +39,9 @@ namespace seshat {
 // The reason why a blocked request ends without an element.
 enum class UnblockReason : std::uint8_t {
   kTimeout,
-  kUnblocked,   // the client was unblocked with CLIENT UNBLOCK ... ERROR
-  kRedirected,  // the client must be redirected, because another node leads now
-  kStopping,    // this node is stopping
+  kClientUnblockError,  // the client was unblocked with CLIENT UNBLOCK ... ERROR
+  kRedirected,          // the client must be redirected, because another node leads now
+  kNodeStopping,        // this node is stopping
 };
 
 // The interface through which BlockedClients retries or ends a blocking command such as BLPOP.
@@ -92,9 +92,9 @@ class BlockedClients {
   // no data.
   void retry_at(Id id, std::uint64_t ms);
   // Records that the request's keys have moved to `group`.
-  void set_group(Id id, GroupId group) {
+  void set_request_raft_group(Id id, GroupId group) {
     requests_.at(id).awaited.group = group;
-    was_redirecting_by_group_.try_emplace(group);
+    last_redirect_state_by_group_.try_emplace(group);
   }
   // Unregisters a request that was answered with `reply`. Set `may_have_missed_key_change` if the
   // request may not have seen elements that arrived while it ran.
@@ -110,7 +110,7 @@ class BlockedClients {
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
     wake_oldest_waiter({database, std::string(key)});
-    wake_destination_waiters();
+    wake_blmove_target_waiters();
   }
   // Ends the blocked request of a client. Returns false if the client has no blocked request.
   bool unblock_client(std::uint64_t client_id, UnblockReason why);
@@ -128,7 +128,7 @@ class BlockedClients {
     return deadlines_.empty() ? std::nullopt : std::optional(deadlines_.begin()->first);
   }
   // Returns the number of blocked requests, including those that are being retried right now.
-  [[nodiscard]] std::size_t count() const { return requests_.size(); }
+  [[nodiscard]] std::size_t blocked_request_count() const { return requests_.size(); }
 
  private:
   using Key = std::pair<std::uint32_t, std::string>;
@@ -143,16 +143,16 @@ class BlockedClients {
     bool has_key_changed = false;
     // If set, the request ends for this reason unless its attempt in flight gets an element.
     std::optional<UnblockReason> unblock_reason = {};
-    std::uint64_t due_ms = 0;  // time of the next timeout or retry, as in deadlines_; 0: none
+    std::uint64_t due_at_ms = 0;  // time of the next timeout or retry, as in deadlines_; 0: none
   };
   // The ids of the requests that wait for one key and are not being retried right now. The map key
   // is the pair (`takes_elements`, `consumer_group`) from AwaitedKeys.
-  using IdleRequests = std::map<std::pair<bool, std::string>, std::set<Id>>;
+  using WaitingRequestIds = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   // Replaces the request's entry in deadlines_ with the time `ms`. If `ms` is 0, removes the entry.
   void set_due_time(Id id, RequestState& waiting, std::uint64_t ms) {
-    if (waiting.due_ms != 0) deadlines_.erase({waiting.due_ms, id});
-    waiting.due_ms = ms;
+    if (waiting.due_at_ms != 0) deadlines_.erase({waiting.due_at_ms, id});
+    waiting.due_at_ms = ms;
     if (ms != 0) deadlines_.emplace(ms, id);
   }
   void set_attempt_in_flight(Id id, RequestState& waiting, bool has_attempt_in_flight);
@@ -172,9 +172,9 @@ class BlockedClients {
   // Wakes the requests that are blocked on the destination list of a newly proposed BLMOVE. A woken
   // request may add another destination. The loop still ends, because a request with an attempt in
   // flight is not woken again.
-  void wake_destination_waiters() {
-    while (!destination_keys_.empty()) {
-      for (const Key& key : std::exchange(destination_keys_, {})) wake_oldest_waiter(key);
+  void wake_blmove_target_waiters() {
+    while (!blmove_target_keys_.empty()) {
+      for (const Key& key : std::exchange(blmove_target_keys_, {})) wake_oldest_waiter(key);
     }
   }
   // Redirects the blocked requests of `group` that only another node can serve now. Skips requests
@@ -184,22 +184,22 @@ class BlockedClients {
   void handle_deadlines(std::uint64_t now_ms);
 
   std::map<Id, RequestState> requests_;  // all requests, oldest first
-  std::map<Key, IdleRequests> idle_requests_by_key_;
+  std::map<Key, WaitingRequestIds> waiting_requests_by_key_;
   // The blocking requests whose command is being executed right now.
-  std::set<Id> ids_in_flight_;
+  std::set<Id> in_flight_request_ids_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
   // For each Raft group, whether this node redirected its clients at the last
   // run_wakeups_and_timeouts(). Index 0 is for clients that can't follow redirects
   // (client.on_follower = "auto"), index 1 for the others.
-  std::map<GroupId, std::array<bool, 2>> was_redirecting_by_group_;
+  std::map<GroupId, std::array<bool, 2>> last_redirect_state_by_group_;
   // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). Running them at once
   // would be re-entrant, because a request may end while BlockedClients is calling it.
-  std::vector<Id> ids_to_retry_;
-  std::vector<Key> keys_to_wake_;
-  std::vector<Key> destination_keys_;  // see wake_destination_waiters()
-  Id last_id_ = 0;
+  std::vector<Id> request_ids_to_retry_;
+  std::vector<Key> keys_with_pending_wakeup_;
+  std::vector<Key> blmove_target_keys_;  // see wake_blmove_target_waiters()
+  Id last_request_id_ = 0;
   // Whether a blocked request was woken since run_wakeups_and_timeouts() last returned.
-  bool has_started_attempt_ = false;
+  bool has_woken_any_request_ = false;
   bool is_stopping_ = false;
 };
 
@@ -211,7 +211,7 @@ namespace blocked_clients_detail {
 
 // Returns whether a reply holds an element of `key`. An array or map reply (BLPOP) names its key
 // first. A bulk reply (BLMOVE) comes from a command that waits for a single key.
-inline bool is_reply_for_key(std::string_view reply, std::string_view key) {
+inline bool reply_has_element_from_key(std::string_view reply, std::string_view key) {
   const bool names_key = reply.starts_with('*') || reply.starts_with('%');
   while (reply.starts_with('*') || reply.starts_with('%')) {
     reply.remove_prefix(std::min(reply.find('\n'), reply.size() - 1) + 1);
@@ -227,17 +227,17 @@ inline bool is_reply_for_key(std::string_view reply, std::string_view key) {
 // ---- Requests -----------------------------------------------------------------------------------
 
 inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKeys awaited) {
-  const Id id = ++last_id_;
-  was_redirecting_by_group_.try_emplace(awaited.group);
-  ids_in_flight_.insert(id);
+  const Id id = ++last_request_id_;
+  last_redirect_state_by_group_.try_emplace(awaited.group);
+  in_flight_request_ids_.insert(id);
   RequestState& waiting =
       requests_.emplace(id, RequestState{&request, std::move(awaited)}).first->second;
   if (waiting.awaited.deadline_ms) set_due_time(id, waiting, *waiting.awaited.deadline_ms);
   return id;
 }
 
-// Records whether a request has an attempt in flight, and moves it between idle_requests_by_key_
-// and ids_in_flight_ accordingly. Tolerates a request that lists the same key twice.
+// Records whether a request has an attempt in flight, and moves it between waiting_requests_by_key_
+// and in_flight_request_ids_ accordingly. Tolerates a request that lists the same key twice.
 inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
                                                   bool has_attempt_in_flight) {
   if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;
@@ -245,29 +245,30 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
   const AwaitedKeys& awaited = waiting.awaited;
   const std::pair kind(awaited.takes_elements, awaited.consumer_group);
   if (!has_attempt_in_flight) {
-    ids_in_flight_.erase(id);
+    in_flight_request_ids_.erase(id);
     for (const std::string& key : awaited.keys)
-      idle_requests_by_key_[{awaited.database, key}][kind].insert(id);
+      waiting_requests_by_key_[{awaited.database, key}][kind].insert(id);
     return;
   }
-  ids_in_flight_.insert(id);
+  in_flight_request_ids_.insert(id);
   for (const std::string& key : awaited.keys) {
-    const auto found = idle_requests_by_key_.find({awaited.database, key});
-    if (found == idle_requests_by_key_.end()) continue;
+    const auto found = waiting_requests_by_key_.find({awaited.database, key});
+    if (found == waiting_requests_by_key_.end()) continue;
     std::set<Id>& ids = found->second[kind];
     ids.erase(id);
     if (ids.empty()) found->second.erase(kind);
-    if (found->second.empty()) idle_requests_by_key_.erase(found);
+    if (found->second.empty()) waiting_requests_by_key_.erase(found);
   }
 }
 
 inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed_key_change) {
   RequestState& waiting = requests_.at(id);
   set_attempt_in_flight(id, waiting, false);
-  if (is_stopping_ && !waiting.unblock_reason) waiting.unblock_reason = UnblockReason::kStopping;
+  if (is_stopping_ && !waiting.unblock_reason)
+    waiting.unblock_reason = UnblockReason::kNodeStopping;
   if (waiting.unblock_reason) return waiting.request->end_wait(*waiting.unblock_reason);
   if (std::exchange(waiting.has_key_changed, false) && may_have_missed_key_change) {
-    ids_to_retry_.push_back(id);
+    request_ids_to_retry_.push_back(id);
   } else {
     waiting.woken_for_key.reset();
   }
@@ -289,12 +290,12 @@ inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_
   requests_.erase(found);
   set_due_time(id, waiting, 0);
   set_attempt_in_flight(id, waiting, true);
-  ids_in_flight_.erase(id);
+  in_flight_request_ids_.erase(id);
   if (!waiting.woken_for_key || !waiting.awaited.takes_elements) return;
   const bool has_taken =
-      blocked_clients_detail::is_reply_for_key(reply, waiting.woken_for_key->second);
+      blocked_clients_detail::reply_has_element_from_key(reply, waiting.woken_for_key->second);
   if (has_taken && !(may_have_missed_key_change && waiting.has_key_changed)) return;
-  keys_to_wake_.push_back(*std::move(waiting.woken_for_key));
+  keys_with_pending_wakeup_.push_back(*std::move(waiting.woken_for_key));
 }
 
 inline void BlockedClients::unblock_request(Id id, UnblockReason why) {
@@ -311,22 +312,22 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken
   if (found == requests_.end() || found->second.has_attempt_in_flight) return;
   set_attempt_in_flight(id, found->second, true);
   std::optional<Key>& before = found->second.woken_for_key;
-  if (before && before != woken_for_key) keys_to_wake_.push_back(*before);
+  if (before && before != woken_for_key) keys_with_pending_wakeup_.push_back(*before);
   before = woken_for_key;
   found->second.has_key_changed = false;
-  has_started_attempt_ = true;
+  has_woken_any_request_ = true;
   found->second.request->wake();
   const auto after_wake = requests_.find(id);
   if (after_wake == requests_.end() || !after_wake->second.has_attempt_in_flight) return;
   const AwaitedKeys& awaited = after_wake->second.awaited;
-  if (awaited.destination) destination_keys_.emplace_back(awaited.database, *awaited.destination);
+  if (awaited.destination) blmove_target_keys_.emplace_back(awaited.database, *awaited.destination);
 }
 
 inline void BlockedClients::wake_waiters(const Key& key, std::uint64_t elements) {
   // Counts the requests that were already woken for `key`. Requests that compete for the same
   // elements (equal AwaitedKeys::consumer_group) share one counter.
   std::map<std::string, std::uint64_t> woken_counts;
-  for (const Id id : ids_in_flight_) {
+  for (const Id id : in_flight_request_ids_) {
     RequestState& waiting = requests_.at(id);
     const AwaitedKeys& awaited = waiting.awaited;
     const bool awaits = awaited.database == key.first &&
@@ -334,8 +335,8 @@ inline void BlockedClients::wake_waiters(const Key& key, std::uint64_t elements)
     waiting.has_key_changed = waiting.has_key_changed || awaits;
     if (waiting.woken_for_key == key) ++woken_counts[awaited.consumer_group];
   }
-  const auto found = idle_requests_by_key_.find(key);
-  if (found == idle_requests_by_key_.end()) return;
+  const auto found = waiting_requests_by_key_.find(key);
+  if (found == waiting_requests_by_key_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
     const auto& [takes_elements, share] = kind;
@@ -350,8 +351,8 @@ inline void BlockedClients::wake_waiters(const Key& key, std::uint64_t elements)
 // Wakes the request that has waited longest to take an element from `key`. If there are several
 // independent sets of requests, such as consumer groups, wakes one request of each set.
 inline void BlockedClients::wake_oldest_waiter(const Key& key) {
-  const auto found = idle_requests_by_key_.find(key);
-  if (found == idle_requests_by_key_.end()) return;
+  const auto found = waiting_requests_by_key_.find(key);
+  if (found == waiting_requests_by_key_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
     if (kind.first) chosen.push_back(*ids.begin());
@@ -384,7 +385,7 @@ inline void BlockedClients::stop() {
   std::vector<Id> ids;
   ids.reserve(requests_.size());
   for (const auto& [id, waiting] : requests_) ids.push_back(id);
-  for (const Id id : ids) unblock_request(id, UnblockReason::kStopping);
+  for (const Id id : ids) unblock_request(id, UnblockReason::kNodeStopping);
 }
 
 inline void BlockedClients::redirect_waiters(GroupId group) {
@@ -408,22 +409,22 @@ inline void BlockedClients::handle_deadlines(std::uint64_t now_ms) {
 }
 
 inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms) {
-  for (auto& [group, before] : was_redirecting_by_group_) {
+  for (auto& [group, before] : last_redirect_state_by_group_) {
     const std::array<bool, 2> now = {store.would_redirect_write(group, false),
                                      store.would_redirect_write(group, true)};
     const bool is_new = (now[0] && !before[0]) || (now[1] && !before[1]);
     before = now;
     if (is_new) redirect_waiters(group);
-    const ReadyKeys gained = store.key_change_reports().take_ready_keys(group);
+    const ReadyKeys gained = store.key_change_tracker().take_ready_keys(group);
     if (gained.all_keys_changed) wake_all_in_group(group);
     for (const auto* entry : gained.sorted_by_fill_order())
       wake_waiters(entry->first, entry->second.elements);
   }
-  for (const Id id : std::exchange(ids_to_retry_, {})) repeat_attempt(id);
-  for (const Key& key : std::exchange(keys_to_wake_, {})) wake_oldest_waiter(key);
+  for (const Id id : std::exchange(request_ids_to_retry_, {})) repeat_attempt(id);
+  for (const Key& key : std::exchange(keys_with_pending_wakeup_, {})) wake_oldest_waiter(key);
   handle_deadlines(now_ms);
-  wake_destination_waiters();
-  return std::exchange(has_started_attempt_, false);
+  wake_blmove_target_waiters();
+  return std::exchange(has_woken_any_request_, false);
 }
 
 }  // namespace seshat

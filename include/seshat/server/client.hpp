@@ -29,11 +29,11 @@ class ClientMemoryCounter {
   // Creates a counter that contributes to `total`. Only one thread at a time may change `total`;
   // any thread may read it.
   explicit ClientMemoryCounter(std::atomic<std::uint64_t>& total) : all_clients_bytes_(total) {}
-  ~ClientMemoryCounter() { set(0); }
+  ~ClientMemoryCounter() { set_size_bytes(0); }
   ClientMemoryCounter(const ClientMemoryCounter&) = delete;
   ClientMemoryCounter& operator=(const ClientMemoryCounter&) = delete;
 
-  void set(std::size_t size_bytes) {
+  void set_size_bytes(std::size_t size_bytes) {
     const std::uint64_t others = all_clients_bytes_.load(std::memory_order_relaxed) - size_bytes_;
     size_bytes_ = size_bytes;
     all_clients_bytes_.store(others + size_bytes, std::memory_order_relaxed);
@@ -56,15 +56,17 @@ struct Client final : ClientSocket {
          std::atomic<std::uint64_t>& total_memory_bytes)
       : ClientSocket(std::move(accepted), owner),
         connection(host, limits, std::move(session)),
-        memory(total_memory_bytes) {}
+        memory_counter(total_memory_bytes) {}
 
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
   // Returns whether a write to the socket is in progress, or output is waiting for one.
-  [[nodiscard]] bool is_sending() const { return is_writing || !connection.output().empty(); }
+  [[nodiscard]] bool has_unsent_output() const {
+    return is_writing || !connection.peek_output().empty();
+  }
 
   // Returns whether the client is authenticated (or needs no password) and was not refused. A TLS
   // client must also have sent its first bytes after the handshake.
-  [[nodiscard]] bool is_admitted() const {
+  [[nodiscard]] bool has_completed_login() const {
     return !is_in_first_tls_read && !is_refused && connection.session().authenticated;
   }
 
@@ -74,7 +76,7 @@ struct Client final : ClientSocket {
     if (!is_writing && !is_in_first_tls_read) send_buffer_bytes = send_buffer.capacity();
     // The buffers of a closed client are freed as soon as its last read and write have ended.
     const std::size_t buffers = is_closed ? 0 : input_bytes + send_buffer_bytes;
-    memory.set(buffers + connection.memory_bytes());
+    memory_counter.set_size_bytes(buffers + connection.memory_bytes());
   }
   void free_buffers() {
     shared_message.reset();
@@ -84,12 +86,12 @@ struct Client final : ClientSocket {
   // Frees the buffers that are kept only to make the next reply faster.
   void free_spare_memory() {
     if (!is_writing && !is_in_first_tls_read) std::string().swap(send_buffer);
-    connection.release_spare_memory();
+    connection.free_spare_memory();
     update_memory_usage();
   }
   // Returns whether the unsent output is above the hard limit, or has been above the soft limit for
   // too long.
-  [[nodiscard]] bool exceeds_output_limit(const OutputLimit& limit, std::uint64_t now_ms) {
+  [[nodiscard]] bool exceeds_output_limit(const OutputBufferLimit& limit, std::uint64_t now_ms) {
     const std::uint64_t waiting_bytes = connection.output_bytes() + send_buffer_bytes +
                                         (shared_message ? shared_message->size() : 0);
     const bool is_over_soft = limit.soft_bytes != 0 && waiting_bytes > limit.soft_bytes;
@@ -103,10 +105,11 @@ struct Client final : ClientSocket {
   // node keeps reading, because the client may send all its requests before it reads a reply.
   // With TLS on an I/O thread, a read may reallocate the input buffer. Requests can't wait there,
   // so the result is always false for such a client.
-  [[nodiscard]] bool has_too_much_output() const {
-    constexpr std::size_t kMaxOutputBytes = 4 << 20;
-    const bool may_reallocate = tls && thread != nullptr;
-    return is_writing && !may_reallocate && connection.output_bytes() >= kMaxOutputBytes &&
+  [[nodiscard]] bool should_wait_for_output_drain() const {
+    constexpr std::size_t kOutputHighWatermarkBytes = 4 << 20;
+    const bool may_reallocate = tls && io_thread != nullptr;
+    return is_writing && !may_reallocate &&
+           connection.output_bytes() >= kOutputHighWatermarkBytes &&
            unconsumed_input().size() < kMaxInputBytes;
   }
   // Returns whether to keep reading from a blocked client (BLPOP), to notice if it disconnects. Its
@@ -114,7 +117,7 @@ struct Client final : ClientSocket {
   // buffer, so reading stops once a request waits there; a disconnect is then noticed only after
   // the client is unblocked.
   [[nodiscard]] bool should_read_while_blocked() const {
-    const bool may_reallocate = tls && thread != nullptr;
+    const bool may_reallocate = tls && io_thread != nullptr;
     return connection.is_blocked() &&
            unconsumed_input().size() < (may_reallocate ? 1 : kMaxInputBytes);
   }
@@ -127,7 +130,7 @@ struct Client final : ClientSocket {
     const bool discards = is_lingering || connection.is_closing();
     if (discards) input_begin = input_end;
     if (!discards && !connection.can_process_input() && !should_read_while_blocked()) return false;
-    if (saves_memory && unconsumed_input().empty()) shrink_input(*this);
+    if (saves_memory && unconsumed_input().empty()) shrink_input_buffer(*this);
     reserve_input_space(*this);
     input_bytes = input.size();
     is_reading = true;
@@ -135,7 +138,7 @@ struct Client final : ClientSocket {
   }
   // Moves the connection's next output into `send_buffer` or `shared_message`, for sending.
   void fill_send_buffer(ServerStats& stats) {
-    shared_message = tls ? nullptr : connection.take_shared_output();
+    shared_message = tls ? nullptr : connection.take_large_shared_message();
     if (shared_message) {
       send_buffer.clear();
     } else {
@@ -145,14 +148,14 @@ struct Client final : ClientSocket {
     send_buffer_bytes = send_buffer.capacity() * (tls ? 2 : 1);
     // A client that pools connections must get the EOF together with the last reply. Otherwise it
     // may send another request on this connection.
-    half_close_after_write =
-        connection.is_closing() && connection.is_idle() && connection.output().empty();
+    half_close_after_write = connection.is_closing() && connection.are_all_requests_answered() &&
+                             connection.peek_output().empty();
     stats.bytes_written += shared_message ? shared_message->size() : send_buffer.size();
     ++stats.socket_writes;
-    if (thread != nullptr) ++stats.threaded_writes;
+    if (io_thread != nullptr) ++stats.threaded_writes;
   }
   // Returns whether the input buffer or the socket has unprocessed bytes from the client.
-  [[nodiscard]] bool has_input() const {
+  [[nodiscard]] bool has_unprocessed_input() const {
     asio::error_code ignored;
     return !unconsumed_input().empty() || socket.available(ignored) != 0;
   }
@@ -162,8 +165,8 @@ struct Client final : ClientSocket {
     if (connection.has_unanswered_request() || connection.session().subscriber.has_subscriptions())
       return 0;
     const std::uint64_t total = total_sent_bytes.load(std::memory_order_relaxed);
-    if (std::exchange(sent_bytes_at_idle_check, total) != total) last_io_ms = now_ms;
-    return now_ms - std::min(last_io_ms, now_ms);
+    if (std::exchange(sent_bytes_at_idle_check, total) != total) last_io_at_ms = now_ms;
+    return now_ms - std::min(last_io_at_ms, now_ms);
   }
   void log_tls_error(std::string_view what, ServerStats& stats, const Logger& logger) const {
     const bool in_handshake = !tls->is_established();
@@ -174,7 +177,8 @@ struct Client final : ClientSocket {
   }
 
   Connection connection;
-  ClientMemoryCounter memory;  // memory usage, without messages that are shared with other clients
+  ClientMemoryCounter
+      memory_counter;  // memory usage, without messages that are shared with other clients
   // The cached sizes of the buffers `input` and `send_buffer`. The buffers themselves must not be
   // accessed while a read or write is in flight.
   std::size_t input_bytes = 0;
@@ -185,22 +189,24 @@ struct Client final : ClientSocket {
   // Whether a TLS client's first read is in flight. That read performs the handshake, and so also
   // uses the buffer `send_buffer`.
   bool is_in_first_tls_read = false;
-  bool is_in_serve_queue = false;     // the client is served at the end of this loop iteration
-  bool is_delayed_by_output = false;  // requests wait because too many replies are unsent
-  bool is_refused = false;            // the client gets an error in place of its first reply
-  bool awaits_admission = false;      // not logged in yet; listed in Clients::unauthenticated_
-  bool has_eof = false;               // the client sends nothing more, but may still read
+  bool is_in_serve_queue = false;  // the client is served at the end of this loop iteration
+  bool is_waiting_for_output_drain = false;  // requests wait because too many replies are unsent
+  bool is_refused = false;                   // the client gets an error in place of its first reply
+  bool is_login_pending =
+      false;                  // not logged in yet; listed in Clients::unauthenticated_connections_
+  bool has_eof = false;       // the client sends nothing more, but may still read
   bool is_lingering = false;  // all replies are sent; the node waits for the client to disconnect
   bool is_closed = false;
   std::uint64_t close_deadline_ms = 0;  // deadline for closing the connection; 0: none
-  std::uint64_t last_io_ms = 0;         // when the client last sent bytes or read replies
+  std::uint64_t last_io_at_ms = 0;      // when the client last sent bytes or read replies
   std::uint64_t sent_bytes_at_idle_check = 0;
   // The time since which the unsent output has exceeded the soft limit; 0 while within the limit.
   std::uint64_t over_soft_limit_since_ms = 0;
 };
 using ClientPtr = std::shared_ptr<Client>;
 
-[[nodiscard]] inline kv::Limits client_limits(const Config& config, const RoutingTable& routing) {
+[[nodiscard]] inline kv::Limits make_request_limits(const Config& config,
+                                                    const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
   // Cap the value size limit at the request size limit. The two settings can conflict if SIGHUP has
@@ -211,7 +217,7 @@ using ClientPtr = std::shared_ptr<Client>;
   limits.max_transaction_size_bytes = std::max<std::uint64_t>(
       kv::max_transaction_size(limits.max_value_size_bytes), limits.max_request_size_bytes / 2 * 3);
   limits.max_memory_bytes =
-      max_write_memory_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
+      max_memory_per_write_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
   limits.max_steps_per_read = std::max(kMinReadStepLimit, config.limits.max_steps_per_write / 4);
   limits.max_retry_ms = config.limits.request_timeout_secs * 1000;
   limits.databases =
@@ -235,7 +241,8 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
   node_info::append_field(out, "client_recent_max_input_buffer", input_bytes);
   node_info::append_field(out, "client_recent_max_output_buffer", output_bytes);
   node_info::append_field(out, "blocked_clients", blocked);
-  node_info::append_field(out, "tracking_clients", server.tracked_keys.clients().size());
+  node_info::append_field(out, "tracking_clients",
+                          server.tracked_keys.tracking_client_ids().size());
 }
 
 }  // namespace seshat

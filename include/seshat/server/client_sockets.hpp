@@ -54,7 +54,7 @@ struct ClientListener {
   [[nodiscard]] Result<void> start_listening() {
     asio::error_code error;
     if (!acceptor.is_open()) return {};
-    reserve_descriptor();
+    open_spare_socket();
     acceptor.listen(asio::socket_base::max_listen_connections, error);
     return to_listen_result(error);
   }
@@ -66,7 +66,7 @@ struct ClientListener {
     return socket;
   }
   // Returns whether accept() failed only because no client is waiting any more.
-  [[nodiscard]] static bool is_no_client_waiting(const asio::error_code& error) {
+  [[nodiscard]] static bool is_empty_backlog_error(const asio::error_code& error) {
     return error == asio::error::would_block || error == asio::error::connection_aborted;
   }
   [[nodiscard]] static bool is_out_of_descriptors(const asio::error_code& error) {
@@ -82,7 +82,7 @@ struct ClientListener {
     const bool is_accepted = !error;
     if (is_accepted) spare_socket_.write_some(asio::buffer(text), error);
     spare_socket_.close(error);
-    reserve_descriptor();
+    open_spare_socket();
     return is_accepted;
   }
 
@@ -98,7 +98,7 @@ struct ClientListener {
     return Error{"can't listen on " + address_description + ": " + error.message() +
                  "; choose another address, or stop the program that uses it"};
   }
-  void reserve_descriptor() {
+  void open_spare_socket() {
     asio::error_code ignored;
     spare_socket_.open(asio::ip::tcp::v4(), ignored);
   }
@@ -111,14 +111,14 @@ class IoThread;  // server/io_threads.hpp
 // A client's socket, with its input and output buffers.
 struct ClientSocket : WatchedSocket {
   explicit ClientSocket(asio::ip::tcp::socket accepted, IoThread* owner = nullptr)
-      : WatchedSocket(std::move(accepted)), thread(owner) {}
+      : WatchedSocket(std::move(accepted)), io_thread(owner) {}
 
   // Returns the input bytes that were read from the socket but not consumed yet.
   [[nodiscard]] std::string_view unconsumed_input() const {
     return {input.data() + input_begin, input_end - input_begin};
   }
 
-  IoThread* thread;  // the thread that serves the socket; null: the event loop
+  IoThread* io_thread;  // the thread that serves the socket; null: the event loop
   InputBuffer input;
   // The unconsumed bytes of `input` are the range [input_begin, input_end).
   std::size_t input_begin = 0;
@@ -139,14 +139,14 @@ struct ClientSocket : WatchedSocket {
   bool is_readable_after_short_read = false;
   bool is_read_pending = false;
   bool is_write_pending = false;
-  bool is_half_closed = false;  // ClientSockets::half_close() has shut down the sending side
-  bool in_handshake = false;    // the write in flight is part of the TLS handshake
+  bool is_half_closed = false;        // ClientSockets::half_close() has shut down the sending side
+  bool is_writing_handshake = false;  // the write in flight is part of the TLS handshake
 };
 
 // Makes room in the input buffer for a read. Keeps unconsumed bytes, such as a partial request.
 void reserve_input_space(ClientSocket& client);
 // Shrinks the input buffer to its initial size. All input must have been consumed.
-void shrink_input(ClientSocket& client);
+void shrink_input_buffer(ClientSocket& client);
 
 // A completed read, write or close.
 struct SocketEvent {
@@ -166,7 +166,7 @@ class ClientSockets {
   explicit ClientSockets(asio::io_context& io) : socket_poller_(io) {}
 
   // Returns the io_context in which to create accepted sockets. The sockets must be non-blocking.
-  [[nodiscard]] asio::io_context& io_context() { return socket_poller_.context(); }
+  [[nodiscard]] asio::io_context& io_context() { return socket_poller_.io_context(); }
 
   // Starts a read into the client's input buffer; call reserve_input_space() first. poll_events()
   // returns a read event when bytes have arrived at input_end, or when the read has failed. After a
@@ -190,9 +190,9 @@ class ClientSockets {
   [[nodiscard]] bool has_pending_work() const {
     return !readable_sockets_.empty() || !completed_events_.empty();
   }
-  [[nodiscard]] const SocketWatch& socket_poller() const { return socket_poller_; }
+  [[nodiscard]] const SocketPoller& socket_poller() const { return socket_poller_; }
   // Queues an event for the next poll_events() to return.
-  void add_event(SocketEvent event) { completed_events_.push_back(std::move(event)); }
+  void queue_completed_event(SocketEvent event) { completed_events_.push_back(std::move(event)); }
 
  private:
   // One call of poll_events() reads from at most this many of the readable_sockets_.
@@ -205,17 +205,18 @@ class ClientSockets {
   void continue_write(ClientSocket& client);
   // Asks the poller to report when the socket is ready. If that fails, ends the pending read or
   // write with the error.
-  void register_interest(ClientSocket& client, SocketInterest what) {
-    const asio::error_code error = socket_poller_.await(client, what);
+  void watch_for_readiness(ClientSocket& client, SocketInterest what) {
+    const asio::error_code error = socket_poller_.watch_socket(client, what);
     if (!error) return;
-    what == SocketInterest::kReadable ? end_read(client, error) : end_write(client, error);
+    what == SocketInterest::kReadable ? complete_read(client, error)
+                                      : complete_write(client, error);
   }
   // Completes the client's pending read, and queues an event with the result for poll_events().
-  void end_read(ClientSocket& client, const asio::error_code& error, std::size_t size = 0);
+  void complete_read(ClientSocket& client, const asio::error_code& error, std::size_t size = 0);
   // Completes a socket write: queues a kWritten event, or continues the TLS handshake.
-  void end_write(ClientSocket& client, const asio::error_code& error);
+  void complete_write(ClientSocket& client, const asio::error_code& error);
 
-  SocketWatch socket_poller_;
+  SocketPoller socket_poller_;
   std::vector<std::shared_ptr<ClientSocket>> readable_sockets_;
   // The sockets that poll_events() is reading from. Swapped with `readable_sockets_`, to reuse the
   // vectors' memory.
@@ -258,7 +259,7 @@ inline void reserve_input_space(ClientSocket& client) {
   client.input.resize(std::max(client.input.size(), 2 * client.input_end));
 }
 
-inline void shrink_input(ClientSocket& client) {
+inline void shrink_input_buffer(ClientSocket& client) {
   client.input_begin = client.input_end = 0;
   client.input.resize(client_sockets_detail::kInitialInputBufferBytes);
 }
@@ -270,7 +271,7 @@ inline std::shared_ptr<ClientSocket> shared_ptr_to(ClientSocket& client) {
 }
 
 // Ends the TLS session. Sends its close_notify or alert only if that is possible without blocking.
-inline void end_tls(ClientSocket& client) {
+inline void close_tls_session(ClientSocket& client) {
   if (client.sent_bytes < client.send_buffer.size()) return;  // a TLS record is only partly sent
   client.tls->close();
   if (client.tls->pending_output().empty()) return;
@@ -280,7 +281,7 @@ inline void end_tls(ClientSocket& client) {
 }
 
 // Sends as much as the socket takes without blocking. Returns whether everything is sent.
-inline bool send_some(ClientSocket& client, asio::error_code& error) {
+inline bool try_send_all_output(ClientSocket& client, asio::error_code& error) {
   const std::string& bytes = client.shared_message ? *client.shared_message : client.send_buffer;
   const std::size_t size = client.socket.write_some(
       asio::buffer(bytes.data() + client.sent_bytes, bytes.size() - client.sent_bytes), error);
@@ -302,7 +303,7 @@ inline void ClientSockets::read(ClientSocket& client) {
   // Do not wait for the socket if the previous read has already ended the TLS session.
   const bool has_ended = client.tls && client.tls->has_ended();
   if (!client.is_readable && !has_ended)
-    return register_interest(client, SocketInterest::kReadable);
+    return watch_for_readiness(client, SocketInterest::kReadable);
   readable_sockets_.push_back(client_sockets_detail::shared_ptr_to(client));
 }
 
@@ -313,29 +314,29 @@ inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) 
     client.sent_bytes = client.send_buffer.size();  // nothing was sent, and nothing will be
     return true;
   }
-  const bool all_sent = client_sockets_detail::send_some(client, error);
+  const bool all_sent = client_sockets_detail::try_send_all_output(client, error);
   if (all_sent && !error && client.half_close_after_write) half_close(client);
   if (all_sent || error) return true;
   client.is_write_pending = true;
-  register_interest(client, SocketInterest::kWritable);
+  watch_for_readiness(client, SocketInterest::kWritable);
   return false;
 }
 
 inline void ClientSockets::half_close(ClientSocket& client) {
   if (std::exchange(client.is_half_closed, true)) return;  // TLS fails if it is closed twice
   asio::error_code ignored;
-  if (client.tls) client_sockets_detail::end_tls(client);
+  if (client.tls) client_sockets_detail::close_tls_session(client);
   client.socket.shutdown(asio::ip::tcp::socket::shutdown_send, ignored);
 }
 
 inline void ClientSockets::close(ClientSocket& client) {
   asio::error_code ignored;
-  if (client.tls) client_sockets_detail::end_tls(client);
-  socket_poller_.forget(client);
+  if (client.tls) client_sockets_detail::close_tls_session(client);
+  socket_poller_.unwatch_socket(client);
   client.socket.shutdown(asio::ip::tcp::socket::shutdown_both, ignored);
   client.socket.close(ignored);
-  if (client.is_write_pending) end_write(client, asio::error::operation_aborted);
-  if (client.is_read_pending) end_read(client, asio::error::operation_aborted);
+  if (client.is_write_pending) complete_write(client, asio::error::operation_aborted);
+  if (client.is_read_pending) complete_read(client, asio::error::operation_aborted);
 }
 
 inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
@@ -346,10 +347,11 @@ inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
                            sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(count),
                            sockets_being_read_.end());
   sockets_being_read_.clear();
-  socket_poller_.take([this](WatchedSocket& socket, const Readiness& now) {
+  socket_poller_.take_ready_sockets([this](WatchedSocket& socket, const SocketReadiness& now) {
     auto& client = static_cast<ClientSocket&>(socket);
     client.is_readable = client.is_readable || now.is_readable;
-    client.is_readable_after_short_read = client.is_readable_after_short_read || now.may_have_more;
+    client.is_readable_after_short_read =
+        client.is_readable_after_short_read || now.must_read_again;
     if (now.is_writable && client.is_write_pending) continue_write(client);
     if (client.is_readable) continue_read(client);
   });
@@ -361,8 +363,8 @@ inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
 // Reads from the socket once. One read per poll_events() keeps a busy client from starving the
 // others.
 inline void ClientSockets::continue_read(ClientSocket& client) {
-  if (!client.is_read_pending || client.in_handshake) return;
-  if (client.tls && client.tls->has_ended()) return end_read(client, asio::error::eof);
+  if (!client.is_read_pending || client.is_writing_handshake) return;
+  if (client.tls && client.tls->has_ended()) return complete_read(client, asio::error::eof);
   const std::size_t room = client.input.size() - client.input_end;
   asio::error_code error;
   const std::size_t size =
@@ -370,22 +372,22 @@ inline void ClientSockets::continue_read(ClientSocket& client) {
   const bool was_empty = error == asio::error::would_block;
   // A short read has usually drained the socket, and the kernel reports any bytes that come later.
   client.is_readable = !was_empty && (size == room || client.is_readable_after_short_read);
-  if (was_empty) return register_interest(client, SocketInterest::kReadable);
-  error ? end_read(client, error) : handle_received_bytes(client, size);
+  if (was_empty) return watch_for_readiness(client, SocketInterest::kReadable);
+  error ? complete_read(client, error) : handle_received_bytes(client, size);
 }
 
 // Handles `size` bytes that were just read at input_end. With TLS, decrypts them in place.
 inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size_t size) {
-  if (!client.tls) return end_read(client, {}, size);
+  if (!client.tls) return complete_read(client, {}, size);
   using Status = tls::Session::Status;
   const bool was_established = client.tls->is_established();
   std::size_t end = client.input_end;
   const std::string_view sealed(client.input.data() + end, size);
   const Status status = client.tls->decrypt(sealed, client.input, end);
   const std::size_t decrypted_bytes = end - client.input_end;
-  if (decrypted_bytes > 0) return end_read(client, {}, decrypted_bytes);
-  if (status == Status::kClosed) return end_read(client, asio::error::eof);
-  if (status == Status::kFailed) return end_read(client, asio::error::invalid_argument);
+  if (decrypted_bytes > 0) return complete_read(client, {}, decrypted_bytes);
+  if (status == Status::kClosed) return complete_read(client, asio::error::eof);
+  if (status == Status::kFailed) return complete_read(client, asio::error::invalid_argument);
   // Even if these bytes completed the handshake, a TLS 1.2 server must still send its last message.
   was_established ? read(client) : continue_handshake(client);
 }
@@ -396,33 +398,35 @@ inline void ClientSockets::continue_handshake(ClientSocket& client) {
   if (client.tls->pending_output().empty()) return read(client);
   std::swap(client.send_buffer, client.tls->pending_output());
   client.sent_bytes = 0;
-  client.is_write_pending = client.in_handshake = true;
+  client.is_write_pending = client.is_writing_handshake = true;
   continue_write(client);
 }
 
 inline void ClientSockets::continue_write(ClientSocket& client) {
   asio::error_code error;
-  const bool all_sent = client_sockets_detail::send_some(client, error);
+  const bool all_sent = client_sockets_detail::try_send_all_output(client, error);
   if (all_sent && !error && client.half_close_after_write) half_close(client);
   const bool has_ended = all_sent || error;
-  has_ended ? end_write(client, error) : register_interest(client, SocketInterest::kWritable);
+  has_ended ? complete_write(client, error)
+            : watch_for_readiness(client, SocketInterest::kWritable);
 }
 
-inline void ClientSockets::end_read(ClientSocket& client, const asio::error_code& error,
-                                    std::size_t size) {
+inline void ClientSockets::complete_read(ClientSocket& client, const asio::error_code& error,
+                                         std::size_t size) {
   client.is_read_pending = false;
-  add_event({SocketEvent::Kind::kRead, client_sockets_detail::shared_ptr_to(client), error, size});
+  queue_completed_event(
+      {SocketEvent::Kind::kRead, client_sockets_detail::shared_ptr_to(client), error, size});
 }
 
-inline void ClientSockets::end_write(ClientSocket& client, const asio::error_code& error) {
+inline void ClientSockets::complete_write(ClientSocket& client, const asio::error_code& error) {
   client.is_write_pending = false;
-  if (!std::exchange(client.in_handshake, false)) {
-    return add_event(
+  if (!std::exchange(client.is_writing_handshake, false)) {
+    return queue_completed_event(
         {SocketEvent::Kind::kWritten, client_sockets_detail::shared_ptr_to(client), error});
   }
   // This write was part of the TLS handshake, so resume the read that started the handshake.
   client.send_buffer.clear();
-  error ? end_read(client, error) : read(client);
+  error ? complete_read(client, error) : read(client);
 }
 
 // ---- Accepting ----------------------------------------------------------------------------------
@@ -430,7 +434,7 @@ inline void ClientSockets::end_write(ClientSocket& client, const asio::error_cod
 inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t port,
                                          const std::string& key) {
   using Tcp = asio::ip::tcp;
-  address_description = key + " " + join_address(host, static_cast<std::uint16_t>(port));
+  address_description = key + " " + join_host_port(host, static_cast<std::uint16_t>(port));
   asio::error_code error;
   Tcp::resolver resolver(acceptor.get_executor());
   const auto found = resolver.resolve(host, std::to_string(port), Tcp::resolver::passive, error);
@@ -459,7 +463,7 @@ struct ConnectionAddresses {
     if (address.is_v6() && address.to_v6().is_v4_mapped()) {
       address = asio::ip::make_address_v4(asio::ip::v4_mapped, address.to_v6());
     }
-    return join_address(address.to_string(), endpoint.port());
+    return join_host_port(address.to_string(), endpoint.port());
   };
   asio::error_code error;  // checked after each call, because a successful call clears it
   const asio::ip::tcp::endpoint peer = socket.remote_endpoint(error);
@@ -474,9 +478,9 @@ inline void enable_tcp_keepalive(asio::ip::tcp::socket& socket) {
   asio::error_code ignored;
   socket.set_option(asio::socket_base::keep_alive(true), ignored);
 #if __has_include(<netinet/tcp.h>) && defined(TCP_KEEPIDLE)
-  constexpr int kIdleSecs = 300;
-  socket.set_option(asio::detail::socket_option::integer<IPPROTO_TCP, TCP_KEEPIDLE>(kIdleSecs),
-                    ignored);
+  constexpr int kKeepaliveIdleSecs = 300;
+  socket.set_option(
+      asio::detail::socket_option::integer<IPPROTO_TCP, TCP_KEEPIDLE>(kKeepaliveIdleSecs), ignored);
 #endif
 }
 

@@ -67,7 +67,7 @@ namespace seshat {
 // Manages the connections of all Redis clients of a node, from accept() until they close.
 class Clients final : public ConnectionHost, private InvalidationSender::Host {
  public:
-  struct Environment {
+  struct Dependencies {
     EventLoop& loop;
     ReplicatedStore& store;
     ServerControl& control;
@@ -75,7 +75,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     const Logger& logger;
   };
 
-  Clients(Environment environment, const Config& config);
+  Clients(Dependencies environment, const Config& config);
   ~Clients() override;
   Clients(const Clients&) = delete;
   Clients& operator=(const Clients&) = delete;
@@ -86,14 +86,15 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // information about databases and slots. So if the first map has several shards, all clients are
   // disconnected.
   void apply_shard_map(const Config& config, bool is_first) {
-    limits_ = client_limits(config, store().routing());
-    if (!is_first || store().routing().is_unsharded_cluster()) return end_moved_subscriptions();
+    limits_ = make_request_limits(config, store().routing_table());
+    if (!is_first || store().routing_table().is_unsharded_cluster())
+      return unsubscribe_moved_shard_channels();
     for (const ClientPtr& client : connected_clients()) close(client);
   }
   // Ends the SSUBSCRIBE subscriptions that another node must serve. Call it after a leader change.
-  void end_moved_subscriptions() {
+  void unsubscribe_moved_shard_channels() {
     for (const ClientPtr& client : connected_clients())
-      client->connection.end_moved_subscriptions();
+      client->connection.unsubscribe_moved_shard_channels();
   }
   // Updates each client's permissions from the current ACL rules of its user.
   void refresh_permissions();
@@ -104,17 +105,17 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void execute_in_process(std::string requests, InProcessClients::ReplyCallback answer) {
     in_process_clients_.submit_requests(std::move(requests), resp_limits_, std::move(answer));
   }
-  [[nodiscard]] RemoteReader& remote_reader() { return remote_reads_; }
-  void process_socket_events() { io_threads_.serve_sockets(); }
+  [[nodiscard]] RemoteReadHandler& remote_reader() { return remote_read_executor_; }
+  void process_socket_events() { io_threads_.serve_loop_sockets(); }
   // Executes the buffered requests of the queued clients, and sends their replies.
   void serve();
   // Retries blocked requests and sends cache invalidations. Call it last in each loop iteration.
   void end_iteration();
   // Closes half-closed connections whose clients have not disconnected by their deadline.
-  void expire_lingering_clients() {
-    while (!half_closed_clients_.empty() &&
-           half_closed_clients_.front()->close_deadline_ms <= now_ms()) {
-      close(ClientPtr(half_closed_clients_.front()));
+  void close_expired_lingering_clients() {
+    while (!lingering_clients_.empty() &&
+           lingering_clients_.front()->close_deadline_ms <= now_ms()) {
+      close(ClientPtr(lingering_clients_.front()));
     }
   }
   // Retries requests that wait for a pause to end, for room in the Raft log, or for other nodes.
@@ -130,21 +131,23 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     for (const ClientPtr& client : clients) visit(client->connection.session());
   }
   std::size_t kill_sessions(const std::function<bool(const Session&)>& matches, Session& self);
-  bool unblock(std::uint64_t client_id, bool with_error) {
+  bool unblock_client(std::uint64_t client_id, bool with_error) {
     return blocked_clients_.unblock_client(
-        client_id, with_error ? UnblockReason::kUnblocked : UnblockReason::kTimeout);
+        client_id, with_error ? UnblockReason::kClientUnblockError : UnblockReason::kTimeout);
   }
   // Handles a change of CLIENT PAUSE: retries paused requests, and sets the timer that ends the
   // pause.
   void on_pause_changed();
   // Appends the "clients" section of INFO.
-  void append_info(std::string& out) const {
-    append_clients_info(clients_, max_clients_, blocked_clients_.count(), environment_.control,
-                        out);
+  void append_info_section(std::string& out) const {
+    append_clients_info(clients_, max_clients_, blocked_clients_.blocked_request_count(),
+                        dependencies_.control, out);
   }
   [[nodiscard]] std::size_t max_clients() const { return max_clients_; }
   [[nodiscard]] std::size_t count() const { return clients_.size(); }
-  [[nodiscard]] std::size_t blocked_count() const { return blocked_clients_.count(); }
+  [[nodiscard]] std::size_t blocked_count() const {
+    return blocked_clients_.blocked_request_count();
+  }
   [[nodiscard]] bool has_io_threads() const { return io_threads_.count() > 0; }
 
   // Returns the memory usage of all clients. Any thread may call it.
@@ -156,88 +159,93 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Starts the shutdown. Requests are still served, but those that would wait are refused.
   void begin_shutdown() {
     is_stopping_ = true;
-    idle_timer_.stop();
+    idle_check_timer_.stop();
     blocked_clients_.stop();
     resume_paused_clients();
   }
-  // Ends each connection with its next reply, or once the client has been idle for kShutdownIdleMs.
+  // Ends each connection with its next reply, or once the client has been idle for kShutdownIdleTimeoutMs.
   // Closing at once could leave a client unsure of a request's outcome. During shutdown, call it on
   // each tick once the node has no work left.
   void drain_connections() {
     is_draining_ = true;
     for (const ClientPtr& client : connected_clients()) {
-      const bool has_requests = client->is_delayed_by_output || !client->connection.needs_input();
-      if (has_requests || !is_idle_for_shutdown(*client)) continue;
-      client->connection.close_for_shutdown();
+      const bool has_requests =
+          client->is_waiting_for_output_drain || !client->connection.needs_input();
+      if (has_requests || !exceeds_shutdown_idle_timeout(*client)) continue;
+      client->connection.mark_closing_for_shutdown();
       add_to_serve_queue(client);
     }
   }
   // Returns whether all requests are answered, and all clients had time to read their replies.
-  [[nodiscard]] bool are_drained() const {
+  [[nodiscard]] bool are_connections_drained() const {
     const auto awaits_exit = [](const auto& entry) {
       const Client& client = *entry.second;
       const Connection& connection = client.connection;
-      return connection.session().has_sent_shutdown && connection.is_idle() && !client.is_sending();
+      return connection.session().has_sent_shutdown && connection.are_all_requests_answered() &&
+             !client.has_unsent_output();
     };
-    const auto has_left = [this](const ClientPtr& client) { return is_idle_for_shutdown(*client); };
+    const auto has_left = [this](const ClientPtr& client) {
+      return exceeds_shutdown_idle_timeout(*client);
+    };
     return std::ranges::all_of(clients_, awaits_exit) &&
-           std::ranges::all_of(half_closed_clients_, has_left) && in_process_clients_.is_idle();
+           std::ranges::all_of(lingering_clients_, has_left) && in_process_clients_.is_idle();
   }
   // Stops the I/O threads. The event loop takes over their sockets.
   void stop_io_threads() {
     io_threads_.stop();
-    for (const auto& [id, client] : clients_) client->thread = nullptr;
-    for (const ClientPtr& client : half_closed_clients_) client->thread = nullptr;
+    for (const auto& [id, client] : clients_) client->io_thread = nullptr;
+    for (const ClientPtr& client : lingering_clients_) client->io_thread = nullptr;
   }
 
   // ---- ConnectionHost
-  [[nodiscard]] ReplicatedStore& store() override { return environment_.store; }
-  [[nodiscard]] ServerControl& control() override { return environment_.control; }
+  [[nodiscard]] ReplicatedStore& store() override { return dependencies_.store; }
+  [[nodiscard]] ServerControl& control() override { return dependencies_.control; }
   [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
   void schedule_connection(std::uint64_t connection_id) override {
     const auto found = clients_.find(connection_id);
     if (found != clients_.end()) add_to_serve_queue(found->second);
   }
-  [[nodiscard]] bool has_free_memory() const override {
+  [[nodiscard]] bool is_under_client_memory_limit() const override {
     return max_memory_bytes_ == 0 || memory_bytes() <= max_memory_bytes_;
   }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
   // Applies the latest changes to the cluster's ACL users, and updates the clients' permissions.
-  void reload_acl_users() override;
+  void on_acl_users_changed() override;
   [[nodiscard]] BlockedClients* blocked_clients() override { return &blocked_clients_; }
 
  private:
   using Tcp = asio::ip::tcp;
 
-  static constexpr std::uint64_t kHandshakeTimeoutMs = 10'000;  // TLS time limit, from accept()
+  static constexpr std::uint64_t kTlsHandshakeTimeoutMs = 10'000;  // TLS time limit, from accept()
   // Refused clients use resources during their TLS handshake, so their number is limited.
   static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
   // How long a closing connection waits for its client before it is closed by force.
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
   // During shutdown, a client is disconnected once it has been idle for this long.
-  static constexpr std::uint64_t kShutdownIdleMs = 200;
+  static constexpr std::uint64_t kShutdownIdleTimeoutMs = 200;
   static constexpr std::string_view kMaxClientsError = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
   // How long requests wait for the cluster's ACL users to arrive, once a leader is elected.
-  static constexpr std::uint64_t kMaxWaitForUsersMs = 3000;
+  static constexpr std::uint64_t kAclUsersLoadTimeoutMs = 3000;
 
   // Accepting connections
   void add_client(Tcp::socket socket, IoThread* thread, bool by_tls);
   void refuse_client(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
   // Removes `client` from the set of unauthenticated connections, if it is in that set.
-  void forget_unauthenticated(Client& client) {
-    if (std::exchange(client.awaits_admission, false)) unauthenticated_.remove(client.id());
+  void remove_from_unauthenticated(Client& client) {
+    if (std::exchange(client.is_login_pending, false))
+      unauthenticated_connections_.remove(client.id());
   }
   // Starts a TLS session and its timeout; the first read performs the handshake. A refused client
   // must also send a request and read the error within this timeout.
-  void start_handshake(const ClientPtr& client) {
-    client->tls = std::make_unique<tls::Session>(*environment_.credentials.client_tls_context);
+  void start_tls_handshake(const ClientPtr& client) {
+    client->tls = std::make_unique<tls::Session>(*dependencies_.credentials.client_tls_context);
     client->is_in_first_tls_read = true;
-    handshake_deadlines_.emplace_back(now_ms() + kHandshakeTimeoutMs, client->id());
-    if (handshake_deadlines_.size() == 1) schedule_handshake_check();
+    handshake_deadlines_.emplace_back(now_ms() + kTlsHandshakeTimeoutMs, client->id());
+    if (handshake_deadlines_.size() == 1) schedule_handshake_timeout();
   }
-  void schedule_handshake_check() {
-    handshake_timer_.start(environment_.loop.time_until(handshake_deadlines_.front().first),
+  void schedule_handshake_timeout() {
+    handshake_timer_.start(dependencies_.loop.time_until(handshake_deadlines_.front().first),
                            [this] { expire_tls_handshakes(); });
   }
   // Disconnects clients whose TLS handshake has timed out, and schedules the next check.
@@ -260,12 +268,14 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
   // Parses and executes the client's buffered requests, unless it has too much unsent output.
   void execute_buffered_requests(const ClientPtr& client) {
-    client->is_delayed_by_output = client->has_too_much_output();
-    if (!client->is_delayed_by_output) {
+    client->is_waiting_for_output_drain = client->should_wait_for_output_drain();
+    if (!client->is_waiting_for_output_drain) {
       client->input_begin += client->connection.process_input(client->unconsumed_input());
-      if (is_draining_ && !client->has_input()) client->connection.close_for_shutdown();
+      if (is_draining_ && !client->has_unprocessed_input())
+        client->connection.mark_closing_for_shutdown();
     }
-    if (client->awaits_admission && client->is_admitted()) forget_unauthenticated(*client);
+    if (client->is_login_pending && client->has_completed_login())
+      remove_from_unauthenticated(*client);
     enforce_memory_limits(client);
   }
   void serve(const ClientPtr& client);
@@ -288,8 +298,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   [[nodiscard]] SharedText make_shared_text(std::string text) override;
 
   // Closing connections
-  [[nodiscard]] bool is_idle_for_shutdown(const Client& client) const {
-    return now_ms() >= client.last_io_ms + kShutdownIdleMs;
+  [[nodiscard]] bool exceeds_shutdown_idle_timeout(const Client& client) const {
+    return now_ms() >= client.last_io_at_ms + kShutdownIdleTimeoutMs;
   }
   // Half-closes a connection whose replies are all sent, and waits for the client to disconnect.
   void begin_lingering_close(const ClientPtr& client);
@@ -297,7 +307,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void close_after_io_error(const ClientPtr& client) {
     const std::string problem = client->tls ? client->tls->failure_reason() : std::string();
     if (!client->is_closed && !problem.empty())
-      client->log_tls_error(problem, control().stats, environment_.logger);
+      client->log_tls_error(problem, control().stats, dependencies_.logger);
     close(client);
   }
   void close(const ClientPtr& client);
@@ -305,15 +315,15 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Enforcing memory limits and timeouts
   void enforce_memory_limits(const ClientPtr& client);
   void evict_largest_clients();
-  void disconnect_for_memory(const ClientPtr& client, std::string_view limit) {
-    environment_.control.record_client_eviction(client->connection.session(),
-                                                client->memory.size_bytes(), limit);
+  void evict_client(const ClientPtr& client, std::string_view limit) {
+    dependencies_.control.record_client_eviction(client->connection.session(),
+                                                 client->memory_counter.size_bytes(), limit);
     close(client);
   }
   void schedule_idle_check();
   [[nodiscard]] bool serve_blocked_clients();
 
-  [[nodiscard]] std::uint64_t now_ms() const { return environment_.loop.now_ms(); }
+  [[nodiscard]] std::uint64_t now_ms() const { return dependencies_.loop.now_ms(); }
   [[nodiscard]] std::vector<ClientPtr> connected_clients() const {
     std::vector<ClientPtr> clients;
     for (const auto& [id, client] : clients_) {
@@ -322,70 +332,71 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     return clients;
   }
 
-  const Environment environment_;
+  const Dependencies dependencies_;
   AccessControl& access_control_;
   kv::Limits limits_;
   resp::Limits resp_limits_;
   // What to do if a write may or may not have committed. True: disconnect the client. False: reply
   // with an error.
-  bool closes_on_unknown_outcome_ = false;
+  bool disconnects_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
-  std::uint64_t acl_wait_deadline_ms_ = 0;  // requests wait for ACL users until then; 0: unset
+  std::uint64_t acl_users_load_deadline_ms_ =
+      0;  // requests wait for ACL users until then; 0: unset
 
   // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
   std::uint64_t max_memory_bytes_ = 0;  // 0: no limit
   std::size_t max_reply_bytes_ = 0;
   std::uint64_t idle_timeout_ms_ = 0;  // 0: no timeout
-  OutputLimits output_limits_;
+  OutputBufferLimits output_limits_;
 
   std::atomic<std::uint64_t> memory_bytes_{0};
   IoThreads io_threads_;
   HashMap<std::uint64_t, ClientPtr> clients_;  // all clients, by session id
-  std::uint64_t next_id_ = 1;
-  UnauthenticatedConnections unauthenticated_;  // clients that have not logged in yet
-  std::vector<ClientPtr> serve_queue_;          // clients to serve at the end of this iteration
-  std::vector<ClientPtr> serve_batch_;          // clients that serve() is serving now
-  std::deque<ClientPtr> half_closed_clients_;  // half-closed clients, oldest first; not in clients_
+  std::uint64_t next_client_id_ = 1;
+  UnauthenticatedConnections unauthenticated_connections_;  // clients that have not logged in yet
+  std::vector<ClientPtr> serve_queue_;           // clients to serve at the end of this iteration
+  std::vector<ClientPtr> clients_being_served_;  // clients that serve() is serving now
+  std::deque<ClientPtr> lingering_clients_;  // half-closed clients, oldest first; not in clients_
   // The deadline (in ms) and client id of each TLS handshake, oldest first.
   std::deque<std::pair<std::uint64_t, std::uint64_t>> handshake_deadlines_;
 
   InProcessClients in_process_clients_{*this};
-  RemoteReadExecutor remote_reads_{*this};
+  RemoteReadExecutor remote_read_executor_{*this};
   BlockedClients blocked_clients_;
-  InvalidationSender invalidations_{environment_.control.tracked_keys, *this};
-  std::optional<std::uint64_t> blocked_timer_deadline_ms_;
+  InvalidationSender invalidation_sender_{dependencies_.control.tracked_keys, *this};
+  std::optional<std::uint64_t> blocked_request_deadline_ms_;
 
   LoopTimer handshake_timer_;
-  LoopTimer pause_timer_;
-  LoopTimer idle_timer_;
+  LoopTimer unpause_timer_;
+  LoopTimer idle_check_timer_;
   // Wakes the event loop at the next deadline of a blocked request, such as BLPOP.
   LoopTimer blocked_request_timer_;
   bool is_stopping_ = false;
   // Whether the shutdown now closes each connection as soon as it has no more input.
   bool is_draining_ = false;
-  bool is_soft_limit_exceeded_ = false;  // some client's output may be above its soft limit
+  bool is_soft_output_limit_exceeded_ = false;  // some client's output may be above its soft limit
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Clients::Clients(Environment environment, const Config& config)
-    : environment_(environment),
+inline Clients::Clients(Dependencies environment, const Config& config)
+    : dependencies_(environment),
       access_control_(environment.control.access),
       max_lingering_clients_(open_file_budget(config).closing_clients),
       io_threads_(environment.loop, [this](SocketEvent& event) { handle_socket_event(event); }),
       handshake_timer_(environment.loop),
-      pause_timer_(environment.loop),
-      idle_timer_(environment.loop),
+      unpause_timer_(environment.loop),
+      idle_check_timer_(environment.loop),
       blocked_request_timer_(environment.loop) {
-  closes_on_unknown_outcome_ =
+  disconnects_on_unknown_outcome_ =
       config.client.on_unknown_outcome == Config::UnknownOutcomePolicy::kDisconnect;
-  if (!environment_.store.has_cluster_users()) {
-    access_control_.users.restrict_until_loaded(all_commands());
-    access_control_.awaits_users = true;
+  if (!dependencies_.store.has_loaded_acl_users()) {
+    access_control_.users.restrict_until_users_loaded(all_commands());
+    access_control_.should_wait_for_acl_users = true;
   }
   io_threads_.start(config.node.threads - 1);
 }
@@ -395,16 +406,16 @@ inline Clients::~Clients() {
   io_threads_.stop_and_drop_events();
   asio::error_code ignored;
   for (auto& [id, client] : clients_) client->socket.close(ignored);
-  for (const ClientPtr& client : half_closed_clients_) client->socket.close(ignored);
+  for (const ClientPtr& client : lingering_clients_) client->socket.close(ignored);
 }
 
 inline void Clients::apply_config(const Config& config) {
   resp_limits_ = resp::Limits::for_size(config.limits.max_request_size_bytes);
-  for (const auto& [id, client] : clients_) client->connection.set_limits(resp_limits_);
-  limits_ = client_limits(config, store().routing());
+  for (const auto& [id, client] : clients_) client->connection.set_parser_limits(resp_limits_);
+  limits_ = make_request_limits(config, store().routing_table());
   max_clients_ = config.limits.max_concurrent_client_connections;
-  max_memory_bytes_ = max_client_memory_bytes(config);
-  output_limits_ = output_limits(config);
+  max_memory_bytes_ = max_total_client_memory_bytes(config);
+  output_limits_ = output_buffer_limits(config);
   idle_timeout_ms_ = config.client.timeout * 1000;
   // Cap a reply at half of each memory limit, because a growing string takes up to twice its size.
   max_reply_bytes_ = kMaxReplyBytes;
@@ -415,33 +426,34 @@ inline void Clients::apply_config(const Config& config) {
   schedule_idle_check();
 }
 
-inline void Clients::reload_acl_users() {
+inline void Clients::on_acl_users_changed() {
   const bool is_waiting = access_control_.users.is_awaiting_cluster_users();
-  const bool is_known = !is_waiting || environment_.store.has_cluster_users();
-  ChangedUsers changed = environment_.store.take_changed_users();
+  const bool is_known = !is_waiting || dependencies_.store.has_loaded_acl_users();
+  ChangedUsers changed = dependencies_.store.take_changed_users();
   if (!changed.empty()) {
-    access_control_.users.apply_cluster_changes(std::move(changed), all_commands());
+    access_control_.users.apply_cluster_user_changes(std::move(changed), all_commands());
     refresh_permissions();
   }
   if (!is_waiting) return;
   if (is_known) {
     access_control_.users.mark_cluster_users_loaded();
-    for (const ClientPtr& client : connected_clients()) client->connection.on_users_loaded();
+    for (const ClientPtr& client : connected_clients())
+      client->connection.recheck_login_after_acl_load();
   }
-  if (access_control_.awaits_leader || acl_wait_deadline_ms_ == 0) {
-    acl_wait_deadline_ms_ = now_ms() + kMaxWaitForUsersMs;
+  if (access_control_.should_wait_for_leader || acl_users_load_deadline_ms_ == 0) {
+    acl_users_load_deadline_ms_ = now_ms() + kAclUsersLoadTimeoutMs;
   }
-  const bool awaited =
-      std::exchange(access_control_.awaits_users, !is_known && now_ms() < acl_wait_deadline_ms_);
-  if (awaited && !access_control_.awaits_users) resume_paused_clients();
+  const bool awaited = std::exchange(access_control_.should_wait_for_acl_users,
+                                     !is_known && now_ms() < acl_users_load_deadline_ms_);
+  if (awaited && !access_control_.should_wait_for_acl_users) resume_paused_clients();
 }
 
 inline void Clients::refresh_permissions() {
   for (const ClientPtr& client : connected_clients()) {
     client->connection.refresh_permissions();
-    if (client->is_admitted()) forget_unauthenticated(*client);
+    if (client->has_completed_login()) remove_from_unauthenticated(*client);
     if (!client->connection.is_closing()) continue;
-    (void)blocked_clients_.unblock_client(client->id(), UnblockReason::kUnblocked);
+    (void)blocked_clients_.unblock_client(client->id(), UnblockReason::kClientUnblockError);
     add_to_serve_queue(client);
   }
 }
@@ -453,18 +465,18 @@ inline void Clients::refresh_permissions() {
 // program has opened many files.
 inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
   IoThread* thread = io_threads_.thread_for_new_client(clients_.size());
-  Tcp::socket socket = listener.accept(io_threads_.context(thread), error);
+  Tcp::socket socket = listener.accept(io_threads_.io_context_for(thread), error);
   if (!error) return add_client(std::move(socket), thread, by_tls);
   if (!ClientListener::is_out_of_descriptors(error)) return;
   const std::string text = by_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
   if (!listener.refuse_next_client(text)) return;
-  ++environment_.control.stats.connections_rejected;
-  environment_.logger.warn("refused a client", {{"reason", error.message()}});
+  ++dependencies_.control.stats.connections_rejected;
+  dependencies_.logger.warn("refused a client", {{"reason", error.message()}});
   error.clear();
 }
 
 inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tls) {
-  ++environment_.control.stats.connections_received;
+  ++dependencies_.control.stats.connections_received;
   const std::optional<ConnectionAddresses> addresses = addresses_of(socket);
   if (!addresses) return;  // the client has disconnected
   asio::error_code ignored;
@@ -472,24 +484,24 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
   socket.set_option(Tcp::no_delay(true), ignored);
   enable_tcp_keepalive(socket);
   Session session;
-  session.id = next_id_++;
+  session.id = next_client_id_++;
   session.address = addresses->peer;
   session.local_address = addresses->local;
   session.database_count = limits_.databases;
-  session.closes_on_unknown_outcome = closes_on_unknown_outcome_;
-  session.connected_at_ms = session.last_active_ms = now_ms();
+  session.closes_on_unknown_outcome = disconnects_on_unknown_outcome_;
+  session.connected_at_ms = session.last_active_at_ms = now_ms();
   const bool is_denied =
       access_control_.is_denied_by_protected_mode(session.address, session.local_address);
   const bool makes_room = clients_.size() >= max_clients_ && !is_denied;
-  if (const auto id = makes_room ? unauthenticated_.next_to_close() : std::nullopt) {
+  if (const auto id = makes_room ? unauthenticated_connections_.next_to_close() : std::nullopt) {
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
   // Refuse the client if the limit on clients or memory is reached. Memory can stay above its limit
   // despite eviction, because the unfinished requests of evicted clients still hold memory.
-  const bool too_many = clients_.size() >= max_clients_ || !has_free_memory();
+  const bool too_many = clients_.size() >= max_clients_ || !is_under_client_memory_limit();
   const bool refused = too_many || is_denied;
-  if (refused) ++environment_.control.stats.connections_rejected;
+  if (refused) ++dependencies_.control.stats.connections_rejected;
   if (refused && !by_tls) {
     return refuse_client(std::move(socket), thread, std::move(session),
                          too_many ? kMaxClientsError : kProtectedModeError);
@@ -500,14 +512,15 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
   session.uses_tls = by_tls;
   auto client = std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
                                          std::move(session), memory_bytes_);
-  client->last_io_ms = now_ms();
+  client->last_io_at_ms = now_ms();
   client->is_refused = refused;
   clients_.emplace(client->id(), client);
-  if (thread != nullptr) thread->add_client();
-  if (by_tls) start_handshake(client);
-  client->awaits_admission = !client->is_admitted();
-  if (client->awaits_admission) {
-    unauthenticated_.add(client->id(), host_of_address(client->connection.session().address));
+  if (thread != nullptr) thread->increment_client_count();
+  if (by_tls) start_tls_handshake(client);
+  client->is_login_pending = !client->has_completed_login();
+  if (client->is_login_pending) {
+    unauthenticated_connections_.add(client->id(),
+                                     host_of_address(client->connection.session().address));
   }
   start_next_read(client);
 }
@@ -520,7 +533,7 @@ inline void Clients::refuse_client(Tcp::socket socket, IoThread* thread, Session
   asio::error_code error;
   socket.write_some(asio::buffer(text), error);
   if (error) return;
-  if (thread != nullptr) thread->add_client();
+  if (thread != nullptr) thread->increment_client_count();
   begin_lingering_close(std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
                                                  std::move(session), memory_bytes_));
 }
@@ -532,9 +545,9 @@ inline void Clients::expire_tls_handshakes() {
     const ClientPtr client = found == clients_.end() ? nullptr : found->second;
     const bool is_done =
         !client || client->is_closed || (client->tls->is_established() && !client->is_refused);
-    if (!is_done && due_ms > now_ms()) return schedule_handshake_check();
+    if (!is_done && due_ms > now_ms()) return schedule_handshake_timeout();
     if (!is_done && !client->is_refused)
-      client->log_tls_error("the handshake timed out", control().stats, environment_.logger);
+      client->log_tls_error("the handshake timed out", control().stats, dependencies_.logger);
     if (!is_done) close(client);
     handshake_deadlines_.pop_front();
   }
@@ -567,10 +580,10 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
   if ((error && !client->has_eof) || lingers_too_long) return close_after_io_error(client);
   if (client->is_lingering) return client->has_eof ? close(client) : start_next_read(client);
   client->input_end += size;
-  client->last_io_ms = now_ms();
-  environment_.control.stats.bytes_read += size;
-  ++environment_.control.stats.socket_reads;
-  if (client->thread != nullptr) ++environment_.control.stats.threaded_reads;
+  client->last_io_at_ms = now_ms();
+  dependencies_.control.stats.bytes_read += size;
+  ++dependencies_.control.stats.socket_reads;
+  if (client->io_thread != nullptr) ++dependencies_.control.stats.threaded_reads;
   client->is_refused ? client->connection.close_with_error(kProtectedModeError)
                      : execute_buffered_requests(client);
   add_to_serve_queue(client);
@@ -581,49 +594,50 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 // Retries blocked requests, such as BLPOP, and sets the timer for their next deadline. Returns
 // whether any request was retried.
 inline bool Clients::serve_blocked_clients() {
-  const bool has_tried = blocked_clients_.run_wakeups_and_timeouts(environment_.store, now_ms());
+  const bool has_tried = blocked_clients_.run_wakeups_and_timeouts(dependencies_.store, now_ms());
   if (const auto due_ms = blocked_clients_.next_deadline_ms();
-      due_ms != blocked_timer_deadline_ms_) {
-    blocked_timer_deadline_ms_ = due_ms;
+      due_ms != blocked_request_deadline_ms_) {
+    blocked_request_deadline_ms_ = due_ms;
     blocked_request_timer_.stop();
     if (due_ms) {
-      blocked_request_timer_.start(environment_.loop.time_until(*due_ms),
-                                   [this] { blocked_timer_deadline_ms_.reset(); });
+      blocked_request_timer_.start(dependencies_.loop.time_until(*due_ms),
+                                   [this] { blocked_request_deadline_ms_.reset(); });
     }
   }
   return has_tried;
 }
 
 inline void Clients::serve() {
-  reload_acl_users();
+  on_acl_users_changed();
   (void)serve_blocked_clients();
-  invalidations_.send_pending(environment_.store);
-  if (std::exchange(environment_.control.tracked_keys.awaits_key_change_reports, false))
+  invalidation_sender_.send_pending(dependencies_.store);
+  if (std::exchange(dependencies_.control.tracked_keys.awaits_key_change_reports, false))
     resume_paused_clients();
   in_process_clients_.serve();
-  remote_reads_.free_answered_reads();
-  std::swap(serve_queue_, serve_batch_);
-  for (const ClientPtr& client : serve_batch_) serve(client);
-  serve_batch_.clear();
-  if (environment_.control.monitor.has_watchers()) send_monitor_output();
+  remote_read_executor_.free_answered_reads();
+  std::swap(serve_queue_, clients_being_served_);
+  for (const ClientPtr& client : clients_being_served_) serve(client);
+  clients_being_served_.clear();
+  if (dependencies_.control.monitor_feed.has_clients()) send_monitor_output();
   io_threads_.submit_tasks();
 }
 
 inline void Clients::end_iteration() {
   const bool has_tried = serve_blocked_clients();
-  invalidations_.send_pending(environment_.store);
-  if (has_tried || !serve_queue_.empty()) environment_.loop.schedule_iteration();
+  invalidation_sender_.send_pending(dependencies_.store);
+  if (has_tried || !serve_queue_.empty()) dependencies_.loop.schedule_iteration();
 }
 
 inline void Clients::serve(const ClientPtr& client) {
   client->is_in_serve_queue = false;
   if (client->is_closed) {
-    if (client->connection.is_idle()) clients_.erase(client->id());
+    if (client->connection.are_all_requests_answered()) clients_.erase(client->id());
     return;
   }
   if (client->is_lingering) return;
   Connection& connection = client->connection;
-  if (client->is_delayed_by_output || !connection.needs_input()) execute_buffered_requests(client);
+  if (client->is_waiting_for_output_drain || !connection.needs_input())
+    execute_buffered_requests(client);
   if (!client->is_closed) write_output(client);
   if (!client->is_closed) enforce_memory_limits(client);
   if (client->is_closed) return;
@@ -632,19 +646,19 @@ inline void Clients::serve(const ClientPtr& client) {
     client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
   }
   const bool is_input_done = is_closing || (client->has_eof && connection.needs_input());
-  if (is_input_done && connection.is_idle() && !client->is_sending()) {
+  if (is_input_done && connection.are_all_requests_answered() && !client->has_unsent_output()) {
     return client->has_eof ? close(client) : begin_lingering_close(client);
   }
-  if (!client->is_writing && !connection.output().empty()) add_to_serve_queue(client);
-  const bool reads_more = client->is_delayed_by_output || connection.needs_input() ||
+  if (!client->is_writing && !connection.peek_output().empty()) add_to_serve_queue(client);
+  const bool reads_more = client->is_waiting_for_output_drain || connection.needs_input() ||
                           client->should_read_while_blocked();
   if (is_closing || reads_more) return start_next_read(client);
   if (connection.can_process_input()) add_to_serve_queue(client);
 }
 
 inline void Clients::write_output(const ClientPtr& client) {
-  if (client->is_writing || client->connection.output().empty()) return;
-  client->fill_send_buffer(environment_.control.stats);
+  if (client->is_writing || client->connection.peek_output().empty()) return;
+  client->fill_send_buffer(dependencies_.control.stats);
   asio::error_code error;
   client->is_writing = true;
   client->is_writing = !io_threads_.write(client, error);
@@ -667,12 +681,12 @@ inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
     if (message.tls_filter && *message.tls_filter != session.uses_tls) continue;
     const resp::Protocol protocol = session.protocol;
     SharedText& text = texts[protocol == resp::Protocol::kResp3 ? 1 : 0];
-    if (!text) text = make_shared_text(encode_message(message, pattern, protocol));
+    if (!text) text = make_shared_text(encode_pubsub_message(message, pattern, protocol));
     connection.send_push_message(text);
     add_to_serve_queue(found->second);
     ++receivers;
   }
-  environment_.control.stats.messages_delivered += receivers;
+  dependencies_.control.stats.messages_delivered += receivers;
   return receivers;
 }
 
@@ -690,9 +704,9 @@ inline SharedText Clients::make_shared_text(std::string text) {
 // Sends new lines to MONITOR clients. Disconnects any that fall behind, to bound their memory.
 inline void Clients::send_monitor_output() {
   constexpr std::size_t kMaxMonitorBacklogBytes = 8 << 20;
-  const std::string lines = environment_.control.monitor.take_lines();
+  const std::string lines = dependencies_.control.monitor_feed.take_lines();
   if (lines.empty()) return;
-  std::erase_if(environment_.control.monitor.watchers, [&](std::uint64_t id) {
+  std::erase_if(dependencies_.control.monitor_feed.client_ids, [&](std::uint64_t id) {
     const auto found = clients_.find(id);
     if (found == clients_.end()) return true;
     const ClientPtr client = found->second;
@@ -700,9 +714,9 @@ inline void Clients::send_monitor_output() {
     if (connection.is_closing() || !connection.session().is_monitor) return true;
     client->connection.send_monitor_output(lines);
     add_to_serve_queue(client);
-    if (client->memory.size_bytes() <= kMaxMonitorBacklogBytes) return false;
-    ++environment_.control.stats.clients_over_output_limit;
-    disconnect_for_memory(client, "8 MB for MONITOR");
+    if (client->memory_counter.size_bytes() <= kMaxMonitorBacklogBytes) return false;
+    ++dependencies_.control.stats.clients_over_output_limit;
+    evict_client(client, "8 MB for MONITOR");
     return true;
   });
 }
@@ -712,13 +726,13 @@ inline void Clients::send_monitor_output() {
 // Half-closes a connection whose replies are all sent, then reads and discards further input.
 // Closing with unread bytes would reset the connection, and the client could lose its last replies.
 inline void Clients::begin_lingering_close(const ClientPtr& client) {
-  forget_unauthenticated(*client);
+  remove_from_unauthenticated(*client);
   clients_.erase(client->id());
-  if (half_closed_clients_.size() >= max_lingering_clients_)
-    close(ClientPtr(half_closed_clients_.front()));
+  if (lingering_clients_.size() >= max_lingering_clients_)
+    close(ClientPtr(lingering_clients_.front()));
   client->is_lingering = true;
   client->close_deadline_ms = now_ms() + kLingerTimeoutMs;
-  half_closed_clients_.push_back(client);
+  lingering_clients_.push_back(client);
   io_threads_.half_close(client);
   start_next_read(client);
 }
@@ -727,12 +741,12 @@ inline void Clients::begin_lingering_close(const ClientPtr& client) {
 inline void Clients::close(const ClientPtr& client) {
   if (client->is_closed) return;
   client->is_closed = true;
-  forget_unauthenticated(*client);
+  remove_from_unauthenticated(*client);
   client->connection.on_disconnected();
   if (io_threads_.close(client)) client->free_buffers();
   client->update_memory_usage();
-  if (client->is_lingering) std::erase(half_closed_clients_, client);
-  if (client->connection.is_idle()) clients_.erase(client->id());
+  if (client->is_lingering) std::erase(lingering_clients_, client);
+  if (client->connection.are_all_requests_answered()) clients_.erase(client->id());
 }
 
 // ---- Limits -------------------------------------------------------------------------------------
@@ -742,13 +756,13 @@ inline void Clients::enforce_memory_limits(const ClientPtr& client) {
   const bool is_pubsub = client->connection.session().subscriber.has_subscriptions();
   if (client->exceeds_output_limit(is_pubsub ? output_limits_.pubsub : output_limits_.normal,
                                    now_ms())) {
-    ++environment_.control.stats.clients_over_output_limit;
-    disconnect_for_memory(client, "client-output-buffer-limit");
+    ++dependencies_.control.stats.clients_over_output_limit;
+    evict_client(client, "client-output-buffer-limit");
   } else if (client->over_soft_limit_since_ms != 0 &&
-             !std::exchange(is_soft_limit_exceeded_, true)) {
+             !std::exchange(is_soft_output_limit_exceeded_, true)) {
     schedule_idle_check();
   }
-  if (!has_free_memory()) evict_largest_clients();
+  if (!is_under_client_memory_limit()) evict_largest_clients();
 }
 
 // Disconnects the clients that use the most memory, as Redis does. Continues until a sixteenth of
@@ -759,22 +773,23 @@ inline void Clients::evict_largest_clients() {
   // Sort the clients by memory use, largest first. Include messages that several clients share,
   // because disconnecting a message's last recipient frees the message.
   std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
-    return client->memory.size_bytes() + client->connection.shared_output_bytes();
+    return client->memory_counter.size_bytes() + client->connection.shared_message_bytes();
   });
   const std::uint64_t enough_bytes = max_memory_bytes_ - max_memory_bytes_ / 16;
   for (const ClientPtr& client : clients) {
     if (memory_bytes() <= enough_bytes) return;
-    ++environment_.control.stats.clients_evicted;
-    disconnect_for_memory(client, "maxmemory-clients");
+    ++dependencies_.control.stats.clients_evicted;
+    evict_client(client, "maxmemory-clients");
   }
 }
 
 // Checks the idle timeout and the soft output limits once a second, as long as either applies.
 inline void Clients::schedule_idle_check() {
-  idle_timer_.stop();
-  if ((idle_timeout_ms_ == 0 && !is_soft_limit_exceeded_) || is_stopping_) return;
-  idle_timer_.start(std::chrono::seconds(1), [this] {
-    is_soft_limit_exceeded_ = false;  // enforce_memory_limits() sets the flag again if needed
+  idle_check_timer_.stop();
+  if ((idle_timeout_ms_ == 0 && !is_soft_output_limit_exceeded_) || is_stopping_) return;
+  idle_check_timer_.start(std::chrono::seconds(1), [this] {
+    is_soft_output_limit_exceeded_ =
+        false;  // enforce_memory_limits() sets the flag again if needed
     for (const ClientPtr& client : connected_clients()) {
       if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
       if (!client->is_closed && client->over_soft_limit_since_ms != 0)
@@ -800,10 +815,10 @@ inline std::size_t Clients::kill_sessions(const std::function<bool(const Session
 
 inline void Clients::on_pause_changed() {
   resume_paused_clients();
-  pause_timer_.stop();
-  if (!access_control_.is_paused()) return;
-  pause_timer_.start(environment_.loop.time_until(access_control_.paused_until_ms()), [this] {
-    if (now_ms() >= access_control_.paused_until_ms()) access_control_.unpause();
+  unpause_timer_.stop();
+  if (!access_control_.are_clients_paused()) return;
+  unpause_timer_.start(dependencies_.loop.time_until(access_control_.paused_until_ms()), [this] {
+    if (now_ms() >= access_control_.paused_until_ms()) access_control_.unpause_clients();
     on_pause_changed();
   });
 }
@@ -817,10 +832,10 @@ inline void Clients::resume_paused_clients() {
     if (client->connection.is_paused()) paused.push_back(client);
   }
   std::ranges::sort(paused, {}, [](const ClientPtr& client) {
-    return std::pair(client->connection.session().last_active_ms, client->id());
+    return std::pair(client->connection.session().last_active_at_ms, client->id());
   });
   for (const ClientPtr& client : paused) {
-    client->connection.on_pause_changed();
+    client->connection.resume_paused_requests();
     add_to_serve_queue(client);
   }
 }

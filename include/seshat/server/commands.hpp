@@ -2,7 +2,7 @@
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
 //   kv::commands()                   GET, SET, ...     ─┐
-//   kTable of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> check_request()
+//   kTable of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> lookup_and_validate_command()
 //
 // To add a command about the node, the cluster or the connection, write one function in a header in
 // server/commands/, and list it in that header's kTable (docs/adding-a-command.md).
@@ -50,7 +50,7 @@ extern template const CommandIndex& command_index<>();
 
 template <class>
 CommandTable all_commands() {
-  return server_detail::command_index().all();
+  return server_detail::command_index().all_commands();
 }
 
 // Returns the command or subcommand that a request names, or null if the name is unknown. Does not
@@ -63,8 +63,9 @@ CommandTable all_commands() {
 // must have an allowed number and size, and the client must be authenticated. Otherwise, writes an
 // error to `reply` and returns null. For a HELP subcommand, writes the help text and also returns
 // null.
-[[nodiscard]] inline const Command* check_request(Args args, const kv::Limits& limits,
-                                                  const Session& session, resp::Writer& reply) {
+[[nodiscard]] inline const Command* lookup_and_validate_command(Args args, const kv::Limits& limits,
+                                                                const Session& session,
+                                                                resp::Writer& reply) {
   const auto refuse = [&](std::string_view text) -> const Command* {
     reply.error(text);
     return nullptr;

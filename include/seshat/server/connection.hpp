@@ -45,17 +45,17 @@ class Connection {
  public:
   Connection(ConnectionHost& host, const resp::Limits& limits, Session session)
       : host_(host),
-        server_(host.control()),
-        access_control_(server_.access),
+        server_control_(host.control()),
+        access_control_(server_control_.access),
         parser_(limits),
         session_(std::move(session)),
-        requests_(host, session_, replies_),
-        executor_(requests_) {}
+        in_flight_requests_(host, session_, reply_queue_),
+        executor_(in_flight_requests_) {}
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
 
   // ---- Input
-  void set_limits(const resp::Limits& limits) { parser_.set_limits(limits); }
+  void set_parser_limits(const resp::Limits& limits) { parser_.set_limits(limits); }
   // Executes the complete requests at the front of `input`, until a limit on requests in flight,
   // output or time is reached. Returns the number of bytes consumed. The caller must drop those
   // bytes and pass the remaining input to the next call.
@@ -66,16 +66,16 @@ class Connection {
     }
     std::size_t used = 0;
     needs_input_ = false;
-    std::uint64_t now_us = server_.now_us();
+    std::uint64_t now_us = server_control_.now_us();
     const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
     while (can_process_input()) {
       // Yield after a full block of output or at the end of the time slice, so that the server can
       // serve other clients and check this client's memory use.
-      if (replies_.end_block_if_full() || now_us > slice_ends_us) break;
+      if (reply_queue_.end_block_if_full() || now_us > slice_ends_us) break;
       parser_.set_trusted(session_.authenticated);
       const resp::Status status = parser_.parse(input.substr(used));
       if (status == resp::Status::kError) close_with_error(explain_parser_error(parser_.error()));
-      if (status == resp::Status::kComplete && !handle_request(parser_.args(), now_us)) break;
+      if (status == resp::Status::kComplete && !try_handle_request(parser_.args(), now_us)) break;
       used += parser_.consumed();
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
@@ -87,7 +87,7 @@ class Connection {
   }
   // Returns whether process_input() can process another request now.
   [[nodiscard]] bool can_process_input() const {
-    return !is_closing() && !must_delay_next_request() && replies_.has_room();
+    return !is_closing() && !must_delay_next_request() && reply_queue_.has_room();
   }
   // Returns whether process_input() needs more input, because it has consumed every complete
   // request. If this returns false, call process_input() again as soon as can_process_input() is
@@ -95,98 +95,109 @@ class Connection {
   [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_sending_rdb(); }
   // Returns whether a blocking command such as BLPOP is pending. The server can notice that such a
   // client has disconnected only by reading from its socket.
-  [[nodiscard]] bool is_blocked() const { return requests_.has_blocking_request(); }
+  [[nodiscard]] bool is_blocked() const { return in_flight_requests_.has_blocking_request(); }
 
   // ---- Output
   // Returns the next replies to send, or an empty string if there are none.
-  [[nodiscard]] const std::string& output() const { return replies_.peek_output(); }
-  // Moves the next replies to send (see output()) into `into`, replacing its contents.
-  void take_output(std::string& into) { replies_.take_output(into); }
+  [[nodiscard]] const std::string& peek_output() const { return reply_queue_.peek_output(); }
+  // Moves the next replies to send (see peek_output()) into `into`, replacing its contents.
+  void take_output(std::string& into) { reply_queue_.take_output(into); }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
   // copying. Returns null otherwise.
-  [[nodiscard]] SharedText take_shared_output() { return replies_.take_shared_output(); }
+  [[nodiscard]] SharedText take_large_shared_message() {
+    return reply_queue_.take_large_shared_message();
+  }
 
   // ---- Memory
-  [[nodiscard]] std::size_t output_bytes() const { return replies_.output_bytes(); }
+  [[nodiscard]] std::size_t output_bytes() const { return reply_queue_.output_bytes(); }
   // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
-  [[nodiscard]] std::size_t shared_output_bytes() const { return replies_.shared_message_bytes(); }
+  [[nodiscard]] std::size_t shared_message_bytes() const {
+    return reply_queue_.shared_message_bytes();
+  }
   // Returns the memory used by output, requests in flight, queued commands and subscriptions. Text
   // that is shared with other clients is not counted.
   [[nodiscard]] std::size_t memory_bytes() const {
-    return replies_.memory_bytes() + session_.transaction.memory_bytes() +
+    return reply_queue_.memory_bytes() + session_.transaction.memory_bytes() +
            session_.subscriber.memory_bytes() + session_.tracking.memory_bytes;
   }
-  void release_spare_memory() { replies_.free_spare_memory(); }
+  void free_spare_memory() { reply_queue_.free_spare_memory(); }
 
   // ---- State
   [[nodiscard]] const Session& session() const { return session_; }
   // Unsubscribes the client from shard channels that now belong to another node. As in Redis, the
   // "sunsubscribe" message tells the client to subscribe again on the new master.
-  void end_moved_subscriptions() {
+  void unsubscribe_moved_shard_channels() {
     constexpr SubscriptionKind kShardChannelKind = SubscriptionKind::kShardChannel;
     for (const std::string& channel : session_.subscriber.subscribed_names(kShardChannelKind)) {
-      if (is_closing() || !is_channel_on_other_node(requests_.host.store(), session_, channel))
+      if (is_closing() ||
+          !must_redirect_shard_channel(in_flight_requests_.host.store(), session_, channel))
         continue;
       const std::array<std::string_view, 2> args = {"sunsubscribe", channel};
-      requests_.reply_at_once(
+      in_flight_requests_.add_complete_reply(
           [&](std::string& out) {
             pubsub_commands::sunsubscribe(
-                {*lookup_command(args), args, session_, requests_.host.control(), out});
+                {*lookup_command(args), args, session_, in_flight_requests_.host.control(), out});
           },
           true);
-      requests_.host.schedule_connection(session_.id);
+      in_flight_requests_.host.schedule_connection(session_.id);
     }
   }
   // Returns whether every request has been answered.
-  [[nodiscard]] bool is_idle() const { return replies_.empty(); }
+  [[nodiscard]] bool are_all_requests_answered() const { return reply_queue_.empty(); }
   // Returns how many requests have entered the reply queue because they could not be answered at
   // once.
-  [[nodiscard]] std::uint64_t enqueued_request_count() const { return replies_.added_count(); }
+  [[nodiscard]] std::uint64_t enqueued_request_count() const { return reply_queue_.added_count(); }
   // Returns how many requests have left the reply queue with their reply.
-  [[nodiscard]] std::uint64_t answered_request_count() const { return replies_.answered_count(); }
+  [[nodiscard]] std::uint64_t answered_request_count() const {
+    return reply_queue_.answered_count();
+  }
   // Returns whether the oldest unanswered request is blocked on keys, as BLPOP can be.
-  [[nodiscard]] bool is_oldest_request_blocked() const { return requests_.waits_for_keys(); }
+  [[nodiscard]] bool is_oldest_request_blocked() const {
+    return in_flight_requests_.is_oldest_request_blocked();
+  }
   // Returns whether the connection accepts no more requests, for example after QUIT or a protocol
-  // error. The caller closes the socket once is_idle() is true and all output is sent.
+  // error. The caller closes the socket once are_all_requests_answered() is true and all output is sent.
   [[nodiscard]] bool is_closing() const { return is_closing_ || session_.close_after_reply; }
   // Returns whether the next request is held back until CLIENT PAUSE ends, the Raft log has room,
   // or a leader is elected.
-  [[nodiscard]] bool is_paused() const { return admission_.is_paused(); }
+  [[nodiscard]] bool is_paused() const { return admission_control_.is_paused(); }
   // Returns whether the client is waiting for a reply from this node.
   [[nodiscard]] bool has_unanswered_request() const {
-    return is_paused() || (!replies_.empty() && !replies_.front().is_complete);
+    return is_paused() || (!reply_queue_.empty() && !reply_queue_.front().is_complete);
   }
 
   // ---- Called by the server
   // Lets paused requests be tried again. Call it when CLIENT PAUSE has changed, the Raft log has
   // room again, or a leader was elected.
-  void on_pause_changed() { admission_.end_pause(); }
+  void resume_paused_requests() { admission_control_.end_pause(); }
   // Updates the session after ACL users or the password requirement have changed. If the client's
   // user was deleted, the connection closes after its pending replies. The same happens if the user
   // has lost the permission for an open stream, such as a subscription.
   void refresh_permissions() {
-    if (!access_control_.needs_password()) session_.authenticated = true;
-    if (!connection_commands::refresh_permissions(session_, access_control_)) {
+    if (!access_control_.requires_authentication()) session_.authenticated = true;
+    if (!connection_commands::try_refresh_permissions(session_, access_control_)) {
       connection_commands::reset_to_default_user(session_, access_control_);
       session_.close_after_reply = true;
     }
-    if (session_.permissions != nullptr && !is_streaming_allowed())
+    if (session_.permissions != nullptr && !acl_allows_ongoing_commands())
       session_.close_after_reply = true;
   }
   // Rechecks the client's login. Call it once the node has loaded the cluster's ACL users, after
   // Users::mark_cluster_users_loaded().
-  void on_users_loaded() { connection_commands::on_users_loaded(session_, access_control_); }
+  void recheck_login_after_acl_load() {
+    connection_commands::recheck_login_after_acl_load(session_, access_control_);
+  }
   // Records that the client has shut down its sending side or has disconnected.
-  void on_input_eof() { requests_.on_end_of_input(); }
+  void on_input_eof() { in_flight_requests_.on_end_of_input(); }
   // Sends MONITOR output, after all pending replies.
   void send_monitor_output(std::string_view lines) {
-    requests_.reply_at_once([&](std::string& out) { out += lines; });
+    in_flight_requests_.add_complete_reply([&](std::string& out) { out += lines; });
   }
   // Sends a Pub/Sub or invalidation message. If the client's own command caused the message, it is
   // sent after that command's reply.
   void send_push_message(SharedText message) {
-    if (is_executing_) return deferred_messages_.push_back(std::move(message));
-    replies_.add_message(std::move(message));
+    if (is_executing_request_) return deferred_push_messages_.push_back(std::move(message));
+    reply_queue_.add_push_message(std::move(message));
   }
   // Records that the target of CLIENT TRACKING REDIRECT has disconnected, and notifies a RESP3
   // client.
@@ -202,20 +213,20 @@ class Connection {
   }
   // Replies with `error` and accepts no further requests on this connection.
   void close_with_error(std::string_view error) {
-    server_.record_limit_error(session_, "unknown", error);
-    requests_.reply_error(error);
+    server_control_.record_limit_error(session_, "unknown", error);
+    in_flight_requests_.reply_error(error);
     is_closing_ = true;
   }
   // Stops accepting requests, because the node is shutting down. A client that has sent SHUTDOWN
   // stays connected until the node exits, because that client takes the disconnect as confirmation.
-  void close_for_shutdown() { is_closing_ = is_closing_ || !session_.has_sent_shutdown; }
+  void mark_closing_for_shutdown() { is_closing_ = is_closing_ || !session_.has_sent_shutdown; }
   // Cleans up after the socket was closed. Further replies are discarded.
   void on_disconnected() {
     is_closing_ = true;
-    server_.subscriptions.remove_all(session_.id, session_.subscriber);
-    server_.tracked_keys.disable_tracking(session_.id, session_.tracking);
+    server_control_.subscriptions.remove_all(session_.id, session_.subscriber);
+    server_control_.tracked_keys.disable_tracking(session_.id, session_.tracking);
     executor_.on_disconnect();
-    replies_.discard_output();
+    reply_queue_.discard_output();
   }
 
  private:
@@ -224,11 +235,11 @@ class Connection {
 
   // Returns whether the connection must wait before it starts its next request.
   [[nodiscard]] bool must_delay_next_request() const {
-    return executor_.is_sending_rdb() ? !replies_.empty() : admission_.must_wait();
+    return executor_.is_sending_rdb() ? !reply_queue_.empty() : admission_control_.must_wait();
   }
   // Returns whether the user is still permitted to receive what this connection streams: MONITOR,
   // CLIENT TRACKING, SYNC and subscriptions.
-  [[nodiscard]] bool is_streaming_allowed() const {
+  [[nodiscard]] bool acl_allows_ongoing_commands() const {
     if (session_.is_monitor && !is_allowed_by_acl({"monitor"})) return false;
     if (session_.tracking.is_on() && !is_allowed_by_acl({"client", "tracking", "on"})) return false;
     if (executor_.is_sending_rdb() && !is_allowed_by_acl({"sync"})) return false;
@@ -248,38 +259,39 @@ class Connection {
     return session_.permissions->check(*lookup_command(args), args).is_allowed();
   }
   // Executes or refuses one request. Returns false if the request has to wait.
-  [[nodiscard]] bool handle_request(Args args, std::uint64_t& now_us) {
+  [[nodiscard]] bool try_handle_request(Args args, std::uint64_t& now_us) {
     // Close the connection if the request looks like HTTP, as Redis does. An attacker can make a
     // browser send an HTTP request to this port, with Redis commands in its body.
     if (equals_ignoring_case(args[0], "post") || equals_ignoring_case(args[0], "host:")) {
       is_closing_ = true;
       return true;
     }
-    if (admission_.admit(args) == Admission::Decision::kWait) return false;
-    const Command* const command = admission_.command();
+    if (admission_control_.decide_admission(args) == AdmissionControl::Decision::kWait)
+      return false;
+    const Command* const command = admission_control_.admitted_command();
     session_.skips_reply = std::exchange(session_.skips_next_reply, false);
-    session_.last_active_ms = server_.now_ms();
-    ++server_.stats.commands_processed;
+    session_.last_active_at_ms = server_control_.now_ms();
+    ++server_control_.stats.commands_processed;
     // Remember where the output ends, so that the reply can be removed again if CLIENT REPLY
     // suppresses it. A reply that enters the reply queue is marked as muted instead.
-    const bool is_direct = replies_.empty();
-    const std::size_t output_size = replies_.output_buffer().size();
-    is_executing_ = true;
+    const bool is_direct = reply_queue_.empty();
+    const std::size_t output_size = reply_queue_.output_buffer().size();
+    is_executing_request_ = true;
     if (command != nullptr) {
       execute_and_record_stats(*command, args, now_us);
     } else {
       session_.next_trace_id = 0;
-      executor_.refuse(args, admission_.refusal_reply());
+      executor_.send_refusal_reply(args, admission_control_.refusal_reply());
     }
     const bool is_push_reply = command != nullptr && command->has_flag(kRepliesWithPush) &&
                                !session_.should_queue(*command);
-    if (is_direct && session_.is_muted() && !is_push_reply) {
-      replies_.output_buffer().resize(output_size);
+    if (is_direct && session_.is_reply_suppressed() && !is_push_reply) {
+      reply_queue_.output_buffer().resize(output_size);
     }
-    is_executing_ = false;
-    if (!deferred_messages_.empty()) send_deferred_messages();
-    session_.tracking.end_command(command != nullptr ? command->name : "",
-                                  session_.transaction.is_in_multi());
+    is_executing_request_ = false;
+    if (!deferred_push_messages_.empty()) send_deferred_push_messages();
+    session_.tracking.on_command_finished(command != nullptr ? command->name : "",
+                                          session_.transaction.is_in_multi());
     return true;
   }
   // Executes a command and records its statistics and trace. If the reply is not complete yet,
@@ -287,50 +299,52 @@ class Connection {
   void execute_and_record_stats(const Command& command, Args args, std::uint64_t& now_us) {
     if (session_.should_queue(command)) return executor_.execute(command, args);
     const std::uint64_t began_us = now_us;
-    if (server_.traces.is_enabled() || session_.next_trace_id != 0) begin_trace(command);
-    const std::size_t waiting = replies_.size();
-    const std::size_t output_size = replies_.output_buffer().size();
+    if (server_control_.tracer.is_enabled() || session_.next_trace_id != 0)
+      maybe_begin_trace(command);
+    const std::size_t waiting = reply_queue_.size();
+    const std::size_t output_size = reply_queue_.output_buffer().size();
     executor_.execute(command, args);
-    Request* queued_request = replies_.size() > waiting ? &replies_.back() : nullptr;
+    Request* queued_request = reply_queue_.size() > waiting ? &reply_queue_.back() : nullptr;
     if (queued_request != nullptr && queued_request->reply_receiver != nullptr)
       queued_request = &queued_request->reply_receiver->parent_request();
     if (queued_request != nullptr && !queued_request->is_complete) {
       queued_request->timer.emplace(command, args, began_us);
-      ++server_.stats.requests_in_flight;
+      ++server_control_.stats.requests_in_flight;
       queued_request->timer->trace_handle = std::exchange(session_.current_trace, {});
       // Read the clock again: a read or script may have run for a while on the event loop before it
       // moved to another thread.
-      if (command.is_read() || command.has_flag(kScripting)) now_us = server_.now_us();
+      if (command.is_read() || command.has_flag(kScripting)) now_us = server_control_.now_us();
       return;
     }
-    now_us = server_.now_us();
+    now_us = server_control_.now_us();
     const std::string_view reply =
-        replies_.empty()
-            ? std::string_view(replies_.output_buffer()).substr(output_size)
+        reply_queue_.empty()
+            ? std::string_view(reply_queue_.output_buffer()).substr(output_size)
             : std::string_view(
-                  (queued_request != nullptr ? *queued_request : replies_.back()).reply);
-    record_command_stats(server_, session_, command, now_us - began_us, reply,
+                  (queued_request != nullptr ? *queued_request : reply_queue_.back()).reply);
+    record_command_stats(server_control_, session_, command, now_us - began_us, reply,
                          [&] { return format_arguments_for_log(args); });
     if (!session_.current_trace) return;
-    server_.traces.end_trace(std::exchange(session_.current_trace, {}),
-                             {.command = command.name,
-                              .began_us = began_us,
-                              .ended_us = now_us,
-                              .has_failed = reply.starts_with('-'),
-                              .is_read = command.is_read()},
-                             server_.wall_us());
+    server_control_.tracer.on_request_answered(std::exchange(session_.current_trace, {}),
+                                               {.command = command.name,
+                                                .began_at_us = began_us,
+                                                .ended_at_us = now_us,
+                                                .has_failed = reply.starts_with('-'),
+                                                .is_read = command.is_read()},
+                                               server_control_.unix_time_us());
   }
   // Starts tracing the request. Skips MULTI, because a transaction is traced as its EXEC.
-  void begin_trace(const Command& command) {
+  void maybe_begin_trace(const Command& command) {
     if (command.name == "multi") return;
     session_.current_trace =
-        server_.traces.maybe_begin_trace(std::exchange(session_.next_trace_id, 0));
+        server_control_.tracer.maybe_begin_trace(std::exchange(session_.next_trace_id, 0));
   }
   // Sends the messages that the client's own command has caused, after that command's reply.
-  void send_deferred_messages() {
-    if (!replies_.empty()) replies_.set_message_barrier(replies_.back());
-    for (SharedText& message : deferred_messages_) replies_.add_message(std::move(message));
-    deferred_messages_.clear();
+  void send_deferred_push_messages() {
+    if (!reply_queue_.empty()) reply_queue_.hold_messages_behind(reply_queue_.back());
+    for (SharedText& message : deferred_push_messages_)
+      reply_queue_.add_push_message(std::move(message));
+    deferred_push_messages_.clear();
   }
   // Returns the error text for a request that the parser has rejected. For "request too large",
   // adds the name of the setting that limits the size, because the parser does not know about
@@ -344,20 +358,20 @@ class Connection {
   }
 
   ConnectionHost& host_;
-  ServerControl& server_;
+  ServerControl& server_control_;
   AccessControl& access_control_;
   resp::RequestParser parser_;
   Session session_;
-  ReplyQueue<Request> replies_;
-  InFlightRequests requests_;
+  ReplyQueue<Request> reply_queue_;
+  InFlightRequests in_flight_requests_;
   // Decides whether each request runs now, waits, or is refused.
-  Admission admission_{requests_};
-  Executor executor_;
+  AdmissionControl admission_control_{in_flight_requests_};
+  RequestExecutor executor_;
   // Pub/Sub and invalidation messages that the running command has caused for its own client.
-  std::vector<SharedText> deferred_messages_;
+  std::vector<SharedText> deferred_push_messages_;
   bool needs_input_ = true;
-  // Whether a request is executing. If so, messages for the client go to deferred_messages_.
-  bool is_executing_ = false;
+  // Whether a request is executing. If so, messages for the client go to deferred_push_messages_.
+  bool is_executing_request_ = false;
   bool is_closing_ = false;
 };
 

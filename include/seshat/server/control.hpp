@@ -60,7 +60,7 @@ struct Session {
   // Whether requests are forwarded to their leader instead of getting MOVED. Set by SESHAT.FORWARD.
   bool wants_forwarding = false;
   // A bit mask of the Raft groups that this client has written to. WAIT checks these groups.
-  std::uint64_t written_groups = 0;
+  std::uint64_t written_groups_mask = 0;
   // Whether the node disconnects instead of sending an error when it can't tell if a write has
   // committed (client.on_unknown_outcome = "disconnect").
   bool closes_on_unknown_outcome = false;
@@ -68,10 +68,10 @@ struct Session {
   bool close_after_reply = false;  // set by QUIT, for example
   bool has_sent_shutdown = false;
   std::uint64_t connected_at_ms = 0;  // ServerControl::now_ms() when the client connected
-  std::uint64_t last_active_ms = 0;
+  std::uint64_t last_active_at_ms = 0;
   std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
   std::string_view last_command = "NULL";  // name of the latest command, for CLIENT LIST
-  std::string user{acl::kDefaultUser};
+  std::string user{acl::kDefaultUserName};
   std::uint64_t user_id = 0;  // Account::id of `user`; detects a re-created user
   std::shared_ptr<const Permissions> permissions;  // null if the user may do everything
   bool authenticated = true;                       // the password was right, or none is needed
@@ -96,7 +96,7 @@ struct Session {
     return transaction.is_in_multi() && !command.has_flag(kNotQueuedInMulti);
   }
   // Returns whether CLIENT REPLY OFF or SKIP suppresses the reply to the current request.
-  [[nodiscard]] bool is_muted() const { return replies_off || skips_reply; }
+  [[nodiscard]] bool is_reply_suppressed() const { return replies_off || skips_reply; }
   // Returns whether the client is in RESP2 subscribed mode. Such a client can't tell messages from
   // replies, so it may send only subscription commands, PING, QUIT and RESET.
   [[nodiscard]] bool is_resp2_subscriber() const {
@@ -112,8 +112,8 @@ class ServerControl {
   // ---- What clients share
   AccessControl access;
   ServerStats stats;
-  RequestTraces traces;
-  Monitor monitor;
+  RequestTracer tracer;
+  MonitorFeed monitor_feed;
   Subscriptions subscriptions;
   TrackedKeys tracked_keys;                       // keys that clients cache (CLIENT TRACKING)
   SwitchMasterAnnouncer switch_master_announcer;  // leader changes, for clients of Redis Sentinel
@@ -139,14 +139,14 @@ class ServerControl {
   [[nodiscard]] virtual ShardUsage shard_usage(GroupId /*shard*/) const { return {}; }
   // Returns how many other voters are known to have every committed entry on disk, or nullopt if
   // this node does not lead the group.
-  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replicas(GroupId group) const = 0;
+  [[nodiscard]] virtual std::optional<std::size_t> caught_up_replica_count(GroupId group) const = 0;
 
   // ---- This node
   // Appends "key:value\r\n" lines of a section of INFO; `section` is one of kInfoSections.
   virtual void append_info(std::string_view section, std::string& out) const = 0;
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
-  [[nodiscard]] virtual std::uint64_t now_us() const = 0;   // monotonic, to measure durations
-  [[nodiscard]] virtual std::uint64_t wall_us() const = 0;  // Unix time
+  [[nodiscard]] virtual std::uint64_t now_us() const = 0;        // monotonic, to measure durations
+  [[nodiscard]] virtual std::uint64_t unix_time_us() const = 0;  // Unix time
   // Returns the names and values that CONFIG GET shows.
   [[nodiscard]] virtual std::vector<std::pair<std::string, std::string>> settings() const = 0;
   // Applies CONFIG SET atomically. On failure, changes nothing and returns the error text.
@@ -203,10 +203,10 @@ class ServerControl {
   }
   // Starts a BGSAVE. The caller must check with save_status() that no save is running.
   virtual void begin_save() = 0;
-  [[nodiscard]] virtual const SaveStatus& save_status() const = 0;
+  [[nodiscard]] virtual const BgsaveStatus& save_status() const = 0;
   // Executes SESHAT.SQL. Calls `done` with the RESP3 reply on the event loop, possibly before
   // returning.
-  virtual void administer_sql(Args /*words*/, const std::function<void(std::string)>& done) {
+  virtual void run_sql_admin_command(Args /*words*/, const std::function<void(std::string)>& done) {
     done("-ERR this node has no SQL: start it with sql.enabled = true\r\n");
   }
   // Begins a graceful shutdown; see is_shutting_down.
@@ -220,7 +220,7 @@ class ServerControl {
                                     Session& self) = 0;
   // Unblocks a client that waits for keys, either as if it had timed out or with an error. Returns
   // false if the client is not blocked.
-  virtual bool unblock(std::uint64_t /*client_id*/, bool /*with_error*/) { return false; }
+  virtual bool unblock_client(std::uint64_t /*client_id*/, bool /*with_error*/) { return false; }
   // Retries paused requests. Call it after a CLIENT PAUSE has begun, changed or ended.
   virtual void on_pause_changed() = 0;
 
@@ -229,20 +229,20 @@ class ServerControl {
   virtual std::size_t publish(const PublishedMessage& message) = 0;
   // Records that a script has published Pub/Sub messages in the given log entry. Messages that are
   // published later are then delivered after the script's messages.
-  virtual void note_script_published(GroupId /*group*/, Index /*entry*/) {}
+  virtual void record_script_publish(GroupId /*group*/, Index /*entry*/) {}
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries it when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }
   // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they are
   // sending them already. Otherwise the server retries the waiting requests once the other nodes
   // have confirmed.
-  [[nodiscard]] virtual bool subscribe_to_other_nodes() = 0;
+  [[nodiscard]] virtual bool try_subscribe_to_peers() = 0;
   using Answers = std::vector<std::string>;
   // Sends the encoded PUBSUB request `rpc` to the other nodes; see handle_subscriber_count_rpc().
   // Calls `done` with the responses that arrive within a second. `done` may run before this call
   // returns.
-  virtual void query_other_nodes(const std::string& /*rpc*/,
-                                 const std::function<void(const Answers&)>& done) {
+  virtual void query_peer_subscriber_counts(const std::string& /*rpc*/,
+                                            const std::function<void(const Answers&)>& done) {
     done({});
   }
 };
@@ -251,11 +251,11 @@ class ServerControl {
 template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
-// Common combinations of command flags. A command with kNoScriptLoadingStale may run even while the
+// Common combinations of command flags. A command with kNoScriptLoadingStaleFlags may run even while the
 // node is loading or stale, but not in a script.
-inline constexpr std::uint32_t kNoScriptLoadingStale = kNoScript | kLoading | kStale;
-inline constexpr std::uint32_t kConnectionFlags = kLoading | kStale | kConnectionCategory;
-inline constexpr std::uint32_t kOperatorFlags = kAdmin | kLoading | kStale;
+inline constexpr std::uint32_t kNoScriptLoadingStaleFlags = kNoScript | kLoading | kStale;
+inline constexpr std::uint32_t kConnectionCommandFlags = kLoading | kStale | kConnectionCategory;
+inline constexpr std::uint32_t kAdminCommandFlags = kAdmin | kLoading | kStale;
 
 // Returns `argument` in quotes and truncated, for use in an error text.
 [[nodiscard]] inline std::string quote_for_error(std::string_view argument) {

@@ -9,7 +9,7 @@
 // one send for each client. As a result, many requests share one fsync.
 //
 // Other threads have work for the loop when an fsync completes or a message arrives from another
-// node. Waking the loop's thread often takes longer than the work itself, so run_or_wake() runs an
+// node. Waking the loop's thread often takes longer than the work itself, so run_or_delegate_iteration() runs an
 // iteration on the calling thread. If another thread is in an iteration, that thread does the work.
 //
 // Threads: the thread that calls run() is "the loop's thread". Unless marked otherwise, functions
@@ -51,7 +51,7 @@ class EventLoop {
   class Owner {
    public:
     [[nodiscard]] virtual std::uint64_t clock_ms() const = 0;
-    // Handles the work that another thread has announced with wake() or run_or_wake().
+    // Handles the work that another thread has announced with wake() or run_or_delegate_iteration().
     virtual void handle_pending_work() = 0;
     // Handles pending socket events. Only the loop's thread calls it.
     virtual void serve_sockets() = 0;
@@ -61,9 +61,9 @@ class EventLoop {
     virtual void tick() = 0;
     [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
     // Returns whether run() should return. It is checked after each iteration of the loop's thread.
-    [[nodiscard]] virtual bool is_done() const = 0;
+    [[nodiscard]] virtual bool should_exit_loop() const = 0;
     // Returns whether the node is stopping. While it is, every iteration on another thread wakes
-    // the loop's thread to check is_done().
+    // the loop's thread to check should_exit_loop().
     [[nodiscard]] virtual bool is_stopping() const = 0;
 
    protected:
@@ -77,18 +77,19 @@ class EventLoop {
   EventLoop(const EventLoop&) = delete;
   EventLoop& operator=(const EventLoop&) = delete;
 
-  // Runs the loop until Owner::is_done() is true. After run() returns, no thread runs iterations
+  // Runs the loop until Owner::should_exit_loop() is true. After run() returns, no thread runs iterations
   // any more, so the caller may access the owner's state without a lock.
   void run() {
     enter_iteration();
     is_running_ = true;
     schedule_tick();
-    while (!owner_.is_done()) {
+    while (!owner_.should_exit_loop()) {
       leave_iteration();
       io_.run_one();
       // Run the other ready asio handlers. That costs a system call, so skip it if socket events
       // are already waiting.
-      if (socket_watch_ == nullptr || !socket_watch_->has_results()) run_ready_handlers(io_);
+      if (socket_poller_ == nullptr || !socket_poller_->has_ready_sockets())
+        run_ready_handlers(io_);
       enter_iteration();
       owner_.serve_sockets();
       flush();
@@ -106,8 +107,8 @@ class EventLoop {
   // is in an iteration, leaves the work to that thread. Work that remains after one iteration goes
   // to the loop's thread, so that the caller can return to its own I/O. The caller must hold no
   // lock.
-  void run_or_wake() {
-    const bool has_more = iteration_lock_.run_or_delegate([this] {
+  void run_or_delegate_iteration() {
+    const bool has_more = iteration_lock_.run_or_delegate_to_holder([this] {
       if (!is_running_) return wake();
       record_iteration_start();
       owner_.handle_pending_work();
@@ -121,7 +122,7 @@ class EventLoop {
   // Schedules `work` on the loop's thread.
   template <class Work>
   void post(Work work) {
-    asio::post(io_, wrap_handler(std::move(work)));
+    asio::post(io_, wrap_in_iteration(std::move(work)));
   }
   // Makes the loop's thread run another iteration.
   void schedule_iteration() {
@@ -130,18 +131,18 @@ class EventLoop {
 
   // ---- Within an iteration, or before run()
   // Wraps an asio handler so that it runs within an iteration, holding the loop's lock. Every
-  // handler that runs on context() must be wrapped.
+  // handler that runs on io_context() must be wrapped.
   template <class Handler>
-  [[nodiscard]] auto wrap_handler(Handler handler) {
+  [[nodiscard]] auto wrap_in_iteration(Handler handler) {
     return [this, handler = std::move(handler)](auto&&... arguments) mutable {
       enter_iteration();
       handler(std::forward<decltype(arguments)>(arguments)...);
     };
   }
-  [[nodiscard]] asio::io_context& context() { return io_; }
+  [[nodiscard]] asio::io_context& io_context() { return io_; }
   // Registers the poller of the sockets that serve_sockets() handles. `watch` must live until run()
   // returns.
-  void set_socket_watch(const SocketWatch& watch) { socket_watch_ = &watch; }
+  void set_socket_poller(const SocketPoller& watch) { socket_poller_ = &watch; }
   // Returns the value that Owner::clock_ms() had when this iteration began.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
   // Returns the time left until `due_ms`, or 0 if it has passed.
@@ -163,7 +164,7 @@ class EventLoop {
   void leave_iteration() {
     report_iteration_end();
     is_loop_thread_iterating_ = false;
-    if (iteration_lock_.unlock()) run_or_wake();
+    if (iteration_lock_.unlock()) run_or_delegate_iteration();
   }
   // Records the start time of an iteration. Any thread that holds the lock may call it.
   void record_iteration_start() {
@@ -212,7 +213,7 @@ class EventLoop {
   const std::uint64_t busy_tick_interval_ms_;
   asio::io_context io_{1};
   CombiningLock<> iteration_lock_;  // held by the thread that runs an iteration
-  const SocketWatch* socket_watch_ = nullptr;
+  const SocketPoller* socket_poller_ = nullptr;
   bool is_loop_thread_iterating_ = false;
   bool is_running_ = false;
   std::uint64_t now_ms_ = 0;
@@ -225,7 +226,7 @@ class EventLoop {
 // A one-shot timer whose callback runs within an iteration of the event loop.
 class LoopTimer {
  public:
-  explicit LoopTimer(EventLoop& loop) : loop_(loop), timer_(loop.context()) {}
+  explicit LoopTimer(EventLoop& loop) : loop_(loop), timer_(loop.io_context()) {}
 
   // Schedules `callback` for the time `at`, replacing any pending callback.
   template <class Callback>
@@ -233,7 +234,7 @@ class LoopTimer {
     timer_.expires_at(at);
     timer_.async_wait(
         [this, callback = std::move(callback)](const asio::error_code& error) mutable {
-          if (!error) loop_.wrap_handler(std::move(callback))();
+          if (!error) loop_.wrap_in_iteration(std::move(callback))();
         });
   }
   // Schedules `callback` after `delay`. The delay is capped, because clients choose some delays

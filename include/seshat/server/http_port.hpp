@@ -18,16 +18,16 @@ namespace seshat {
 
 // Returns the host names by which HTTP requests may address this node.
 [[nodiscard]] inline std::vector<std::string> own_host_names(const Config& config) {
-  std::vector<std::string> names = {"localhost", host_name()};
+  std::vector<std::string> names = {"localhost", local_host_name()};
   for (const std::string* addr :
        {&config.admin.http_addr, &config.admin.advertise_http_addr, &config.node.client_addr,
         &config.node.advertise_addr, &config.node.advertise_client_addr}) {
-    if (const auto address = split_address(*addr)) names.push_back(address->host);
+    if (const auto address = split_host_port(*addr)) names.push_back(address->host);
   }
   return names;
 }
 
-struct HttpPort {
+struct BoundHttpEndpoint {
   std::unique_ptr<HttpEndpoint> endpoint;  // null: the node serves no HTTP
   std::string addr;                        // address at which browsers reach the endpoint
 };
@@ -35,28 +35,29 @@ struct HttpPort {
 // Opens the HTTP endpoint at admin.http_addr. `options` supplies the certificate and the callbacks.
 // It is not an error if the default port is taken, for example by another node or Prometheus. The
 // node then uses the next free port, unless the user has explicitly configured the default port.
-[[nodiscard]] inline Result<HttpPort> open_http_port(const Config& config,
-                                                     asio::io_context& context,
-                                                     HttpEndpoint::Options options,
-                                                     const Logger& logger) {
+[[nodiscard]] inline Result<BoundHttpEndpoint> open_http_port(const Config& config,
+                                                              asio::io_context& context,
+                                                              HttpEndpoint::Options options,
+                                                              const Logger& logger) {
   constexpr int kPortsToTry = 100;
-  const std::optional<HostPort> address = split_address(config.admin.http_addr);
-  if (!address || !kHasHttp) return HttpPort{};
+  const std::optional<HostPort> address = split_host_port(config.admin.http_addr);
+  if (!address || !kHasHttp) return BoundHttpEndpoint{};
   options.access = {own_host_names(config), config.client.requirepass};
   if (!config.admin.page_addr.empty()) options.access.member_addresses = {config.admin.page_addr};
   options.max_connections = open_file_budget(config).http;
-  const auto open_at = [&](std::uint16_t port, const std::string& addr) -> Result<HttpPort> {
+  const auto open_at = [&](std::uint16_t port,
+                           const std::string& addr) -> Result<BoundHttpEndpoint> {
     ClientListener listener(context);
     Result<void> done = listener.bind(address->host, port, "admin.http_addr");
     if (done) done = listener.start_listening();
     if (!done) return done.error();
     options.listener_fd = listener.acceptor.release();
-    auto endpoint = open_http(options);
+    auto endpoint = open_http_endpoint(options);
     if (!endpoint) return endpoint.error();
-    return HttpPort{*std::move(endpoint), addr};
+    return BoundHttpEndpoint{*std::move(endpoint), addr};
   };
 
-  Result<HttpPort> opened = open_at(address->port, config.admin.advertise_http_addr);
+  Result<BoundHttpEndpoint> opened = open_at(address->port, config.admin.advertise_http_addr);
   if (opened || config.admin.http_addr != Config().admin.http_addr) return opened;
   for (int i = 1; i < kPortsToTry && config.admin.can_use_fallback_port(); ++i) {
     const auto port = static_cast<std::uint16_t>(address->port + i);
@@ -66,10 +67,11 @@ struct HttpPort {
     if (config.node.client_addr.ends_with(suffix) || config.node.internal_addr.ends_with(suffix) ||
         config.client.tls_port == port)
       continue;
-    if (Result<HttpPort> next = open_at(port, join_address(address->host, port))) return next;
+    if (Result<BoundHttpEndpoint> next = open_at(port, join_host_port(address->host, port)))
+      return next;
   }
   logger.warn("no metrics and health probes", {{"reason", opened.error().text}});
-  return HttpPort{};
+  return BoundHttpEndpoint{};
 }
 
 }  // namespace seshat

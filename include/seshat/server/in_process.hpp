@@ -36,10 +36,10 @@ class InProcessClients final : private ConnectionHost {
   // the replies.
   void submit_requests(std::string&& requests, const resp::Limits& limits, ReplyCallback&& answer) {
     Session session;
-    session.id = next_id_++;
+    session.id = next_client_id_++;
     session.address = session.local_address = "127.0.0.1:0";
     session.can_subscribe = false;
-    session.database_count = server_.store().routing().database_count();
+    session.database_count = server_.store().routing_table().database_count();
     const std::uint64_t id = session.id;
     ConnectionHost& host = *this;
     clients_.try_emplace(id, host, limits, std::move(session), std::move(requests),
@@ -57,7 +57,7 @@ class InProcessClients final : private ConnectionHost {
   void on_pause_changed() {
     for (auto& [id, client] : clients_) {
       if (!client.connection.is_paused()) continue;
-      client.connection.on_pause_changed();
+      client.connection.resume_paused_requests();
       ready_client_ids_.push_back(id);
     }
   }
@@ -88,11 +88,11 @@ class InProcessClients final : private ConnectionHost {
       client.consumed_bytes +=
           connection.process_input(std::string_view(client.input).substr(client.consumed_bytes));
     }
-    for (std::string block; !connection.output().empty(); client.replies += block) {
+    for (std::string block; !connection.peek_output().empty(); client.replies += block) {
       connection.take_output(block);
     }
     const bool has_ended = client.consumed_bytes == client.input.size() || connection.is_closing();
-    if (!has_ended || !connection.is_idle()) return;
+    if (!has_ended || !connection.are_all_requests_answered()) return;
     const ReplyCallback answer = std::move(client.on_replies);
     std::string replies = std::move(client.replies);
     clients_.erase(found);
@@ -105,14 +105,14 @@ class InProcessClients final : private ConnectionHost {
   void schedule_connection(std::uint64_t connection_id) override {
     ready_client_ids_.push_back(connection_id);
   }
-  void reload_acl_users() override { server_.reload_acl_users(); }
+  void on_acl_users_changed() override { server_.on_acl_users_changed(); }
   [[nodiscard]] BlockedClients* blocked_clients() override { return server_.blocked_clients(); }
 
   ConnectionHost& server_;
   std::map<std::uint64_t, Client> clients_;  // keyed by session id
   // The id of the next in-process client. The ids start far above the ids of socket clients, so
   // that CLIENT UNBLOCK can't hit the wrong client.
-  std::uint64_t next_id_ = std::uint64_t{1} << 62;
+  std::uint64_t next_client_id_ = std::uint64_t{1} << 62;
   std::vector<std::uint64_t> ready_client_ids_;  // for the next serve(); may have duplicates
 };
 

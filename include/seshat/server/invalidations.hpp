@@ -54,33 +54,34 @@ class InvalidationSender {
   // Sends invalidation messages for the keys that log entries have changed since the last
   // send_pending(). Call it after completing the requests that waited for those entries.
   void send_pending(ReplicatedStore& store) {
-    const std::vector<GroupId>& shards = store.routing().shards();
+    const std::vector<GroupId>& shards = store.routing_table().shards();
     if (!held_messages_.empty()) send_held_messages();
-    if (tracked_keys_.clients().empty()) {
-      tracked_keys_.clear_entry_writers();
+    if (tracked_keys_.tracking_client_ids().empty()) {
+      tracked_keys_.clear_log_entry_writers();
       tracked_keys_.untrack_all_keys();
-      routing_epoch_ = store.routing().routing_epoch();
+      last_seen_routing_epoch_ = store.routing_table().routing_epoch();
       tracked_keys_.uncacheable_keys.clear();
       if (tracked_keys_.awaits_key_change_reports) return;
       for (const GroupId shard : shards)
-        store.key_change_reports().stop_tracking_changed_keys(shard);
+        store.key_change_tracker().stop_tracking_changed_keys(shard);
       return;
     }
     // After a change of the shard map, cached keys may be in a shard that does not report changed
     // keys. So ask every shard to report them, then invalidate all keys.
     const auto reports = [&](GroupId shard) {
-      return store.key_change_reports().start_tracking_changed_keys(shard);
+      return store.key_change_tracker().start_tracking_changed_keys(shard);
     };
-    if (routing_epoch_ != store.routing().routing_epoch() && std::ranges::all_of(shards, reports)) {
-      routing_epoch_ = store.routing().routing_epoch();
+    if (last_seen_routing_epoch_ != store.routing_table().routing_epoch() &&
+        std::ranges::all_of(shards, reports)) {
+      last_seen_routing_epoch_ = store.routing_table().routing_epoch();
       invalidate_all();
     }
     for (const GroupId shard : shards)
-      invalidate_changed_keys(shard, store.key_change_reports().take_changed_keys(shard));
-    tracked_keys_.clear_entry_writers();
+      invalidate_changed_keys(shard, store.key_change_tracker().take_changed_keys(shard));
+    tracked_keys_.clear_log_entry_writers();
     for (const auto& [client, key] : std::exchange(keys_to_track_again_, {}))
       tracked_keys_.track_key(client, key);
-    if (!tracked_keys_.uncacheable_keys.empty()) invalidate_uncacheable();
+    if (!tracked_keys_.uncacheable_keys.empty()) invalidate_uncacheable_keys();
   }
 
  private:
@@ -102,7 +103,7 @@ class InvalidationSender {
   void invalidate_all() {
     tracked_keys_.untrack_all_keys();
     EncodedMessages texts;
-    for (const std::uint64_t id : tracked_keys_.clients()) {
+    for (const std::uint64_t id : tracked_keys_.tracking_client_ids()) {
       Connection* const client = host_.connection_of(id);
       if (client != nullptr) send_or_hold_message(*client, nullptr, texts);
     }
@@ -134,7 +135,7 @@ class InvalidationSender {
                                                  std::uint64_t client) const {
     StaleKeys others = stale;
     std::erase_if(others.keys, [&](const auto& key) {
-      return tracked_keys_.is_entry_writer(group, key.second, client);
+      return tracked_keys_.did_client_write_log_entry(group, key.second, client);
     });
     return others;
   }
@@ -152,14 +153,14 @@ class InvalidationSender {
     if (!is_push && !listens) return;
     SharedText& text = texts[is_push ? 0 : 1];
     if (!text) {
-      const auto form = is_push ? InvalidationForm::kPush : InvalidationForm::kChannel;
+      const auto form = is_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
       text = host_.make_shared_text(encode_invalidation(stale, form));
     }
     // With REDIRECT, delay the invalidation until the client's pending requests are answered,
     // because their replies may contain the old value. Don't wait for a blocked request such as
     // BLPOP, which may never end.
     const bool must_hold =
-        redirect != 0 && !client.is_idle() && !client.is_oldest_request_blocked();
+        redirect != 0 && !client.are_all_requests_answered() && !client.is_oldest_request_blocked();
     if (must_hold)
       return held_messages_.push_back(
           {client.session().id, client.enqueued_request_count(), redirect, text});
@@ -183,7 +184,7 @@ class InvalidationSender {
     });
   }
   // Sends invalidations for the keys that clients have read but must not cache.
-  void invalidate_uncacheable() {
+  void invalidate_uncacheable_keys() {
     for (const auto& [id, key] : std::exchange(tracked_keys_.uncacheable_keys, {})) {
       Connection* const client = host_.connection_of(id);
       if (client == nullptr) continue;
@@ -205,7 +206,7 @@ class InvalidationSender {
   TrackedKeys& tracked_keys_;
   Host& host_;
   // The last routing epoch that was seen. When the epoch changes, all cached keys are invalidated.
-  std::uint64_t routing_epoch_ = 0;
+  std::uint64_t last_seen_routing_epoch_ = 0;
   // Invalidations for REDIRECT targets that wait until the caching client has its replies.
   std::vector<HeldMessage> held_messages_;
   // Pairs of client id and key that must be tracked again. The client changed the key itself under

@@ -51,9 +51,9 @@ class IoThread {
   IoThread& operator=(const IoThread&) = delete;
 
   // Returns the io_context on which to accept sockets that this thread will serve.
-  [[nodiscard]] asio::io_context& context() { return sockets_.io_context(); }
+  [[nodiscard]] asio::io_context& io_context() { return sockets_.io_context(); }
   // Increments this thread's client count. close() decrements the count.
-  void add_client() { ++client_count_; }
+  void increment_client_count() { ++client_count_; }
   [[nodiscard]] std::size_t client_count() const { return client_count_; }
 
   // read(), write() and half_close() queue the ClientSockets operation of the same name for the I/O
@@ -68,7 +68,7 @@ class IoThread {
     queue_task(Task::Kind::kClose, std::move(client));
   }
   // Hands the queued socket operations to the I/O thread.
-  void submit_tasks() { tasks_.push_all(unsubmitted_tasks_); }
+  void submit_tasks() { task_mailbox_.push_all(unsubmitted_tasks_); }
 
   // Stops the thread, after it has performed the queued tasks that can complete without waiting.
   // When stop() returns, all socket events are in the mailbox, and the caller may use the sockets.
@@ -89,7 +89,7 @@ class IoThread {
   // Runs the I/O thread's loop until stop(). `name` becomes the thread's name.
   void run(const std::string& name);
   void perform_tasks() {
-    tasks_.take_all(current_tasks_);
+    task_mailbox_.take_all(current_tasks_);
     for (Task& task : current_tasks_) perform(task);
     current_tasks_.clear();
   }
@@ -102,8 +102,8 @@ class IoThread {
   std::size_t client_count_ = 0;
 
   // The event loop and the I/O thread communicate through these mailboxes.
-  Mailbox<Task> tasks_;
-  Mailbox<SocketEvent>& events_;
+  Mailbox<Task> task_mailbox_;
+  Mailbox<SocketEvent>& event_mailbox_;
 
   // Only the I/O thread uses the following members.
   ClientSockets sockets_{io_};
@@ -127,7 +127,7 @@ class IoThreads {
   void start(std::size_t count) {
     for (std::size_t number = 1; number <= count; ++number) {
       threads_.push_back(
-          std::make_unique<IoThread>("seshat-io-" + std::to_string(number), mailbox_));
+          std::make_unique<IoThread>("seshat-io-" + std::to_string(number), event_mailbox_));
     }
   }
   [[nodiscard]] std::size_t count() const { return threads_.size(); }
@@ -136,32 +136,33 @@ class IoThreads {
   [[nodiscard]] IoThread* thread_for_new_client(std::size_t clients) const;
   // Returns the io_context on which to accept a socket for `thread`. If `thread` is null, returns
   // the event loop's context.
-  [[nodiscard]] asio::io_context& context(IoThread* thread) {
-    return thread != nullptr ? thread->context() : sockets_.io_context();
+  [[nodiscard]] asio::io_context& io_context_for(IoThread* thread) {
+    return thread != nullptr ? thread->io_context() : sockets_.io_context();
   }
 
   // read(), write() and half_close() run the ClientSockets operation of the same name. If the
   // client has an I/O thread, the operation starts at the next submit_tasks().
   void read(const ClientPtr& client) {
-    client->thread != nullptr ? client->thread->read(client) : sockets_.read(*client);
+    client->io_thread != nullptr ? client->io_thread->read(client) : sockets_.read(*client);
   }
   [[nodiscard]] bool write(const ClientPtr& client, asio::error_code& error) {
-    if (client->thread == nullptr) return sockets_.write(*client, error);
-    client->thread->write(client);
+    if (client->io_thread == nullptr) return sockets_.write(*client, error);
+    client->io_thread->write(client);
     return false;
   }
   void half_close(const ClientPtr& client) {
-    client->thread != nullptr ? client->thread->half_close(client) : sockets_.half_close(*client);
+    client->io_thread != nullptr ? client->io_thread->half_close(client)
+                                 : sockets_.half_close(*client);
   }
   // Closes the client's socket. Returns true if it was closed at once. Otherwise the client's I/O
   // thread closes the socket later and reports that with a SocketEvent.
   [[nodiscard]] bool close(const ClientPtr& client);
 
   // Handles the events of the sockets that the event loop serves itself, without an I/O thread.
-  void serve_sockets() {
-    sockets_.poll_events(socket_events_);
-    for (SocketEvent& event : socket_events_) handle_event_(event);
-    socket_events_.clear();
+  void serve_loop_sockets() {
+    sockets_.poll_events(loop_socket_events_);
+    for (SocketEvent& event : loop_socket_events_) handle_event_(event);
+    loop_socket_events_.clear();
   }
   // Passes the queued tasks to the I/O threads. Call it at the end of each event loop iteration.
   void submit_tasks();
@@ -177,9 +178,9 @@ class IoThreads {
   // Handles events from the I/O threads, up to the limit for one iteration. submit_tasks()
   // schedules the remaining events for the next iteration.
   void handle_thread_events() {
-    for (; event_budget_ > 0; --event_budget_) {
+    for (; remaining_event_budget_ > 0; --remaining_event_budget_) {
       if (next_event_index_ == thread_events_.size()) {
-        mailbox_.take_all(thread_events_);
+        event_mailbox_.take_all(thread_events_);
         next_event_index_ = 0;
         if (thread_events_.empty()) return;
       }
@@ -190,14 +191,14 @@ class IoThreads {
   EventLoop& loop_;
   std::function<void(SocketEvent&)> handle_event_;
   std::vector<std::unique_ptr<IoThread>> threads_;
-  ClientSockets sockets_{loop_.context()};  // sockets of clients without an I/O thread
-  std::vector<SocketEvent> socket_events_;
+  ClientSockets sockets_{loop_.io_context()};  // sockets of clients without an I/O thread
+  std::vector<SocketEvent> loop_socket_events_;
 
-  Mailbox<SocketEvent> mailbox_;
-  std::vector<SocketEvent> thread_events_;  // events taken from mailbox_
+  Mailbox<SocketEvent> event_mailbox_;
+  std::vector<SocketEvent> thread_events_;  // events taken from event_mailbox_
   std::size_t next_event_index_ = 0;        // first unhandled index in thread_events_
   // The number of I/O thread events that the current event loop iteration may still handle.
-  int event_budget_ = kMaxHandlersPerIteration;
+  int remaining_event_budget_ = kMaxHandlersPerIteration;
 };
 
 // =================================================================================================
@@ -207,7 +208,8 @@ class IoThreads {
 // ---- One thread ---------------------------------------------------------------------------------
 
 inline IoThread::IoThread(std::string name, Mailbox<SocketEvent>& events)
-    : tasks_([this] { asio::post(io_, [this] { perform_tasks(); }); }, 0), events_(events) {
+    : task_mailbox_([this] { asio::post(io_, [this] { perform_tasks(); }); }, 0),
+      event_mailbox_(events) {
   thread_ = std::thread([this, name = std::move(name)] { run(name); });
 }
 
@@ -223,9 +225,9 @@ inline void IoThread::run(const std::string& name) {
   const auto keeps_running = asio::make_work_guard(io_);
   while (!stopping_) {
     io_.run_one();
-    if (!sockets_.socket_poller().has_results()) run_ready_handlers(io_);
+    if (!sockets_.socket_poller().has_ready_sockets()) run_ready_handlers(io_);
     sockets_.poll_events(completed_events_);
-    events_.push_all(completed_events_);
+    event_mailbox_.push_all(completed_events_);
     if (sockets_.has_pending_work()) asio::post(io_, [] {});
   }
 }
@@ -238,12 +240,13 @@ inline void IoThread::perform(Task& task) {
       return sockets_.read(client);
     case Task::Kind::kWrite:
       if (!sockets_.write(client, error)) return;
-      return sockets_.add_event({SocketEvent::Kind::kWritten, std::move(task.client), error});
+      return sockets_.queue_completed_event(
+          {SocketEvent::Kind::kWritten, std::move(task.client), error});
     case Task::Kind::kHalfClose:
       return sockets_.half_close(client);
     case Task::Kind::kClose:
       sockets_.close(client);
-      return sockets_.add_event({SocketEvent::Kind::kClosed, std::move(task.client)});
+      return sockets_.queue_completed_event({SocketEvent::Kind::kClosed, std::move(task.client)});
   }
 }
 
@@ -252,8 +255,8 @@ inline void IoThread::perform(Task& task) {
 inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> handle)
     : loop_(loop),
       handle_event_(std::move(handle)),
-      mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {
-  loop_.set_socket_watch(sockets_.socket_poller());
+      event_mailbox_([this] { loop_.post([this] { handle_thread_events(); }); }, 0) {
+  loop_.set_socket_poller(sockets_.socket_poller());
 }
 
 // Returns the I/O thread with the fewest clients, or null if the event loop should serve the
@@ -271,27 +274,27 @@ inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {
 }
 
 inline bool IoThreads::close(const ClientPtr& client) {
-  if (client->thread == nullptr) {
+  if (client->io_thread == nullptr) {
     sockets_.close(*client);
     return true;
   }
-  client->thread->close(client);
+  client->io_thread->close(client);
   return false;
 }
 
 inline void IoThreads::submit_tasks() {
   for (const auto& thread : threads_) thread->submit_tasks();
   if (sockets_.has_pending_work()) loop_.schedule_iteration();
-  if (event_budget_ == 0) loop_.post([this] { handle_thread_events(); });
-  event_budget_ = kMaxHandlersPerIteration;
+  if (remaining_event_budget_ == 0) loop_.post([this] { handle_thread_events(); });
+  remaining_event_budget_ = kMaxHandlersPerIteration;
 }
 
 inline void IoThreads::stop() {
   stop_and_drop_events();
   do {
-    event_budget_ = kMaxHandlersPerIteration;
+    remaining_event_budget_ = kMaxHandlersPerIteration;
     handle_thread_events();
-  } while (event_budget_ == 0);
+  } while (remaining_event_budget_ == 0);
 }
 
 }  // namespace seshat

@@ -80,9 +80,9 @@ namespace seshat {
 }
 
 // Supplies the node's HTTP endpoint with metrics, and with events as they happen.
-class LiveEvents final : private EventSink {
+class LiveEventPublisher final : private EventSink {
  public:
-  // The parts of the server that LiveEvents uses.
+  // The parts of the server that LiveEventPublisher uses.
   struct Environment {
     HttpEndpoint& endpoint;
     LocalNode& node;
@@ -93,52 +93,52 @@ class LiveEvents final : private EventSink {
     // Returns the metrics of the SQL server, or nullopt if sql.enabled is off.
     std::function<std::optional<sql::Metrics>()> sql_metrics;
   };
-  explicit LiveEvents(Environment environment) : environment_(std::move(environment)) {}
-  LiveEvents(const LiveEvents&) = delete;
-  LiveEvents& operator=(const LiveEvents&) = delete;
+  explicit LiveEventPublisher(Environment environment) : environment_(std::move(environment)) {}
+  LiveEventPublisher(const LiveEventPublisher&) = delete;
+  LiveEventPublisher& operator=(const LiveEventPublisher&) = delete;
 
   // Starts or stops producing events. `listens` says whether any HTTP client reads them.
   void set_enabled(bool listens, std::uint64_t now_ms) {
-    if (listens == writer_.has_value()) return;
+    if (listens == event_writer_.has_value()) return;
     if (!listens) {
       environment_.node.raft_recorder().forward_events_to(nullptr);
-      environment_.stats.on_answered = {};
-      return writer_.reset();
+      environment_.stats.on_request_answered = {};
+      return event_writer_.reset();
     }
     const Clock& clock = environment_.node.view().clock();
     EventSink& sink = *this;
-    writer_.emplace(
+    event_writer_.emplace(
         environment_.id,
         [&clock] { return EventWriter::ClockReadings{wall_clock_us(), clock.now_ms()}; }, sink);
-    environment_.node.raft_recorder().forward_events_to(&*writer_);
-    environment_.stats.on_answered = [this](const ServerStats::RequestSummary& request) {
+    environment_.node.raft_recorder().forward_events_to(&*event_writer_);
+    environment_.stats.on_request_answered = [this](const ServerStats::RequestSummary& request) {
       write_request_events(request);
     };
     baseline_totals_ = request_totals();
     last_update_at_ms_ = now_ms;
     const Topology topology = environment_.node.view().topology();
-    update_endpoint_members(topology);
-    write_overview(topology, 0);
+    update_member_http_addrs(topology);
+    write_overview_events(topology, 0);
   }
   void tick(std::uint64_t now_ms) {
     const std::uint64_t elapsed_ms = now_ms - last_update_at_ms_;
     if (elapsed_ms < kOverviewIntervalMs) return;
     last_update_at_ms_ = now_ms;
     const Topology topology = environment_.node.view().topology();
-    update_endpoint_members(topology);
-    if (writer_) write_overview(topology, elapsed_ms);
+    update_member_http_addrs(topology);
+    if (event_writer_) write_overview_events(topology, elapsed_ms);
   }
   // Writes the event that announces the end of the process.
   void write_stop_event() {
-    if (writer_) write(EventKind::kStop, begin_event_line(EventKind::kStop).finish());
+    if (event_writer_) write(EventKind::kStop, begin_event_line(EventKind::kStop).finish());
   }
 
  private:
-  // The minimum time between two calls of write_overview() by tick(). The goal is one per second;
+  // The minimum time between two calls of write_overview_events() by tick(). The goal is one per second;
   // the value is lower because ticks are imprecise and up to a second apart.
   static constexpr std::uint64_t kOverviewIntervalMs = 900;
-  static constexpr std::uint64_t kRateWindowUs = 250'000;
-  // The rate limit for frequent events: at most this many of each kind per kRateWindowUs.
+  static constexpr std::uint64_t kRateLimitWindowUs = 250'000;
+  // The rate limit for frequent events: at most this many of each kind per kRateLimitWindowUs.
   static constexpr unsigned kMaxEventsPerKind = 20;
 
   // Counts of successful requests, and request latencies, since the node started.
@@ -151,13 +151,13 @@ class LiveEvents final : private EventSink {
   // ---- EventSink
   [[nodiscard]] bool wants_event(EventKind kind) override {
     if (!is_rate_limited(kind)) return true;
-    const std::uint64_t slice = wall_clock_us() / kRateWindowUs;
-    if (std::exchange(rate_window_index_, slice) != slice) {
+    const std::uint64_t slice = wall_clock_us() / kRateLimitWindowUs;
+    if (std::exchange(rate_limit_window_index_, slice) != slice) {
       events_in_window_ = {};
-      write_dropped_count();
+      report_dropped_events();
     }
     if (++events_in_window_[static_cast<std::size_t>(kind)] <= kMaxEventsPerKind) return true;
-    ++dropped_events_;
+    ++dropped_event_count_;
     return false;
   }
   void write(EventKind /*kind*/, std::string_view line) override {
@@ -185,14 +185,14 @@ class LiveEvents final : private EventSink {
   // Returns the error's code, such as "MOVED", if it is in a fixed list, and "ERR" otherwise.
   // This keeps user data out of events. Such data can appear in an error text, and even in an error
   // code that a script returns.
-  [[nodiscard]] static std::string_view safe_error_code(std::string_view error) {
+  [[nodiscard]] static std::string_view sanitized_error_code(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;
     }
     return "ERR";
   }
   // Excludes a read by one of Seshat's own tools from the next statistics event.
-  void exclude_tool_request(const ServerStats::RequestSummary& request) {
+  void exclude_read_from_statistics(const ServerStats::RequestSummary& request) {
     if (request.is_write || find_command(kv::commands(), request.command) == nullptr) return;
     // Hide the read by adding it to the baseline, which the next statistics event subtracts.
     if (request.error.empty()) ++baseline_totals_.reads;
@@ -202,7 +202,7 @@ class LiveEvents final : private EventSink {
   // began, and its reply.
   void write_request_events(const ServerStats::RequestSummary& request) {
     if (request.client_name.starts_with(kToolClientNamePrefix))
-      return exclude_tool_request(request);
+      return exclude_read_from_statistics(request);
     if (!wants_event(EventKind::kRequest)) return;
     const std::uint64_t number = next_request_id_++;
     const std::uint64_t now_us = wall_clock_us();
@@ -217,7 +217,7 @@ class LiveEvents final : private EventSink {
     });
     write(now_us, EventKind::kReply, [&](EventLine& line) {
       line.add("ok", request.error.empty());
-      if (!request.error.empty()) line.add("text", safe_error_code(request.error));
+      if (!request.error.empty()) line.add("text", sanitized_error_code(request.error));
       line.add_time("took", request.took_us);
     });
   }
@@ -227,7 +227,7 @@ class LiveEvents final : private EventSink {
   }
   // Passes the members' HTTP addresses and admin.page_addr to the endpoint. Web pages from these
   // addresses may read this node's events.
-  void update_endpoint_members(const Topology& topology) {
+  void update_member_http_addrs(const Topology& topology) {
     std::vector<std::string> members;
     for (const ClusterNode& node : topology.nodes) {
       if (!node.http_addr.empty()) members.push_back(node.http_addr);
@@ -239,22 +239,23 @@ class LiveEvents final : private EventSink {
   }
   // Writes the periodic overview: members, Raft states and statistics. `elapsed_ms` is the time
   // since the previous overview, or 0 for the first.
-  void write_overview(const Topology& topology, std::uint64_t elapsed_ms) {
-    write_dropped_count();
+  void write_overview_events(const Topology& topology, std::uint64_t elapsed_ms) {
+    report_dropped_events();
     environment_.endpoint.event_feed().begin_state_dump();
     write_cluster_event(topology);
-    environment_.node.view().for_each_group(
-        [&](GroupId group, const raft::Raft& raft) { writer_->write_state(group, raft); });
-    if (elapsed_ms != 0) write_statistics(elapsed_ms);
+    environment_.node.view().for_each_group([&](GroupId group, const raft::Raft& raft) {
+      event_writer_->start_reporting_group(group, raft);
+    });
+    if (elapsed_ms != 0) write_statistics_event(elapsed_ms);
   }
   void write_cluster_event(const Topology& topology) {
     std::string nodes = "[";
     for (const ClusterNode& node : topology.nodes) {
       if (nodes.size() > 1) nodes += ',';
       nodes += "{\"node\":" + std::to_string(node.id.value) + ",\"http\":";
-      append_quoted(nodes, node.http_addr);
+      append_json_string(nodes, node.http_addr);
       nodes += ",\"client\":";
-      append_quoted(nodes, node.host.empty() ? "" : join_address(node.host, node.port));
+      append_json_string(nodes, node.host.empty() ? "" : join_host_port(node.host, node.port));
       nodes += '}';
     }
     EventLine line = this->begin_event_line(EventKind::kCluster);
@@ -263,9 +264,9 @@ class LiveEvents final : private EventSink {
       line.add_json("shards", shards_json(topology));
     if (const MoveStatus& moves = topology.moves; moves.is_active) {
       std::string json = "{\"percent\":" + std::to_string(moves.percent);
-      append_quoted(json += ",\"goal\":", moves.goal);
-      append_quoted(json += ",\"step\":", moves.step);
-      append_quoted(json += ",\"problem\":", moves.problem);
+      append_json_string(json += ",\"goal\":", moves.goal);
+      append_json_string(json += ",\"step\":", moves.step);
+      append_json_string(json += ",\"problem\":", moves.problem);
       line.add_json("move", json + "}");
     }
     write(EventKind::kCluster, line.finish());
@@ -284,7 +285,7 @@ class LiveEvents final : private EventSink {
     return json + "]";
   }
   // Emits a statistics event with the request rates and latencies of the last `elapsed_ms`.
-  void write_statistics(std::uint64_t elapsed_ms) {
+  void write_statistics_event(std::uint64_t elapsed_ms) {
     const RequestTotals before = std::exchange(baseline_totals_, request_totals());
     // Converts two readings of a counter to a rate. The counter may have restarted at 0 in between,
     // after CONFIG RESETSTAT.
@@ -292,7 +293,7 @@ class LiveEvents final : private EventSink {
       return (now < then ? now : now - then) * 1000 / elapsed_ms;
     };
     const Histogram took = baseline_totals_.latencies.delta_since(before.latencies);
-    EventLine line = this->begin_event_line(EventKind::kFigures);
+    EventLine line = this->begin_event_line(EventKind::kRequestStats);
     line.add("writes", per_sec(baseline_totals_.writes, before.writes));
     line.add("reads", per_sec(baseline_totals_.reads, before.reads));
     line.add_time("p50", took.percentile_us(500)).add_time("p99", took.percentile_us(990));
@@ -301,23 +302,24 @@ class LiveEvents final : private EventSink {
       clients += session.name.starts_with(kToolClientNamePrefix) ? 0 : 1;
     });
     line.add("clients", clients);
-    line.add("lag", environment_.node.view().metrics().entries_behind);
+    line.add("lag", environment_.node.view().metrics().unapplied_entry_count);
     line.add("all_writes", baseline_totals_.writes);
     if (const auto metrics = environment_.sql_metrics()) {
       line.add("sql", sql_role_name(*metrics)).add("sql_primary", metrics->primary_node_id);
       line.add("sql_commits_wait", metrics->are_commits_blocked);
     }
-    write(EventKind::kFigures, line.finish());
+    write(EventKind::kRequestStats, line.finish());
   }
   [[nodiscard]] static std::string_view sql_role_name(const sql::Metrics& metrics) {
     if (metrics.is_primary) return "primary";
     return metrics.has_copy ? "replica" : "no copy";
   }
   // Writes an event that says how many events were dropped, if any, and resets that count.
-  void write_dropped_count() {
-    if (dropped_events_ == 0) return;
-    const std::uint64_t count = std::exchange(dropped_events_, 0);
-    write(EventKind::kLeftOut, begin_event_line(EventKind::kLeftOut).add("count", count).finish());
+  void report_dropped_events() {
+    if (dropped_event_count_ == 0) return;
+    const std::uint64_t count = std::exchange(dropped_event_count_, 0);
+    write(EventKind::kMissedEvents,
+          begin_event_line(EventKind::kMissedEvents).add("count", count).finish());
   }
   // Returns the read count, write count and latencies, summed over all commands that access keys.
   [[nodiscard]] RequestTotals request_totals() const {
@@ -333,15 +335,16 @@ class LiveEvents final : private EventSink {
   }
 
   const Environment environment_;
-  std::optional<EventWriter> writer_;           // set while an HTTP client reads the events
+  std::optional<EventWriter> event_writer_;     // set while an HTTP client reads the events
   std::uint64_t last_update_at_ms_ = 0;         // time of the last periodic update in tick()
   std::vector<std::string> member_http_addrs_;  // as last given to the endpoint
   RequestTotals baseline_totals_;               // totals at the time of the last statistics event
   std::uint64_t next_request_id_ = 1;
 
-  std::uint64_t rate_window_index_ = 0;  // current rate limit window: Unix time / kRateWindowUs
+  std::uint64_t rate_limit_window_index_ =
+      0;  // current rate limit window: Unix time / kRateLimitWindowUs
   std::array<unsigned, kEventNames.size()> events_in_window_{};  // indexed by EventKind
-  std::uint64_t dropped_events_ = 0;
+  std::uint64_t dropped_event_count_ = 0;
 };
 
 }  // namespace seshat

@@ -2,13 +2,13 @@
 // seshat/server/message_backlog.hpp - spreads the search for subscribers over iterations of the
 // event loop.
 //
-//   deliver(message) ──> Subscriptions::visit_receivers() ──> send(message, pattern, clients)
+//   deliver_or_enqueue(message) ──> Subscriptions::visit_receivers() ──> send(message, pattern, clients)
 //        │                        ^
-//        └── is_busy() ──> backlog ── begin_iteration()
+//        └── must_queue_messages() ──> backlog ── resume_delivery()
 //
 // Every message is compared with every pattern. With many or slow patterns, or many messages at
 // once, that can take minutes. So each iteration does about 10 ms of this work, and the remaining
-// messages wait in a queue. PUBLISH waits while is_busy(), which slows publishers down. That does
+// messages wait in a queue. PUBLISH waits while must_queue_messages(), which slows publishers down. That does
 // not work for keyspace notifications, or for messages from transactions, scripts and other nodes.
 //
 // Bounds:  once the queue holds kMaxBytes, further messages are dropped.
@@ -41,48 +41,50 @@ class MessageBacklog {
                                          const Subscriptions::ClientIds&)>;
 
   MessageBacklog(const Subscriptions& subscriptions, Send send)
-      : subscriptions_(subscriptions), send_(std::move(send)) {}
+      : subscriptions_(subscriptions), send_to_clients_(std::move(send)) {}
 
-  // Returns whether new messages have to wait for begin_iteration().
-  [[nodiscard]] bool is_busy() const {
-    return match_steps_ >= kMatchStepsPerIteration || !queued_messages_.empty();
+  // Returns whether new messages have to wait for resume_delivery().
+  [[nodiscard]] bool must_queue_messages() const {
+    return match_steps_this_iteration_ >= kMatchStepsPerIteration || !queued_messages_.empty();
   }
 
-  // Sends the message to its subscribers, or queues it while is_busy(). Returns the number of
+  // Sends the message to its subscribers, or queues it while must_queue_messages(). Returns the number of
   // receivers. For a queued message, pattern subscribers are not counted.
-  std::size_t deliver(const PublishedMessage& message) {
+  std::size_t deliver_or_enqueue(const PublishedMessage& message) {
     Subscriptions::MatchCursor search;
-    const std::size_t receivers =
-        is_busy() ? channel_subscriber_count(message) : send_to_subscribers(message, search);
-    if (!search.has_ended) enqueue(message, std::move(search));
+    const std::size_t receivers = must_queue_messages() ? channel_subscriber_count(message)
+                                                        : send_to_subscribers(message, search);
+    if (!search.has_ended) enqueue_or_drop(message, std::move(search));
     return receivers;
   }
-  // Returns the number of receivers that deliver() would report, without sending the message.
+  // Returns the number of receivers that deliver_or_enqueue() would report, without sending the message.
   [[nodiscard]] std::size_t count_receivers(const PublishedMessage& message) {
-    if (is_busy()) return channel_subscriber_count(message);
+    if (must_queue_messages()) return channel_subscriber_count(message);
     Subscriptions::MatchCursor search;
     std::size_t receivers = 0;
-    match_steps_ += subscriptions_.visit_receivers(
+    match_steps_this_iteration_ += subscriptions_.visit_receivers(
         message, search, kMatchStepsPerIteration,
         [&](const auto*, const auto& ids) { receivers += ids.size(); });
     return receivers;
   }
 
   // Resets the work budget and delivers queued messages. Call it once per event loop iteration.
-  void begin_iteration() {
-    match_steps_ = 0;
-    while (!queued_messages_.empty() && match_steps_ < kMatchStepsPerIteration) {
+  void resume_delivery() {
+    match_steps_this_iteration_ = 0;
+    while (!queued_messages_.empty() && match_steps_this_iteration_ < kMatchStepsPerIteration) {
       QueuedMessage& next = queued_messages_.front();
       const PublishedMessage message{next.channel, next.text, next.is_sharded, next.tls_filter};
-      match_steps_ += Subscriptions::kStepsPerDelivery;
+      match_steps_this_iteration_ += Subscriptions::kMatchStepsPerDelivery;
       (void)send_to_subscribers(message, next.match_cursor);
       if (!next.match_cursor.has_ended) return;
-      size_bytes_ -= size_of(message);
+      size_bytes_ -= queued_size_bytes(message);
       queued_messages_.pop_front();
     }
   }
   // Returns how many messages were dropped since the last call.
-  [[nodiscard]] std::uint64_t take_lost_count() { return std::exchange(lost_message_count_, 0); }
+  [[nodiscard]] std::uint64_t take_dropped_message_count() {
+    return std::exchange(dropped_message_count_, 0);
+  }
 
  private:
   struct QueuedMessage {
@@ -93,11 +95,11 @@ class MessageBacklog {
     Subscriptions::MatchCursor match_cursor;
   };
 
-  [[nodiscard]] static std::size_t size_of(const PublishedMessage& message) {
+  [[nodiscard]] static std::size_t queued_size_bytes(const PublishedMessage& message) {
     return sizeof(QueuedMessage) + message.channel.size() + message.text.size();
   }
   [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
-    return subscriptions_.subscriber_count(message.kind(), message.channel);
+    return subscriptions_.subscriber_count(message.subscription_kind(), message.channel);
   }
   // Sends the message to matching subscribers and returns their number. Each call gets the full
   // budget of kMatchStepsPerIteration. So matching nearly always finishes here, and the reply to
@@ -106,27 +108,29 @@ class MessageBacklog {
                                                 Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;
     const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
-      receivers += send_(message, pattern, ids);
+      receivers += send_to_clients_(message, pattern, ids);
     };
-    match_steps_ += subscriptions_.visit_receivers(message, search, kMatchStepsPerIteration, visit);
+    match_steps_this_iteration_ +=
+        subscriptions_.visit_receivers(message, search, kMatchStepsPerIteration, visit);
     return receivers;
   }
-  void enqueue(const PublishedMessage& message, Subscriptions::MatchCursor search) {
+  void enqueue_or_drop(const PublishedMessage& message, Subscriptions::MatchCursor search) {
     if (size_bytes_ >= kMaxBytes) {
-      ++lost_message_count_;
+      ++dropped_message_count_;
       return;
     }
-    size_bytes_ += size_of(message);
+    size_bytes_ += queued_size_bytes(message);
     queued_messages_.push_back({std::string(message.channel), std::string(message.text),
                                 message.is_sharded, message.tls_filter, std::move(search)});
   }
 
   const Subscriptions& subscriptions_;
-  const Send send_;
+  const Send send_to_clients_;
   std::deque<QueuedMessage> queued_messages_;
   std::size_t size_bytes_ = 0;
-  std::uint64_t match_steps_ = 0;  // pattern-matching work done in this event loop iteration
-  std::uint64_t lost_message_count_ = 0;
+  std::uint64_t match_steps_this_iteration_ =
+      0;  // pattern-matching work done in this event loop iteration
+  std::uint64_t dropped_message_count_ = 0;
 };
 
 }  // namespace seshat

@@ -102,7 +102,7 @@ class RedisServer final : public Server,
 
  private:
   static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kTimeForFinalRepliesMs = 500;  // part of kShutdownTimeoutMs
+  static constexpr std::uint64_t kFinalRepliesGracePeriodMs = 500;  // part of kShutdownTimeoutMs
   static constexpr std::uint64_t kNotReadyLogIntervalMs = 1000;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
@@ -122,31 +122,32 @@ class RedisServer final : public Server,
   void accept_clients();
   // Logs that the node is ready for clients, or what it still waits for.
   void report_readiness();
-  void await_signals() {
+  void arm_signal_handler() {
     signals_.async_wait([this](const asio::error_code& error, int signal) {
       if (error) return;
-      await_signals();
+      arm_signal_handler();
       if (signal != SIGINT && signal != SIGTERM) return reload_config();
-      loop_.wrap_handler([this] { begin_shutdown(); })();
+      loop_.wrap_in_iteration([this] { begin_shutdown(); })();
     });
   }
   void begin_shutdown();
   void tick_shutdown();
   // Wakes the event loop no later than `until`, the deadline for sending the batched Raft
   // proposals. If the batch is sent earlier, as is usual, the timer stays set for the next batch.
-  void set_batch_timer(std::chrono::steady_clock::time_point until) {
-    if (batch_timer_is_set_ && batch_timer_.expiry() <= until) return;
-    batch_timer_is_set_ = true;
-    batch_timer_.start_at(until, [this] { batch_timer_is_set_ = false; });
+  void arm_proposal_batch_timer(std::chrono::steady_clock::time_point until) {
+    if (is_batch_timer_armed_ && proposal_batch_timer_.expiry() <= until) return;
+    is_batch_timer_armed_ = true;
+    proposal_batch_timer_.start_at(until, [this] { is_batch_timer_armed_ = false; });
   }
   // Passes a changed shard map to clients_, and records whether an election is in progress.
   // When the election ends or times out, resumes the requests that waited for a leader.
   void refresh_cluster_state() {
-    if (routing().has_shard_map() && routing_epoch_ != routing().routing_epoch())
+    if (routing().has_shard_map() && applied_routing_epoch_ != routing().routing_epoch())
       clients_->apply_shard_map(live_config_,
-                                !std::exchange(routing_epoch_, routing().routing_epoch()));
-    const bool awaited = std::exchange(access.awaits_leader, node_->check_pending_elections());
-    if (awaited && !access.awaits_leader) clients_->resume_paused_clients();
+                                !std::exchange(applied_routing_epoch_, routing().routing_epoch()));
+    const bool awaited =
+        std::exchange(access.should_wait_for_leader, node_->update_pending_elections());
+    if (awaited && !access.should_wait_for_leader) clients_->resume_paused_clients();
   }
   void announce_leaders();
   // Disconnects blocked and subscribed clients during a network partition. They send no requests,
@@ -166,35 +167,35 @@ class RedisServer final : public Server,
   void handle_pending_work() override {
     node_->process_events();
     refresh_cluster_state();
-    if (node_->publishing().has_undelivered_messages())
+    if (node_->pubsub_relay().has_undelivered_messages())
       loop_.schedule_iteration();  // serve_sockets() delivers them
   }
   void serve_sockets() override {
     clients_->process_socket_events();
-    node_->publishing().deliver_received_messages();
+    node_->pubsub_relay().deliver_received_messages();
     if (node_->was_removed()) begin_shutdown();
   }
   // Ends an iteration of the event loop: submits the node's pending work and serves the clients.
   void flush() override;
   void on_iteration_end(std::uint64_t duration_us) override {
     stats.longest_iteration_us = std::max(stats.longest_iteration_us, duration_us);
-    if (http_) http_->record_loop_activity(now_ms());
-    if (stats.latency.should_record(duration_us)) {
-      stats.latency.add("event-loop", wall_us() / 1'000'000, duration_us);
+    if (http_endpoint_) http_endpoint_->record_loop_activity(now_ms());
+    if (stats.latency_monitor.should_record(duration_us)) {
+      stats.latency_monitor.add("event-loop", unix_time_us() / 1'000'000, duration_us);
     }
   }
   void tick() override;
   [[nodiscard]] std::uint64_t tick_interval_ms() const override {
     return node_->tick_interval_ms();
   }
-  [[nodiscard]] bool is_done() const override {
-    if (node_->failure()) return true;
+  [[nodiscard]] bool should_exit_loop() const override {
+    if (node_->fatal_error()) return true;
     if (!is_shutting_down) return false;
     return clock_ms() >= shutdown_deadline_ms_ ||
-           (clients_->are_drained() && node_->is_ready_to_stop());
+           (clients_->are_connections_drained() && node_->is_ready_to_stop());
   }
   [[nodiscard]] bool is_stopping() const override {
-    return is_shutting_down || node_->failure() || node_->was_removed();
+    return is_shutting_down || node_->fatal_error() || node_->was_removed();
   }
 
   // ---- ServerControl
@@ -202,21 +203,23 @@ class RedisServer final : public Server,
   [[nodiscard]] ClusterStatus cluster_status() const override {
     return node_->view().cluster_status();
   }
-  [[nodiscard]] const RoutingTable& routing() const override { return node_->store().routing(); }
+  [[nodiscard]] const RoutingTable& routing() const override {
+    return node_->store().routing_table();
+  }
   [[nodiscard]] ShardUsage shard_usage(GroupId shard) const override {
     return node_->view().shard_usage(shard);
   }
-  [[nodiscard]] std::optional<std::size_t> caught_up_replicas(GroupId group) const override {
+  [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId group) const override {
     return node_->view().caught_up_replica_count(group);
   }
   void begin_save() override { node_->start_background_save(); }
-  [[nodiscard]] const SaveStatus& save_status() const override { return node_->save_status(); }
+  [[nodiscard]] const BgsaveStatus& save_status() const override { return node_->save_status(); }
   void append_info(std::string_view section, std::string& out) const override;
   [[nodiscard]] std::uint64_t now_ms() const override { return loop_.now_ms(); }
   [[nodiscard]] std::uint64_t now_us() const override {
     return to_us(std::chrono::steady_clock::now().time_since_epoch());
   }
-  [[nodiscard]] std::uint64_t wall_us() const override { return wall_clock_us(); }
+  [[nodiscard]] std::uint64_t unix_time_us() const override { return wall_clock_us(); }
   [[nodiscard]] std::vector<std::pair<std::string, std::string>> settings() const override {
     auto all = all_settings(startup_config_, live_config_);
     ignored_settings_.append_to(all);
@@ -230,9 +233,9 @@ class RedisServer final : public Server,
     if (read) return std::nullopt;
     return "ERR " + read.error().text + "; nothing was changed";
   }
-  void administer_sql(Args words, const std::function<void(std::string)>& done) override {
-    if (!sql_) return ServerControl::administer_sql(words, done);
-    sql_->run_admin_command({words.begin(), words.end()}, [this, done](std::string reply) {
+  void run_sql_admin_command(Args words, const std::function<void(std::string)>& done) override {
+    if (!sql_server_) return ServerControl::run_sql_admin_command(words, done);
+    sql_server_->run_admin_command({words.begin(), words.end()}, [this, done](std::string reply) {
       node_->store().post([done, reply = std::move(reply)] { done(reply); });
     });
   }
@@ -244,38 +247,41 @@ class RedisServer final : public Server,
                             Session& self) override {
     return clients_->kill_sessions(matches, self);
   }
-  bool unblock(std::uint64_t client_id, bool with_error) override {
-    return clients_->unblock(client_id, with_error);
+  bool unblock_client(std::uint64_t client_id, bool with_error) override {
+    return clients_->unblock_client(client_id, with_error);
   }
   // Retries paused requests after a CLIENT PAUSE has begun, changed or ended.
   void on_pause_changed() override { clients_->on_pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
     const GroupId shard =
         message.database == 0 ? GroupId{} : routing().shard_of(message.database, 0);
-    const bool is_next =
-        node_->publishing().publish(message.is_sharded, message.channel, message.text, shard);
-    return is_next ? message_backlog_.deliver(message) : message_backlog_.count_receivers(message);
+    const bool is_next = node_->pubsub_relay().publish_to_peers(message.is_sharded, message.channel,
+                                                                message.text, shard);
+    return is_next ? message_backlog_.deliver_or_enqueue(message)
+                   : message_backlog_.count_receivers(message);
   }
   // Records that the script in log entry `entry` has published Pub/Sub messages.
-  void note_script_published(GroupId group, Index entry) override {
-    node_->publishing().on_script_published(group, entry);
+  void record_script_publish(GroupId group, Index entry) override {
+    node_->pubsub_relay().on_script_published(group, entry);
   }
-  [[nodiscard]] bool can_publish_now() const override { return !message_backlog_.is_busy(); }
-  [[nodiscard]] bool subscribe_to_other_nodes() override {
-    return node_->publishing().try_resume_all_peers();
+  [[nodiscard]] bool can_publish_now() const override {
+    return !message_backlog_.must_queue_messages();
   }
-  void query_other_nodes(const std::string& rpc,
-                         const std::function<void(const Answers&)>& done) override {
-    node_->publishing().query_peers(rpc, done);
+  [[nodiscard]] bool try_subscribe_to_peers() override {
+    return node_->pubsub_relay().try_resume_all_peers();
+  }
+  void query_peer_subscriber_counts(const std::string& rpc,
+                                    const std::function<void(const Answers&)>& done) override {
+    node_->pubsub_relay().query_peer_subscriber_counts(rpc, done);
   }
 
   // ---- LocalSubscribers
   void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
-    (void)message_backlog_.deliver({channel, text, is_sharded});
+    (void)message_backlog_.deliver_or_enqueue({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
   // Returns this node's answer to the encoded PUBSUB request `rpc`.
-  [[nodiscard]] std::string answer_count_query(std::string_view rpc) const override {
+  [[nodiscard]] std::string answer_subscriber_count_query(std::string_view rpc) const override {
     return pubsub_commands::handle_subscriber_count_rpc(subscriptions, rpc);
   }
   [[nodiscard]] std::shared_ptr<const ServerMetrics> collect_metrics() const;
@@ -297,11 +303,12 @@ class RedisServer final : public Server,
   void reload_config();
   // Switches to new certificates and secrets. Returns the number of changes.
   std::size_t apply_credentials(Credentials reloaded) {
-    if (http_ && reloaded.https_files != credentials_.https_files)
-      http_->set_tls(reloaded.https_files);
-    const std::size_t changes = renew_credentials(logger_, credentials_, std::move(reloaded));
-    if (sql_) sql_->set_tls(credentials_.sql_tls_context);
-    node_->set_peer_security(credentials_.peers);
+    if (http_endpoint_ && reloaded.https_credentials != credentials_.https_credentials)
+      http_endpoint_->set_tls_files(reloaded.https_credentials);
+    const std::size_t changes =
+        merge_reloaded_credentials(logger_, credentials_, std::move(reloaded));
+    if (sql_server_) sql_server_->set_tls(credentials_.sql_tls_context);
+    node_->set_peer_security(credentials_.peer_security);
     return changes;
   }
 
@@ -314,12 +321,12 @@ class RedisServer final : public Server,
   Credentials credentials_;  // certificates and secrets for new connections
 
   EventLoop loop_{*this, kMinTickIntervalMs};
-  asio::signal_set signals_{loop_.context()};
+  asio::signal_set signals_{loop_.io_context()};
   // Wakes the event loop when writes that were delayed for batching must be sent.
-  LoopTimer batch_timer_{loop_};
-  bool batch_timer_is_set_ = false;
-  ClientListener plain_listener_{loop_.context()};
-  ClientListener tls_listener_{loop_.context()};
+  LoopTimer proposal_batch_timer_{loop_};
+  bool is_batch_timer_armed_ = false;
+  ClientListener plaintext_listener_{loop_.io_context()};
+  ClientListener tls_listener_{loop_.io_context()};
   std::optional<TraceExporter> trace_exporter_;  // nullopt: traces are not exported
   std::unique_ptr<LocalNode> node_;
   std::optional<Clients> clients_;  // all client connections; created by start_services()
@@ -329,24 +336,25 @@ class RedisServer final : public Server,
       }};
   // Gives the SQL server access to Redis keys.
   std::optional<SqlRedisBridge> sql_redis_bridge_;
-  std::unique_ptr<SqlServer> sql_;         // null unless sql.enabled is set
-  std::unique_ptr<HttpEndpoint> http_;     // null if the node serves no HTTP
-  std::string http_addr_;                  // address at which browsers reach http_, or empty
-  std::optional<LiveEvents> live_events_;  // event feed of http_; nullopt without HTTP
+  std::unique_ptr<SqlServer> sql_server_;        // null unless sql.enabled is set
+  std::unique_ptr<HttpEndpoint> http_endpoint_;  // null if the node serves no HTTP
+  std::string http_addr_;  // address at which browsers reach http_endpoint_, or empty
+  std::optional<LiveEventPublisher>
+      live_event_publisher_;  // event feed of http_endpoint_; nullopt without HTTP
 
   std::optional<CpuContentionDetector> cpu_contention_detector_;  // watches the loop's thread
   std::uint64_t started_at_ms_ = 0;
   const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
   bool accepts_clients_ = false;
   bool has_reported_ready_ = false;
-  std::optional<std::uint64_t> routing_epoch_;  // epoch of the shard map that clients_ uses
-  std::string logged_wait_reason_;              // last logged reason why the node is not ready
-  std::uint64_t wait_logged_at_ms_ = 0;
+  std::optional<std::uint64_t> applied_routing_epoch_;  // epoch of the shard map that clients_ uses
+  std::string logged_not_ready_reason_;  // last logged reason why the node is not ready
+  std::uint64_t not_ready_logged_at_ms_ = 0;
   std::uint64_t shutdown_deadline_ms_ = 0;
   // Whether the shutdown waits for another node to take over as the PostgreSQL primary.
-  bool awaits_sql_handover_ = false;
+  bool is_sql_handover_pending_ = false;
   // Limits disconnect_waiting_clients() to one call per second during a network partition.
-  RateLimiter disconnect_rate_limit_{1};
+  RateLimiter disconnect_rate_limiter_{1};
   std::optional<CertificateWatcher> certificate_watcher_;  // reloads changed TLS files during run()
 };
 
@@ -366,8 +374,9 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
   if (Result<void> opened = server->open_http(); !opened) return opened.error();
   EventLoop& loop = server->loop_;
   Result<std::unique_ptr<LocalNode>> node =
-      open_node(config, credentials.peers, logger,
-                {.wake = [&loop] { loop.wake(); }, .run_loop = [&loop] { loop.run_or_wake(); }},
+      open_node(config, credentials.peer_security, logger,
+                {.wake = [&loop] { loop.wake(); },
+                 .run_loop_iteration = [&loop] { loop.run_or_delegate_iteration(); }},
                 server->http_addr_);
   if (!node) return node.error();
   server->node_ = std::move(*node);
@@ -396,20 +405,20 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
 #endif
 }
 
-// Destroys members in dependency order: sql_ refers to node_, and node_ to requests in clients_.
+// Destroys members in dependency order: sql_server_ refers to node_, and node_ to requests in clients_.
 inline RedisServer::~RedisServer() {
-  sql_.reset();
+  sql_server_.reset();
   node_.reset();
 }
 
 // Binds without listening, so clients can't connect before start_services().
 inline Result<void> RedisServer::bind_client_ports() {
   if (startup_config_.node.client_addr.empty()) return {};
-  const std::optional<HostPort> address = split_address(startup_config_.node.client_addr);
+  const std::optional<HostPort> address = split_host_port(startup_config_.node.client_addr);
   if (!address)
     return Error{"node.client_addr " + startup_config_.node.client_addr + " is not an address"};
   if (!startup_config_.client.tls_only) {
-    Result<void> done = plain_listener_.bind(address->host, address->port, "node.client_addr");
+    Result<void> done = plaintext_listener_.bind(address->host, address->port, "node.client_addr");
     if (!done) return done;
   }
   if (startup_config_.client.tls_port == 0) return {};
@@ -419,49 +428,49 @@ inline Result<void> RedisServer::bind_client_ports() {
 // Runs before the node is opened, so that liveness probes succeed while the node loads its data.
 inline Result<void> RedisServer::open_http() {
   HttpEndpoint::Options options;
-  options.tls = credentials_.https_files;
+  options.tls = credentials_.https_credentials;
   options.request_metrics = [this] {
-    loop_.post([this] { http_->publish_metrics(collect_metrics()); });
+    loop_.post([this] { http_endpoint_->publish_metrics(collect_metrics()); });
   };
   options.set_events_enabled = [this](bool listens) {
-    loop_.post([this, listens] { live_events_->set_enabled(listens, now_ms()); });
+    loop_.post([this, listens] { live_event_publisher_->set_enabled(listens, now_ms()); });
   };
-  Result<HttpPort> port =
-      open_http_port(startup_config_, loop_.context(), std::move(options), logger_);
+  Result<BoundHttpEndpoint> port =
+      open_http_port(startup_config_, loop_.io_context(), std::move(options), logger_);
   if (!port) return port.error();
-  http_ = std::move(port->endpoint);
+  http_endpoint_ = std::move(port->endpoint);
   http_addr_ = port->addr;
   return {};
 }
 
 inline Result<void> RedisServer::start_services() {
   started_at_ms_ = clock_ms();
-  traces.set_recorder(node_->raft_recorder());
-  if (const auto collector = split_address(startup_config_.trace.otlp_addr)) {
+  tracer.set_recorder(node_->raft_recorder());
+  if (const auto collector = split_host_port(startup_config_.trace.otlp_addr)) {
     trace_exporter_.emplace(*collector, logger_);
-    traces.on_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
+    tracer.on_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
   }
-  clients_.emplace(Clients::Environment{loop_, node_->store(), *this, credentials_, logger_},
+  clients_.emplace(Clients::Dependencies{loop_, node_->store(), *this, credentials_, logger_},
                    startup_config_);
   apply_live_settings();
-  node_->publishing().set_subscribers(this);
+  node_->pubsub_relay().set_subscribers(this);
   node_->set_remote_reader(&clients_->remote_reader());
   apply_startup_settings(startup_config_.client, logger_);
-  if (http_) {
-    live_events_.emplace(LiveEvents::Environment{
-        *http_, *node_, stats, *clients_, NodeId{startup_config_.node.id},
+  if (http_endpoint_) {
+    live_event_publisher_.emplace(LiveEventPublisher::Environment{
+        *http_endpoint_, *node_, stats, *clients_, NodeId{startup_config_.node.id},
         startup_config_.admin.page_addr,
-        [this] { return sql_ ? std::optional(sql_->metrics()) : std::nullopt; }});
+        [this] { return sql_server_ ? std::optional(sql_server_->metrics()) : std::nullopt; }});
   }
   if (Result<void> read = load_acl_file_users(); !read) return read;
-  for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
+  for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
     if (Result<void> opened = listener->start_listening(); !opened) return opened;
   }
   return open_sql();
 }
 
 inline Result<void> RedisServer::open_sql() {
-  sql::Group* group = node_->sql_group();
+  sql::RaftGroup* group = node_->sql_group();
   if (group == nullptr) {
     std::error_code ignored;
     if (std::filesystem::exists(startup_config_.node.data_dir + "/sql", ignored)) {
@@ -473,7 +482,7 @@ inline Result<void> RedisServer::open_sql() {
   auto opened = open_sql_server(
       {startup_config_, *group, *sql_redis_bridge_, credentials_.sql_tls_context}, logger_);
   if (!opened) return opened.error();
-  sql_ = *std::move(opened);
+  sql_server_ = *std::move(opened);
   return {};
 }
 
@@ -483,27 +492,27 @@ inline Result<void> RedisServer::run() {
   if (reload_settings_) {
     asio::error_code ignored;
     for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
-    await_signals();
+    arm_signal_handler();
     // Report readiness without waiting for a quorum, because the quorum may need this node.
     systemd::notify_ready();
   }
   cpu_contention_detector_.emplace();
   certificate_watcher_.emplace(startup_config_, logger_, [this](Credentials renewed) {
     loop_.post([this, renewed]() mutable {
-      renewed.peers.secrets = credentials_.peers.secrets;
+      renewed.peer_security.secrets = credentials_.peer_security.secrets;
       apply_credentials(std::move(renewed));
     });
   });
   loop_.run();
   certificate_watcher_.reset();
-  if (node_->failure()) {
+  if (node_->fatal_error()) {
     // The node has failed. Send the pending replies, so clients learn the results of their writes.
     flush();
     clients_->stop_io_threads();
     flush();
-    return Error{*node_->failure()};
+    return Error{*node_->fatal_error()};
   }
-  sql_.reset();
+  sql_server_.reset();
   node_.reset();  // the destructor waits until all data is on disk
   logger_.info("stopped");
   return {};
@@ -512,25 +521,25 @@ inline Result<void> RedisServer::run() {
 inline void RedisServer::flush() {
   node_->end_loop_iteration();
   refresh_cluster_state();
-  const bool may_write = node_->end_write_pause();
-  const bool was_busy = message_backlog_.is_busy();
-  message_backlog_.begin_iteration();
-  const bool has_caught_up = was_busy && !message_backlog_.is_busy();
-  if (node_->publishing().poll_resume_completed() || may_write || has_caught_up)
+  const bool may_write = node_->try_end_write_pause();
+  const bool was_busy = message_backlog_.must_queue_messages();
+  message_backlog_.resume_delivery();
+  const bool has_caught_up = was_busy && !message_backlog_.must_queue_messages();
+  if (node_->pubsub_relay().poll_all_peers_resumed() || may_write || has_caught_up)
     clients_->resume_paused_clients();
   clients_->serve();
   node_->end_loop_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
-  if (message_backlog_.is_busy()) {
+  if (message_backlog_.must_queue_messages()) {
     loop_.schedule_iteration();
-  } else if (const std::uint64_t lost = message_backlog_.take_lost_count(); lost != 0) {
+  } else if (const std::uint64_t lost = message_backlog_.take_dropped_message_count(); lost != 0) {
     logger_.warn(
         "messages were lost, because comparing them with the patterns of subscribers took "
         "too long; find these clients with CLIENT LIST TYPE pubsub",
         {{"messages", lost}});
   }
-  if (traces.has_pending()) traces.finish_pending_traces(now_us());
-  if (const auto until = node_->batch_deadline()) set_batch_timer(*until);
+  if (tracer.has_pending_traces()) tracer.finish_pending_traces(now_us());
+  if (const auto until = node_->batch_deadline()) arm_proposal_batch_timer(*until);
 }
 
 // Announces new leaders to Sentinel clients. Skips a leader until its address is known.
@@ -541,12 +550,12 @@ inline void RedisServer::announce_leaders() {
     const Topology topology = node_->view().topology();
     const ClusterNode* node = topology.find_node(leader);
     if (node == nullptr || node->host.empty()) continue;
-    clients_->end_moved_subscriptions();
+    clients_->unsubscribe_moved_shard_channels();
     const SwitchMasterAnnouncer::Announcements texts =
         switch_master_announcer.record_new_leader(routing(), shard, *node);
     for (const bool by_tls : {false, true}) {
       for (const std::string& text : by_tls ? texts.tls : texts.plain)
-        (void)message_backlog_.deliver({kSwitchMasterChannel, text, false, by_tls});
+        (void)message_backlog_.deliver_or_enqueue({kSwitchMasterChannel, text, false, by_tls});
     }
   }
 }
@@ -559,14 +568,14 @@ inline void RedisServer::tick() {
   node_->tick();
   refresh_cluster_state();
   announce_leaders();
-  if (sql_) tick_sql();
-  stats.sample(now_ms());
+  if (sql_server_) tick_sql();
+  stats.sample_rates_and_memory(now_ms());
   logger_.report_suppressed_lines();
-  clients_->expire_lingering_clients();
-  if (node_->view().is_partitioned() && disconnect_rate_limit_.try_acquire(now_us()))
+  clients_->close_expired_lingering_clients();
+  if (node_->view().is_partitioned() && disconnect_rate_limiter_.try_acquire(now_us()))
     disconnect_waiting_clients();
   if (is_shutting_down) tick_shutdown();
-  if (live_events_) live_events_->tick(now_ms());
+  if (live_event_publisher_) live_event_publisher_->tick(now_ms());
   accept_clients();
 }
 
@@ -575,12 +584,12 @@ inline void RedisServer::tick_sql() {
   const bool needs_certificate =
       startup_config_.client.tls_only &&
       static_cast<tls::PeerVerification>(startup_config_.client.tls_auth_clients) ==
-          tls::PeerVerification::kYes;
-  const bool is_restricted = access.needs_password() || needs_certificate ||
+          tls::PeerVerification::kRequired;
+  const bool is_restricted = access.requires_authentication() || needs_certificate ||
                              access.users.default_account().permissions != nullptr;
-  const Access if_open = node_->store().has_cluster_users() ? Access::kOpen : Access::kUnknown;
+  const Access if_open = node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
   sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : if_open);
-  if (awaits_sql_handover_) begin_shutdown();
+  if (is_sql_handover_pending_) begin_shutdown();
 }
 
 // ---- Accepting clients --------------------------------------------------------------------------
@@ -588,14 +597,14 @@ inline void RedisServer::tick_sql() {
 // Starts or resumes accepting clients. A single-node cluster first waits briefly to elect itself.
 inline void RedisServer::accept_clients() {
   const bool has_waited = now_ms() - started_at_ms_ > startup_config_.raft.election_timeout_max_ms;
-  if (!accepts_clients_ && !has_waited && node_->view().is_starting_alone()) return;
+  if (!accepts_clients_ && !has_waited && node_->view().is_awaiting_self_election()) return;
   if (!std::exchange(accepts_clients_, true)) {
-    const std::uint64_t used_bytes = process_memory().used_bytes;
+    const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     stats.used_memory_startup_bytes =
-        used_bytes - std::min(used_bytes, node_->view().data_memory_bytes());
+        used_bytes - std::min(used_bytes, node_->view().storage_memory_bytes());
   }
   if (!has_reported_ready_ && !is_shutting_down) report_readiness();
-  for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
+  for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
     if (!listener->is_accepting && listener->acceptor.is_open()) start_accept_loop(*listener);
   }
 }
@@ -604,22 +613,23 @@ inline void RedisServer::accept_clients() {
 // ready: their requests get an error with the reason, and tools can query the status.
 inline void RedisServer::report_readiness() {
   const std::string wait = node_->view().startup_wait_reason();
-  const bool is_first_report = logged_wait_reason_.empty();
+  const bool is_first_report = logged_not_ready_reason_.empty();
   if (wait.empty()) {
     has_reported_ready_ = true;
-    const bool plain = plain_listener_.acceptor.is_open();
+    const bool plain = plaintext_listener_.acceptor.is_open();
     logger_.info("ready for clients",
                  {{"address", plain ? startup_config_.node.client_addr : "none"},
                   {"tls_port", startup_config_.client.tls_port},
                   {"data", startup_config_.node.data_dir}});
   } else {
-    if (wait == logged_wait_reason_) return;
-    if (now_ms() < std::max(started_at_ms_, wait_logged_at_ms_) + kNotReadyLogIntervalMs) return;
-    logged_wait_reason_ = wait;
-    wait_logged_at_ms_ = now_ms();
+    if (wait == logged_not_ready_reason_) return;
+    if (now_ms() < std::max(started_at_ms_, not_ready_logged_at_ms_) + kNotReadyLogIntervalMs)
+      return;
+    logged_not_ready_reason_ = wait;
+    not_ready_logged_at_ms_ = now_ms();
     logger_.info("not ready yet: waiting for " + wait);
   }
-  if (!http_ || !is_first_report) return;
+  if (!http_endpoint_ || !is_first_report) return;
   const std::string scheme = startup_config_.admin.tls ? "https" : "http";
   logger_.info("watch it: " + scheme + "://" + http_addr_ + "/");
 }
@@ -630,12 +640,12 @@ inline void RedisServer::start_accept_loop(ClientListener& listener) {
   const auto accept = [this, &listener](asio::error_code error) {
     if (!listener.acceptor.is_open()) return;
     if (!error) clients_->accept(listener, &listener == &tls_listener_, error);
-    if (!error || ClientListener::is_no_client_waiting(error)) return start_accept_loop(listener);
+    if (!error || ClientListener::is_empty_backlog_error(error)) return start_accept_loop(listener);
     // accept() has failed, usually for lack of memory. The next tick starts accepting again.
     logger_.warn("could not accept a client", {{"reason", error.message()}});
     listener.is_accepting = false;
   };
-  listener.acceptor.async_wait(Tcp::acceptor::wait_read, loop_.wrap_handler(accept));
+  listener.acceptor.async_wait(Tcp::acceptor::wait_read, loop_.wrap_in_iteration(accept));
 }
 
 // ---- Stopping -----------------------------------------------------------------------------------
@@ -650,15 +660,16 @@ inline void RedisServer::stop() {
 
 inline void RedisServer::begin_shutdown() {
   if (is_shutting_down) return;
-  awaits_sql_handover_ = sql_ && !sql_->prepare_stop();  // hand over the SQL primary role first
-  if (awaits_sql_handover_) return;
+  is_sql_handover_pending_ =
+      sql_server_ && !sql_server_->try_prepare_shutdown();  // hand over the SQL primary role first
+  if (is_sql_handover_pending_) return;
   logger_.info("stopping");
   if (reload_settings_) systemd::notify_stopping();
   is_shutting_down = true;
-  if (live_events_) live_events_->write_stop_event();
+  if (live_event_publisher_) live_event_publisher_->write_stop_event();
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
   asio::error_code ignored;
-  for (ClientListener* listener : {&plain_listener_, &tls_listener_}) {
+  for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
     // Accept the clients in the listen backlog: they are connected and may have sent a request.
     asio::error_code error;
     for (int i = 0; i < SOMAXCONN && listener->is_accepting && !error; ++i) {
@@ -673,7 +684,7 @@ inline void RedisServer::begin_shutdown() {
 // Advances the shutdown: closes client connections once the node may stop. Near the deadline, it
 // refuses requests that still wait for the disk or other nodes, so that their clients get a reply.
 inline void RedisServer::tick_shutdown() {
-  const bool is_late = now_ms() + kTimeForFinalRepliesMs >= shutdown_deadline_ms_;
+  const bool is_late = now_ms() + kFinalRepliesGracePeriodMs >= shutdown_deadline_ms_;
   if (is_late) node_->fail_pending_requests();
   if (is_late || node_->is_ready_to_stop()) clients_->drain_connections();
 }
@@ -682,15 +693,15 @@ inline void RedisServer::tick_shutdown() {
 
 inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const {
   auto metrics = std::make_shared<ServerMetrics>(collect_server_metrics(*node_, *this, *clients_));
-  if (sql_) metrics->sql = sql_->metrics();
-  metrics->is_stopping = is_shutting_down || awaits_sql_handover_;
+  if (sql_server_) metrics->sql = sql_server_->metrics();
+  metrics->is_stopping = is_shutting_down || is_sql_handover_pending_;
   metrics->memory_limit_bytes = startup_config_.storage.memory_mb << 20;
   if (credentials_.client_tls_context) {
     metrics->client_certificate_expires_at_secs =
-        credentials_.client_tls_context->expires_at_secs();
+        credentials_.client_tls_context->certificate_expires_at_secs();
   }
   metrics->peer_certificate_expires_at_secs = credentials_.peer_cert_expires_at_secs;
-  metrics->started_at_secs = (wall_us() / 1000 - (now_ms() - started_at_ms_)) / 1000;
+  metrics->started_at_secs = (unix_time_us() / 1000 - (now_ms() - started_at_ms_)) / 1000;
   return metrics;
 }
 
@@ -698,19 +709,19 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const
 
 // Applies live_config_ to the clients, the node and the HTTP endpoint.
 inline void RedisServer::apply_live_settings() {
-  access.password = live_config_.client.requirepass;
+  access.default_user_password = live_config_.client.requirepass;
   access.protected_mode = live_config_.client.protected_mode;
   stats.slow_log.slower_than_us = live_config_.client.slowlog_slower_than_us;
   stats.slow_log.set_max_entries(live_config_.client.slowlog_max_entries);
-  stats.latency.threshold_ms = live_config_.client.latency_monitor_threshold_ms;
-  traces.set_sampling(live_config_.trace.one_in, live_config_.trace.slower_than_ms);
+  stats.latency_monitor.threshold_ms = live_config_.client.latency_monitor_threshold_ms;
+  tracer.set_sampling(live_config_.trace.one_in, live_config_.trace.slower_than_ms);
   clients_->apply_config(live_config_);
   node_->set_key_event_classes(
       parse_key_event_classes(live_config_.client.notify_keyspace_events).value_or(0));
   node_->set_write_limits(live_config_.limits);
   node_->set_move_rate_limit(live_config_.cluster.move_mb_per_sec,
-                             [this] { return stats.latencies(); });
-  if (http_) http_->set_password(live_config_.client.requirepass);
+                             [this] { return stats.all_command_latencies(); });
+  if (http_endpoint_) http_endpoint_->set_password(live_config_.client.requirepass);
 }
 
 // Sets the connection limit to `wanted`, or lower if there are too few file descriptors.
@@ -728,18 +739,18 @@ inline void RedisServer::set_client_limit(std::size_t wanted) {
 inline void RedisServer::reload_config() {
   systemd::notify_reloading();
   Settings reloaded = reload_settings_();  // reads files, so it runs without the loop's lock
-  loop_.wrap_handler([&] {
+  loop_.wrap_in_iteration([&] {
     const CommandLine& line = reloaded.command_line;
-    for (const Problem& problem : line.problems) {
+    for (const ConfigDiagnostic& problem : line.problems) {
       logger_.error("the new configuration is invalid; nothing was changed",
                     {{"reason", problem.text()}});
     }
     if (!line.problems.empty()) return;
-    for (const Problem& warning : line.warnings) logger_.warn(warning.text());
+    for (const ConfigDiagnostic& warning : line.warnings) logger_.warn(warning.text());
     ReloadResult read =
         merge_reloaded_config(startup_config_, file_config_, line.config, std::move(live_config_));
     file_config_ = line.config;
-    live_config_ = std::move(read.live);
+    live_config_ = std::move(read.effective_config);
     log_setting_changes(logger_, live_config_, read);
     set_client_limit(live_config_.limits.max_concurrent_client_connections);
     apply_live_settings();
@@ -749,7 +760,7 @@ inline void RedisServer::reload_config() {
     }
     certificate_watcher_->set_config(live_config_);
     const std::size_t changes =
-        read.changed.size() + apply_credentials(std::move(reloaded.credentials));
+        read.changed_settings.size() + apply_credentials(std::move(reloaded.credentials));
     logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{changes}}});
     logger_.set_levels(log_levels(live_config_));
   })();
@@ -767,10 +778,11 @@ inline std::optional<std::string> RedisServer::change_settings(
   if (clients > clients_->max_clients()) {
     const std::size_t possible = reserve_client_descriptors(startup_config_, clients);
     if (possible < clients) {
-      return config_set_error("maxclients",
-                              "The operating system is not able to handle the specified number of "
-                              "clients, try with " +
-                                  std::to_string(possible));
+      return format_config_set_error(
+          "maxclients",
+          "The operating system is not able to handle the specified number of "
+          "clients, try with " +
+              std::to_string(possible));
     }
   }
   live_config_ = std::move(changed);
@@ -785,24 +797,24 @@ inline std::optional<std::string> RedisServer::change_settings(
 inline void RedisServer::append_info(std::string_view section, std::string& out) const {
   if (section == "server") {
     const ClientListener& listener =
-        plain_listener_.acceptor.is_open() ? plain_listener_ : tls_listener_;
+        plaintext_listener_.acceptor.is_open() ? plaintext_listener_ : tls_listener_;
     asio::error_code closed;  // ignored: local_endpoint() fails once shutdown has begun
     return info_commands::append_server_section(
         run_id_, listener.acceptor.local_endpoint(closed).port(), clients_->has_io_threads(),
         (now_ms() - started_at_ms_) / 1000, out);
   }
-  if (section == "clients") clients_->append_info(out);
+  if (section == "clients") clients_->append_info_section(out);
   if (section == "memory") {
     process_info::append_memory_section(out,
                                         {.peak_bytes = stats.used_memory_peak_bytes,
                                          .startup_bytes = stats.used_memory_startup_bytes,
-                                         .data_bytes = node_->view().data_memory_bytes(),
+                                         .data_bytes = node_->view().storage_memory_bytes(),
                                          .clients_bytes = clients_->memory_bytes(),
                                          .limit_bytes = startup_config_.storage.memory_mb << 20});
     node_info::append_field(out, "mem_clients_normal", clients_->memory_bytes());
   }
   if (section == "stats")
-    return info_commands::append_stats_section(*this, node_->view().keys_expired(), out);
+    return info_commands::append_stats_section(*this, node_->view().expired_key_count(), out);
   if (section == "cpu") return process_info::append_cpu_section(out);
   if (section == "commandstats") return stats.append_command_stats(out);
   if (section == "errorstats") return stats.append_error_stats(out);

@@ -14,7 +14,7 @@ namespace seshat {
 
 inline void log_setting_changes(const Logger& logger, const Config& live,
                                 const ReloadResult& read) {
-  for (const config::SettingDefinition* key : read.changed) {
+  for (const config::SettingDefinition* key : read.changed_settings) {
     const bool is_secret = key->is_secret || key->path == "client.requirepass";
     const config::Value value = key->get(live);
     const auto* text = std::get_if<std::string>(&value);
@@ -24,15 +24,15 @@ inline void log_setting_changes(const Logger& logger, const Config& live,
                            : text != nullptr ? *text
                                              : config::format_value(value)}});
   }
-  for (const config::SettingDefinition* key : read.keys_needing_restart) {
+  for (const config::SettingDefinition* key : read.settings_needing_restart) {
     logger.warn("a changed setting needs a restart", {{"key", key->path}});
   }
 }
 
 // Moves the new certificates and secrets from `reloaded` into `used`, and logs each change. Returns
 // the number of changes. TLS can't be switched on or off while the node runs.
-inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
-                                     Credentials reloaded) {
+inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials& used,
+                                              Credentials reloaded) {
   std::size_t changes = 0;
   const auto note = [&](bool has_changed, std::string_view what) {
     if (has_changed) logger.info(what);
@@ -47,23 +47,23 @@ inline std::size_t renew_credentials(const Logger& logger, Credentials& used,
   if (used.sql_tls_context && reloaded.sql_tls_context) {
     used.sql_tls_context = std::move(reloaded.sql_tls_context);
   }
-  if (reloaded.https_files != used.https_files) {
+  if (reloaded.https_credentials != used.https_credentials) {
     note(true, "the HTTP endpoint uses the new certificate, key and authorities");
-    used.https_files = reloaded.https_files;
+    used.https_credentials = reloaded.https_credentials;
   }
-  PeerSecurity peers = used.peers;
-  peers.secrets = std::move(reloaded.peers.secrets);
+  PeerSecurity peers = used.peer_security;
+  peers.secrets = std::move(reloaded.peer_security.secrets);
   note(
-      peers.secrets != used.peers.secrets,
+      peers.secrets != used.peer_security.secrets,
       "new connections between nodes use the new secrets: the first one is sent, all are accepted");
-  if (peers.has_tls() && reloaded.peers.has_tls()) {
-    reloaded.peers.secrets = peers.secrets;
-    note(reloaded.peers != peers,
+  if (peers.has_tls() && reloaded.peer_security.has_tls()) {
+    reloaded.peer_security.secrets = peers.secrets;
+    note(reloaded.peer_security != peers,
          "new connections between nodes use the new certificate, key and authorities");
-    peers = std::move(reloaded.peers);
+    peers = std::move(reloaded.peer_security);
     used.peer_cert_expires_at_secs = reloaded.peer_cert_expires_at_secs;
   }
-  used.peers = peers;
+  used.peer_security = peers;
   return changes;
 }
 

@@ -6,7 +6,7 @@
 //
 // A reply is sent when it and all replies before it are complete.
 //
-// Pub/Sub messages overtake incomplete replies: add_message() appends them directly to the output.
+// Pub/Sub messages overtake incomplete replies: add_push_message() appends them directly to the output.
 // The exception is a reply to SUBSCRIBE or UNSUBSCRIBE, which later messages wait for. Messages
 // that pile up for a slow client share their memory with the other subscribers.
 //
@@ -37,11 +37,11 @@ struct QueuedReply {
   // reply is written.
   resp::Protocol protocol;
   bool is_complete = false;
-  bool is_muted = false;             // CLIENT REPLY suppresses this reply
-  bool ends_output = false;          // if set, this reply and all later ones are discarded
-  std::size_t reserved_bytes = 0;    // this reply's share of ReplyQueue::kMaxReservedBytes
-  std::size_t memory_bytes = 0;      // memory that the request and its reply use now
-  std::vector<SharedText> messages;  // Pub/Sub messages to send after this reply
+  bool is_suppressed = false;                 // CLIENT REPLY suppresses this reply
+  bool discards_remaining_output = false;     // if set, this reply and all later ones are discarded
+  std::size_t reserved_bytes = 0;             // this reply's share of ReplyQueue::kMaxReservedBytes
+  std::size_t memory_bytes = 0;               // memory that the request and its reply use now
+  std::vector<SharedText> trailing_messages;  // Pub/Sub messages to send after this reply
 };
 
 // Keeps replies in request order. `Reply` derives from QueuedReply and holds the request's state.
@@ -56,7 +56,7 @@ class ReplyQueue {
   static constexpr std::size_t kBlockSizeBytes = 1 << 20;
   // Messages and replies up to this size are copied into one buffer, so that a single socket write
   // sends many of them.
-  static constexpr std::size_t kMaxCopiedBytes = 16 << 10;
+  static constexpr std::size_t kMaxCoalescedBytes = 16 << 10;
 
   [[nodiscard]] bool empty() const { return replies_.empty(); }
   [[nodiscard]] std::size_t size() const { return added_count_ - answered_count_; }
@@ -90,101 +90,101 @@ class ReplyQueue {
   // output. This may destroy `reply`.
   void complete(Reply& reply) {
     reply.is_complete = true;
-    if (reply.is_muted) reply.reply.clear();
+    if (reply.is_suppressed) reply.reply.clear();
     reserved_bytes_ += reply.reply.size() - std::exchange(reply.reserved_bytes, reply.reply.size());
     set_memory_usage(reply, reply.reply.capacity());
-    output_complete_replies();
+    move_ready_replies_to_output();
   }
   void set_memory_usage(Reply& reply, std::size_t size_bytes) {
-    memory_bytes_ += size_bytes - std::exchange(reply.memory_bytes, size_bytes);
+    reply_memory_bytes_ += size_bytes - std::exchange(reply.memory_bytes, size_bytes);
   }
 
   // ---- Messages
   // Adds a Pub/Sub message to the output. The message overtakes incomplete replies, unless
-  // set_message_barrier() has made messages wait for one of them.
-  void add_message(SharedText message) {
-    if (is_discarding_) return;
+  // hold_messages_behind() has made messages wait for one of them.
+  void add_push_message(SharedText message) {
+    if (is_discarding_output_) return;
     if (message_barrier_ == nullptr) return append_message_to_output(std::move(message));
     shared_message_bytes_ += message->size();
-    message_barrier_->messages.push_back(std::move(message));
+    message_barrier_->trailing_messages.push_back(std::move(message));
   }
   // Makes Pub/Sub messages added from now on wait for `reply`, which must be last in the queue.
-  void set_message_barrier(Reply& reply) { message_barrier_ = &reply; }
+  void hold_messages_behind(Reply& reply) { message_barrier_ = &reply; }
 
   // ---- Output
   // Returns the output buffer. While the queue is empty, a reply may be appended to it without
   // add().
-  [[nodiscard]] std::string& output_buffer() { return output_; }
+  [[nodiscard]] std::string& output_buffer() { return output_buffer_; }
   // Begins a new output block if the current one is full. Returns true if it began one.
   bool end_block_if_full() {
-    if (output_.size() < kBlockSizeBytes) return false;
+    if (output_buffer_.size() < kBlockSizeBytes) return false;
     end_block();
     return true;
   }
   // Returns the next block to send, or an empty string if there is none.
   [[nodiscard]] const std::string& peek_output() const {
-    return blocks_.empty() ? output_ : blocks_.front().bytes();
+    return output_blocks_.empty() ? output_buffer_ : output_blocks_.front().bytes();
   }
   // Moves the next block of output into `into`, replacing its contents. Consecutive short blocks
   // are concatenated.
   void take_output(std::string& into) {
     into.clear();
-    if (blocks_.empty()) return std::swap(into, output_);
-    if (!blocks_.front().shared && blocks_.front().text.size() > kMaxCopiedBytes) {
-      into = std::move(blocks_.front().text);
-      blocks_bytes_ -= into.capacity();
-      return blocks_.pop_front();
+    if (output_blocks_.empty()) return std::swap(into, output_buffer_);
+    if (!output_blocks_.front().shared && output_blocks_.front().text.size() > kMaxCoalescedBytes) {
+      into = std::move(output_blocks_.front().text);
+      owned_block_bytes_ -= into.capacity();
+      return output_blocks_.pop_front();
     }
     do {
-      Block& block = blocks_.front();
+      OutputBlock& block = output_blocks_.front();
       into += block.bytes();
-      blocks_bytes_ -= block.shared ? 0 : block.text.capacity();
+      owned_block_bytes_ -= block.shared ? 0 : block.text.capacity();
       shared_message_bytes_ -= block.shared ? block.shared->size() : 0;
-      blocks_.pop_front();
-    } while (!blocks_.empty() && into.size() + peek_output().size() <= kMaxCopiedBytes);
-    if (!blocks_.empty() || into.size() + output_.size() > kMaxCopiedBytes) return;
-    into += output_;
-    output_.clear();
+      output_blocks_.pop_front();
+    } while (!output_blocks_.empty() && into.size() + peek_output().size() <= kMaxCoalescedBytes);
+    if (!output_blocks_.empty() || into.size() + output_buffer_.size() > kMaxCoalescedBytes) return;
+    into += output_buffer_;
+    output_buffer_.clear();
   }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
   // copying. Returns null otherwise.
-  [[nodiscard]] SharedText take_shared_output() {
-    const bool is_long = !blocks_.empty() && blocks_.front().shared &&
-                         blocks_.front().shared->size() > kMaxCopiedBytes;
+  [[nodiscard]] SharedText take_large_shared_message() {
+    const bool is_long = !output_blocks_.empty() && output_blocks_.front().shared &&
+                         output_blocks_.front().shared->size() > kMaxCoalescedBytes;
     if (!is_long) return nullptr;
-    SharedText message = std::move(blocks_.front().shared);
+    SharedText message = std::move(output_blocks_.front().shared);
     shared_message_bytes_ -= message->size();
-    blocks_.pop_front();
+    output_blocks_.pop_front();
     return message;
   }
   void free_spare_memory() {
-    if (output_.empty()) std::string().swap(output_);
+    if (output_buffer_.empty()) std::string().swap(output_buffer_);
   }
   // Discards all current and future output. Call it when the client has disconnected.
   void discard_output() {
-    is_discarding_ = true;
-    blocks_.clear();
-    blocks_bytes_ = shared_message_bytes_ = 0;
-    for (const auto& reply : replies_) reply->messages.clear();
-    std::string().swap(output_);
-    output_complete_replies();
+    is_discarding_output_ = true;
+    output_blocks_.clear();
+    owned_block_bytes_ = shared_message_bytes_ = 0;
+    for (const auto& reply : replies_) reply->trailing_messages.clear();
+    std::string().swap(output_buffer_);
+    move_ready_replies_to_output();
   }
 
   // Returns the size of the output that waits to be sent, including Pub/Sub messages.
   [[nodiscard]] std::size_t output_bytes() const {
-    return blocks_bytes_ + shared_message_bytes_ + output_.capacity();
+    return owned_block_bytes_ + shared_message_bytes_ + output_buffer_.capacity();
   }
   // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
   [[nodiscard]] std::size_t shared_message_bytes() const { return shared_message_bytes_; }
   // Returns the memory used by the queue and its output, except text shared with other clients.
   [[nodiscard]] std::size_t memory_bytes() const {
-    return output_bytes() - shared_message_bytes_ + memory_bytes_ + size() * sizeof(Reply) +
-           blocks_.size() * sizeof(Block);
+    return output_bytes() - shared_message_bytes_ + reply_memory_bytes_ + size() * sizeof(Reply) +
+           output_blocks_.size() * sizeof(OutputBlock);
   }
 
  private:
   // A chunk of output that is ready to be sent to the client.
-  struct Block {
+  struct OutputBlock {
     std::string text;   // output that this block owns; empty if `shared` is set
     SharedText shared;  // a Pub/Sub message, shared with other subscribers
 
@@ -193,42 +193,42 @@ class ReplyQueue {
 
   // Moves the complete replies at the front of the queue to the output, with their Pub/Sub
   // messages.
-  void output_complete_replies() {
+  void move_ready_replies_to_output() {
     while (!replies_.empty() && replies_.front()->is_complete) {
       Reply& next = *replies_.front();
-      is_discarding_ = is_discarding_ || next.ends_output;
+      is_discarding_output_ = is_discarding_output_ || next.discards_remaining_output;
       // A large reply is moved instead of copied, if the output is empty.
-      const bool is_moved = output_.empty() && next.reply.size() > kBlockSizeBytes;
-      if (is_moved && !is_discarding_) output_.swap(next.reply);
-      if (!is_moved && !is_discarding_) output_ += next.reply;
+      const bool is_moved = output_buffer_.empty() && next.reply.size() > kBlockSizeBytes;
+      if (is_moved && !is_discarding_output_) output_buffer_.swap(next.reply);
+      if (!is_moved && !is_discarding_output_) output_buffer_ += next.reply;
       reserved_bytes_ -= next.reserved_bytes;
       set_memory_usage(next, 0);
       if (message_barrier_ == &next) message_barrier_ = nullptr;
-      const std::vector<SharedText> messages = std::move(next.messages);
+      const std::vector<SharedText> messages = std::move(next.trailing_messages);
       replies_.pop_front();
       ++answered_count_;
       for (const SharedText& message : messages) {
         shared_message_bytes_ -= message->size();
-        if (!is_discarding_) append_message_to_output(message);
+        if (!is_discarding_output_) append_message_to_output(message);
       }
     }
   }
   // Appends a message to the output. While little output is waiting, a short message is copied into
   // the current block. Otherwise the message becomes a shared block of its own.
   void append_message_to_output(SharedText message) {
-    if (blocks_.empty() && output_.size() + message->size() <= kMaxCopiedBytes) {
-      output_ += *message;
+    if (output_blocks_.empty() && output_buffer_.size() + message->size() <= kMaxCoalescedBytes) {
+      output_buffer_ += *message;
       return;
     }
     end_block();
     shared_message_bytes_ += message->size();
-    blocks_.push_back({{}, std::move(message)});
+    output_blocks_.push_back({{}, std::move(message)});
   }
-  // Moves the buffered output into a new block at the end of `blocks_`.
+  // Moves the buffered output into a new block at the end of `output_blocks_`.
   void end_block() {
-    if (output_.empty()) return;
-    blocks_bytes_ += output_.capacity();
-    blocks_.push_back({std::exchange(output_, std::string()), nullptr});
+    if (output_buffer_.empty()) return;
+    owned_block_bytes_ += output_buffer_.capacity();
+    output_blocks_.push_back({std::exchange(output_buffer_, std::string()), nullptr});
   }
 
   std::deque<std::unique_ptr<Reply>> replies_;
@@ -236,15 +236,16 @@ class ReplyQueue {
   std::uint64_t answered_count_ = 0;
   // The total size of the queued replies. An incomplete reply counts with its estimated size.
   std::size_t reserved_bytes_ = 0;
-  std::size_t memory_bytes_ = 0;
-  std::deque<Block> blocks_;  // finished blocks of output, which are sent before output_
-  std::size_t blocks_bytes_ = 0;
+  std::size_t reply_memory_bytes_ = 0;
+  std::deque<OutputBlock>
+      output_blocks_;  // finished blocks of output, which are sent before output_buffer_
+  std::size_t owned_block_bytes_ = 0;
   // The total size of the queued Pub/Sub messages whose memory is shared with other clients.
   std::size_t shared_message_bytes_ = 0;
-  std::string output_;
+  std::string output_buffer_;
   Reply* message_barrier_ = nullptr;  // the reply that new messages must wait for, if any
   // Whether further replies and messages are dropped instead of sent.
-  bool is_discarding_ = false;
+  bool is_discarding_output_ = false;
 };
 
 }  // namespace seshat

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/request_traces.hpp - where single requests spent their time, on all nodes.
 //
-//   maybe_begin_trace() ──> the request runs, RaftRecorder records ──> end_trace() ──> pending
-//   pending ── all peers replied, or timeout ──> finish_pending_traces() ──> recent(), on_complete
+//   maybe_begin_trace() ──> the request runs, RaftRecorder records ──> on_request_answered() ──> pending
+//   pending ── all peers replied, or timeout ──> finish_pending_traces() ──> recent_traces(), on_complete
 //
 // node/raft_recorder.hpp describes the steps of a trace.
 //
@@ -45,7 +45,7 @@ struct RequestTrace {
 
 // Chooses which requests to trace, and keeps the recent traces. A trace shows where a request spent
 // its time, on all nodes.
-class RequestTraces {
+class RequestTracer {
  public:
   static constexpr std::size_t kMaxRecentTraces = 128;
   static constexpr std::size_t kMaxPendingTraces = 256;
@@ -56,7 +56,7 @@ class RequestTraces {
   static constexpr std::uint64_t kExplicitTracePeerTimeoutUs = 1'000'000;
   // The initial delay between checks of whether a pending trace is complete. The delay doubles each
   // time, because a check is costly: it reads all recorded events.
-  static constexpr std::uint64_t kFirstCheckDelayUs = 500;
+  static constexpr std::uint64_t kMinCompletionCheckDelayUs = 500;
 
   // Called with each complete trace.
   std::function<void(const RequestTrace&)> on_complete;
@@ -67,7 +67,7 @@ class RequestTraces {
   // `slower_than_ms`. Passing 0 for a parameter disables its rule.
   void set_sampling(std::uint64_t one_in, std::uint64_t slower_than_ms) {
     const bool records_all = slow_threshold_us_ != 0;
-    sample_one_in_ = one_in;
+    requests_per_sample_ = one_in;
     slow_threshold_us_ = slower_than_ms * 1000;
     // A request is known to be slow only at its end, so recording must be on all the time.
     if (!records_all && slow_threshold_us_ != 0) recorder_->start_recording();
@@ -75,40 +75,45 @@ class RequestTraces {
   }
 
   // Returns whether tracing is enabled, for sampled requests or for slow ones.
-  [[nodiscard]] bool is_enabled() const { return sample_one_in_ != 0 || slow_threshold_us_ != 0; }
+  [[nodiscard]] bool is_enabled() const {
+    return requests_per_sample_ != 0 || slow_threshold_us_ != 0;
+  }
   // Returns a new trace id.
-  [[nodiscard]] std::uint64_t new_id() { return recorder_->new_trace_id(); }
+  [[nodiscard]] std::uint64_t new_trace_id() { return recorder_->new_trace_id(); }
 
   // Decides whether to trace a request, and starts recording if so. The caller must pass a started
-  // trace to end_trace(). Call maybe_begin_trace() for every request while is_enabled(), and for
+  // trace to on_request_answered(). Call maybe_begin_trace() for every request while is_enabled(), and for
   // every request that a client wants traced. `requested_id` is the id from SESHAT.TRACE NEXT, or
   // 0.
   [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_id) {
-    const bool is_sample = sample_one_in_ != 0 && ++request_count_ % sample_one_in_ == 0;
+    const bool is_sample =
+        requests_per_sample_ != 0 && ++request_count_ % requests_per_sample_ == 0;
     if (requested_id == 0 && !is_sample) {
       if (slow_threshold_us_ == 0) return {};
-      return {new_id(),
+      return {new_trace_id(),
               static_cast<std::uint32_t>(std::min<std::uint64_t>(slow_threshold_us_, UINT32_MAX))};
     }
     recorder_->start_recording();
-    if (requested_id != 0) return {requested_id, kAnyDuration, true};
-    return {new_id(), kAnyDuration};
+    if (requested_id != 0) return {requested_id, kNoMinimumDuration, true};
+    return {new_trace_id(), kNoMinimumDuration};
   }
   // Records that the traced request has reached the processing phase `kind`.
   void record_event(const TraceHandle& traced, RequestEvent::Kind kind) {
-    recorder_->on_request({.kind = kind, .request = traced.id});
+    recorder_->on_request_event({.kind = kind, .trace_id = traced.id});
   }
   // Ends the trace of an answered request. The trace is either discarded, or queued for
   // finish_pending_traces() to finish later.
-  void end_trace(const TraceHandle& traced, const AnsweredRequest& request, std::uint64_t wall_us) {
-    const std::uint64_t took_us = request.ended_us - request.began_us;
-    if (traced.min_us != kAnyDuration) {
+  void on_request_answered(const TraceHandle& traced, const AnsweredRequest& request,
+                           std::uint64_t wall_us) {
+    const std::uint64_t took_us = request.ended_at_us - request.began_at_us;
+    if (traced.min_duration_us != kNoMinimumDuration) {
       if (slow_threshold_us_ == 0 || took_us < slow_threshold_us_)
         return recorder_->discard_trace(traced.id);
       recorder_->start_recording();
     }
     const bool is_full = pending_traces_.size() >= kMaxPendingTraces;
-    if (!traced.is_requested_by_client && (is_full || !rate_limit_.try_acquire(request.ended_us))) {
+    if (!traced.is_requested_by_client &&
+        (is_full || !rate_limiter_.try_acquire(request.ended_at_us))) {
       recorder_->discard_trace(traced.id);
       return recorder_->stop_recording();
     }
@@ -121,22 +126,23 @@ class RequestTraces {
     pending.trace.index = request.index;
     pending.request = request;
     pending.peer_deadline_us =
-        request.ended_us +
+        request.ended_at_us +
         (traced.is_requested_by_client ? kExplicitTracePeerTimeoutUs : kPeerTimeoutUs);
     pending_traces_.push_back(std::move(pending));
   }
 
-  [[nodiscard]] bool has_pending() const { return !pending_traces_.empty(); }
-  [[nodiscard]] bool is_pending(std::uint64_t id) const {
+  [[nodiscard]] bool has_pending_traces() const { return !pending_traces_.empty(); }
+  [[nodiscard]] bool is_trace_pending(std::uint64_t id) const {
     return std::ranges::any_of(pending_traces_,
                                [&](const PendingTrace& each) { return each.trace.id == id; });
   }
   // Completes the pending traces whose peers have all responded or whose deadline has passed.
   void finish_pending_traces(std::uint64_t now_us) {
     std::erase_if(pending_traces_, [&](PendingTrace& pending) {
-      if (now_us < std::min(pending.next_check_us, pending.peer_deadline_us)) return false;
+      if (now_us < std::min(pending.next_check_at_us, pending.peer_deadline_us)) return false;
       const AnsweredRequest& request = pending.request;
-      pending.next_check_us = now_us + std::max(kFirstCheckDelayUs, now_us - request.ended_us);
+      pending.next_check_at_us =
+          now_us + std::max(kMinCompletionCheckDelayUs, now_us - request.ended_at_us);
       const RequestTimes times = recorder_->recorded_times(pending.trace.id, request);
       if (now_us < pending.peer_deadline_us && !times.have_all_peers_replied()) return false;
       pending.trace.steps = recorder_->build_trace_steps(request, times);
@@ -149,7 +155,7 @@ class RequestTraces {
     });
   }
   // Returns the latest complete traces, newest first.
-  [[nodiscard]] const std::deque<RequestTrace>& recent() const { return recent_traces_; }
+  [[nodiscard]] const std::deque<RequestTrace>& recent_traces() const { return recent_traces_; }
 
  private:
   // The trace of an answered request, while it waits for the timings of other nodes.
@@ -157,19 +163,19 @@ class RequestTraces {
     RequestTrace trace;
     AnsweredRequest request;
     std::uint64_t peer_deadline_us = 0;
-    std::uint64_t next_check_us = 0;
+    std::uint64_t next_check_at_us = 0;
   };
 
-  // The value of TraceHandle::min_us that means "keep the trace even if the request was fast".
+  // The value of TraceHandle::min_duration_us that means "keep the trace even if the request was fast".
   // Sampled traces and traces requested by a client use it.
-  static constexpr std::uint32_t kAnyDuration = 1;
+  static constexpr std::uint32_t kNoMinimumDuration = 1;
 
   RaftRecorder* recorder_ = nullptr;
   // One in this many requests is traced; 0: no sampling.
-  std::uint64_t sample_one_in_ = 0;
+  std::uint64_t requests_per_sample_ = 0;
   std::uint64_t slow_threshold_us_ = 0;
   std::uint64_t request_count_ = 0;
-  RateLimiter rate_limit_{kMaxTracesPerSecond};  // for traces that no client has requested
+  RateLimiter rate_limiter_{kMaxTracesPerSecond};  // for traces that no client has requested
   std::deque<PendingTrace> pending_traces_;
   std::deque<RequestTrace> recent_traces_;
 };

@@ -76,11 +76,11 @@ class ConnectionHost {
   // handles the connection at the end of this iteration of the event loop.
   virtual void schedule_connection(std::uint64_t connection_id) = 0;
   // Returns whether clients are within their memory limit. If not, reads wait for a loop iteration.
-  [[nodiscard]] virtual bool has_free_memory() const { return true; }
+  [[nodiscard]] virtual bool is_under_client_memory_limit() const { return true; }
   // Returns the maximum size of a reply.
   [[nodiscard]] virtual std::size_t max_reply_bytes() const { return 256U << 20; }
   // Updates the permissions of all clients, after log entries have changed ACL users.
-  virtual void reload_acl_users() {}
+  virtual void on_acl_users_changed() {}
   // Returns the registry of blocked clients, or null if commands never block on this host.
   [[nodiscard]] virtual BlockedClients* blocked_clients() { return nullptr; }
 };
@@ -93,24 +93,25 @@ void record_command_stats(ServerControl& server, const Session& session, const C
   ServerStats& stats = server.stats;
   const bool failed = reply.starts_with('-');
   stats.record_call(command.name, took_us, failed);
-  if (stats.on_answered) {
-    stats.on_answered({session.address, session.name, command.name, command.has_flag(kWrite),
-                       took_us, failed ? reply.substr(1) : std::string_view()});
+  if (stats.on_request_answered) {
+    stats.on_request_answered({session.address, session.name, command.name,
+                               command.has_flag(kWrite), took_us,
+                               failed ? reply.substr(1) : std::string_view()});
   }
   if (failed) {
     stats.record_error(reply.substr(1));
     server.record_limit_error(session, command.name, reply);
   }
   if (failed && command.has_flag(kScripting) && session.permissions != nullptr) {
-    acl_commands::log_script_denial(server, session, command, reply.substr(1));
+    acl_commands::log_if_script_was_denied(server, session, command, reply.substr(1));
   }
   if (stats.slow_log.should_record(took_us) && !command.has_flag(kSkipSlowlog)) {
-    stats.slow_log.add(
-        {0, server.wall_us() / 1'000'000, took_us, arguments(), session.address, session.name});
+    stats.slow_log.add({0, server.unix_time_us() / 1'000'000, took_us, arguments(), session.address,
+                        session.name});
   }
-  if (stats.latency.should_record(took_us)) {
-    stats.latency.add(command.has_flag(kFast) ? "fast-command" : "command",
-                      server.wall_us() / 1'000'000, took_us);
+  if (stats.latency_monitor.should_record(took_us)) {
+    stats.latency_monitor.add(command.has_flag(kFast) ? "fast-command" : "command",
+                              server.unix_time_us() / 1'000'000, took_us);
   }
 }
 
@@ -118,36 +119,38 @@ void record_command_stats(ServerControl& server, const Session& session, const C
 class CommandTimer {
  public:
   CommandTimer(const Command& command, Args args, std::uint64_t began_us)
-      : command_(&command), began_us_(began_us), arguments_(args) {}
+      : command_(&command), started_at_us_(began_us), arguments_(args) {}
 
   // Restarts the measurement, so that time spent blocked on a key does not count.
-  void restart(std::uint64_t now_us) { began_us_ = now_us; }
+  void restart(std::uint64_t now_us) { started_at_us_ = now_us; }
   // Ends the measurement, and adds the command to the server's statistics.
-  void stop(ServerControl& server, const Session& session, std::string_view reply) const {
+  void stop_and_record_stats(ServerControl& server, const Session& session,
+                             std::string_view reply) const {
     --server.stats.requests_in_flight;
-    record_command_stats(server, session, *command_, server.now_us() - began_us_, reply,
+    record_command_stats(server, session, *command_, server.now_us() - started_at_us_, reply,
                          [this] { return arguments_.format_for_log(); });
   }
   // Ends the request's trace. Fills in the command name and the times of `request` first.
   void end_trace(ServerControl& server, AnsweredRequest request) const {
     request.command = command_->name;
-    request.began_us = began_us_;
-    request.ended_us = server.now_us();
-    server.traces.end_trace(trace_handle, request, server.wall_us());
+    request.began_at_us = started_at_us_;
+    request.ended_at_us = server.now_us();
+    server.tracer.on_request_answered(trace_handle, request, server.unix_time_us());
   }
 
-  TraceHandle trace_handle;  // the request's trace; if set, call end_trace() after stop()
+  TraceHandle
+      trace_handle;  // the request's trace; if set, call end_trace() after stop_and_record_stats()
 
  private:
   const Command* command_;
-  std::uint64_t began_us_;
-  SavedArguments arguments_;
+  std::uint64_t started_at_us_;
+  SlowLogArguments arguments_;
 };
 
 class Request;
 class InFlightRequests;
 
-// A logical timestamp (TrackedKeys::change_clock()) taken when a script is submitted. It shows
+// A logical timestamp (TrackedKeys::change_epoch()) taken when a script is submitted. It shows
 // whether keys have changed since then. It is nullopt unless CLIENT TRACKING records the client's
 // reads.
 using ScriptTrackingTime = std::optional<std::uint64_t>;
@@ -167,7 +170,7 @@ class SubRequestReceiver {
 };
 
 // The reason why a request waits in its connection's retry queue.
-enum class WaitReason : std::uint8_t {
+enum class RetryWaitReason : std::uint8_t {
   kLeader,            // no leader has accepted the request
   kKeyLockedOrMoved,  // a key is locked, or has moved to another shard (kv/shards/access_state.hpp)
   kEarlierRequest,    // the request would overtake an earlier one
@@ -190,12 +193,12 @@ class Request : public Waiter, public QueuedReply {
 
   // ---- Waiter, for requests that go through Raft
   void on_done(const Outcome& /*outcome*/) override {}
-  void on_readable() override {}
+  void on_read_allowed() override {}
   void on_failed(Refusal /*refusal*/) override {}
   [[nodiscard]] bool wants_reply() const override;
   // Returns whether the client is assumed to follow MOVED redirects.
-  [[nodiscard]] bool follows_redirects() const override;
-  [[nodiscard]] bool must_be_forwarded() const override { return route.is_forwarded; }
+  [[nodiscard]] bool client_follows_redirects() const override;
+  [[nodiscard]] bool must_be_forwarded() const override { return route.must_forward; }
   [[nodiscard]] TraceHandle trace_handle() const override;
 
   // Returns whether the request was restarted while its connection had nothing else in flight.
@@ -214,7 +217,7 @@ class Request : public Waiter, public QueuedReply {
   // ---- For requests that may wait for keys, see BlockingRequest
   [[nodiscard]] virtual bool is_blocking_command() const { return false; }
   // Returns whether the request has blocked at least once, because it found no data.
-  [[nodiscard]] virtual bool has_blocked() const { return false; }
+  [[nodiscard]] virtual bool has_ever_blocked() const { return false; }
   // Blocks a command such as BLPOP after it has found no data. The call may delete the request.
   virtual void block_on_keys() {}
   // Called when an attempt to run a blocking command was refused. Returns whether the command stays
@@ -232,7 +235,7 @@ class Request : public Waiter, public QueuedReply {
   std::optional<CommandTimer> timer;             // measures the command until its reply is complete
   std::vector<std::string> args;                 // arguments, kept for reads and blocking commands
   // State for CLIENT TRACKING of the keys that the request's scripts read.
-  ScriptTrackingTime script_tracking;
+  ScriptTrackingTime script_tracking_time;
 
   // Finishes the request with the error for `refusal`. The error tells the client either that the
   // request had no effect or that its outcome is unknown.
@@ -243,11 +246,11 @@ class Request : public Waiter, public QueuedReply {
   virtual void restart() {}
   // Updates `route` during restart(). If routing fails, finishes the request with an error and
   // returns false.
-  [[nodiscard]] bool reroute(const Router& router);
-  // Called after reroute() has given the request a new route.
+  [[nodiscard]] bool try_reroute(const RouteBuilder& router);
+  // Called after try_reroute() has given the request a new route.
   virtual void on_rerouted() {}
   // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
-  void retry_later_or_refuse(WaitReason reason);
+  void retry_later_or_refuse(RetryWaitReason reason);
   // Changes the request's state. Exactly one of the old and the new state must be kRunning.
   void set_state(State next) {
     raft::require((state_ == State::kRunning) != (next == State::kRunning),
@@ -261,9 +264,9 @@ class Request : public Waiter, public QueuedReply {
 
   // Why and how long a request waits in the retry queue.
   struct RetryWait {
-    WaitReason reason;
-    std::uint64_t since_ms;     // when the request was first queued
-    std::uint64_t deadline_ms;  // after this time, the request is not queued again
+    RetryWaitReason reason;
+    std::uint64_t first_queued_at_ms;  // when the request was first queued
+    std::uint64_t deadline_ms;         // after this time, the request is not queued again
   };
 
   State state_ = State::kRunning;
@@ -314,35 +317,35 @@ class SlowWriteLimiter {
   }
   // Returns whether `command` may start without exceeding the limit on slow writes in flight.
   [[nodiscard]] bool can_start(const Command& command) const {
-    if (last_was_slow_) return writes_in_flight_ == 0;
-    return maybe_slow_in_flight_ < slow_write_limit_ || !may_be_slow(command);
+    if (was_last_write_slow_) return writes_in_flight_ == 0;
+    return possibly_slow_writes_in_flight_ < slow_write_limit_ || !may_be_slow(command);
   }
   // Counts a new write as in flight.
   void begin_write(bool may_be_slow) {
     ++writes_in_flight_;
-    if (may_be_slow) ++maybe_slow_in_flight_;
+    if (may_be_slow) ++possibly_slow_writes_in_flight_;
   }
   // Records that a write is no longer in flight.
   void end_write(bool may_be_slow) {
     --writes_in_flight_;
-    if (may_be_slow) --maybe_slow_in_flight_;
+    if (may_be_slow) --possibly_slow_writes_in_flight_;
   }
   void adjust_limit(bool may_be_slow, bool was_slow) {
-    last_was_slow_ = was_slow;
+    was_last_write_slow_ = was_slow;
     if (was_slow) slow_write_limit_ = 1;
     if (!was_slow && may_be_slow)
-      slow_write_limit_ = std::min(slow_write_limit_ + 1, kMaxSlowWrites);
+      slow_write_limit_ = std::min(slow_write_limit_ + 1, kMaxSlowWritesInFlight);
   }
 
  private:
   // The cap on slow_write_limit_. It is high enough for one client to saturate a node with short
   // scripts.
-  static constexpr std::size_t kMaxSlowWrites = 32;
-  std::size_t writes_in_flight_ = 0;      // all writes in flight
-  std::size_t maybe_slow_in_flight_ = 0;  // writes in flight that may be slow
-  // The current limit for `maybe_slow_in_flight_`.
+  static constexpr std::size_t kMaxSlowWritesInFlight = 32;
+  std::size_t writes_in_flight_ = 0;                // all writes in flight
+  std::size_t possibly_slow_writes_in_flight_ = 0;  // writes in flight that may be slow
+  // The current limit for `possibly_slow_writes_in_flight_`.
   std::size_t slow_write_limit_ = 1;
-  bool last_was_slow_ = false;
+  bool was_last_write_slow_ = false;
 };
 
 class InFlightRequests {
@@ -353,7 +356,7 @@ class InFlightRequests {
       : host(its_host),
         session(its_session),
         replies(its_replies),
-        routing(its_host.store().routing()),
+        routing(its_host.store().routing_table()),
         value_size_estimate_(its_host.limits().max_value_size_bytes) {}
   InFlightRequests(const InFlightRequests&) = delete;
   InFlightRequests& operator=(const InFlightRequests&) = delete;
@@ -369,9 +372,9 @@ class InFlightRequests {
   // Calls `write(std::string&)` to produce a complete reply, which is sent after all earlier
   // replies. Set `is_push_reply` for replies that CLIENT REPLY can't suppress, such as SUBSCRIBE's.
   template <class Write>
-  void reply_at_once(Write write, bool is_push_reply = false);
+  void add_complete_reply(Write write, bool is_push_reply = false);
   void reply_error(std::string_view text) {
-    reply_at_once([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
+    add_complete_reply([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
   // Refuses a request that would have to wait while the node is stopping. With
   // client.on_unknown_outcome = "disconnect", closes the connection instead of sending an error.
@@ -382,29 +385,30 @@ class InFlightRequests {
     session.close_after_reply = true;
   }
   // Makes the next added request a sub-request, whose reply goes to `part`.
-  void begin_sub_request(SubRequestReceiver& part) { next_reply_receiver_ = &part; }
+  void mark_next_as_sub_request(SubRequestReceiver& part) { next_reply_receiver_ = &part; }
   // Returns the expected size of a stored value in a reply.
   [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
   // ---- Routing
   // Finds the group that must execute the command (server/requests/routing.hpp). On failure,
   // replies with an error and returns nullopt.
-  [[nodiscard]] std::optional<Route> route(const Command& command, Args args) {
-    return route(Router(routing, session).add(command, args));
+  [[nodiscard]] std::optional<Route> route_or_reply_error(const Command& command, Args args) {
+    return route_or_reply_error(RouteBuilder(routing, session).add(command, args));
   }
-  [[nodiscard]] std::optional<Route> route(const TransactionQueue& transaction) {
-    return route(Router(routing, session).add(transaction));
+  [[nodiscard]] std::optional<Route> route_or_reply_error(const TransactionQueue& transaction) {
+    return route_or_reply_error(RouteBuilder(routing, session).add(transaction));
   }
   // Returns whether a follower forwards this client's requests, instead of redirecting the client.
   [[nodiscard]] bool should_forward() const {
-    return session.wants_forwarding || host.store().forwards_to_leader(session.is_cluster_aware);
+    return session.wants_forwarding ||
+           host.store().should_forward_to_leader(session.is_cluster_aware);
   }
   [[nodiscard]] bool should_forward(const Route& route) const {
-    return route.is_forwarded || should_forward();
+    return route.must_forward || should_forward();
   }
   [[nodiscard]] std::string refusal_text(const Route& route, Refusal refusal) const {
-    const std::optional<Slot> slot = route.is_forwarded ? std::nullopt : std::optional(route.slot);
-    return host.store().refusal_text(route.group, slot, refusal, session.uses_tls);
+    const std::optional<Slot> slot = route.must_forward ? std::nullopt : std::optional(route.slot);
+    return host.store().format_refusal_error(route.group, slot, refusal, session.uses_tls);
   }
 
   // Checks that all members have Lua, if operations of this `type` run scripts. If a member lacks
@@ -414,27 +418,27 @@ class InFlightRequests {
   // ---- What later reads must see
   // Returns the id of this connection's last write to `group`, or an empty WriteTicket if there is
   // none.
-  [[nodiscard]] WriteTicket last_write(GroupId group) const {
-    const auto found = last_writes_.find(group);
-    return found == last_writes_.end() ? WriteTicket{} : found->second;
+  [[nodiscard]] WriteTicket last_write_ticket(GroupId group) const {
+    const auto found = last_write_tickets_.find(group);
+    return found == last_write_tickets_.end() ? WriteTicket{} : found->second;
   }
   // Records the connection's latest write to `group`, which its later reads must see.
-  void note_write(GroupId group, WriteTicket mark) {
-    last_writes_[group] = mark;
-    session.written_groups |= std::uint64_t{1} << group.value;
+  void record_last_write(GroupId group, WriteTicket mark) {
+    last_write_tickets_[group] = mark;
+    session.written_groups_mask |= std::uint64_t{1} << group.value;
   }
   // Forgets a write whose entry may never be committed, so that later reads do not wait for it.
-  void forget_write(GroupId group, WriteTicket mark) {
-    if (last_write(group) == mark) last_writes_.erase(group);
+  void forget_last_write(GroupId group, WriteTicket mark) {
+    if (last_write_ticket(group) == mark) last_write_tickets_.erase(group);
   }
 
   // ---- The queue
 
   // Queues `request` for a retry. The request must not have had any effect yet. Returns false if
   // the request may not wait any longer.
-  [[nodiscard]] bool try_queue_for_retry(Request& request, WaitReason reason);
+  [[nodiscard]] bool try_queue_for_retry(Request& request, RetryWaitReason reason);
   // Schedules a retry of the queued requests. Call it when a request is no longer in flight.
-  void retry_queued_soon() {
+  void schedule_queued_retries() {
     if (!retry_queue_.empty()) schedule_retry(std::nullopt);
   }
   // Returns whether the retry queue holds a request that the client sent before `request`.
@@ -448,7 +452,7 @@ class InFlightRequests {
   // Returns whether the next request must wait until all earlier requests are answered. That is so
   // after delay_later_requests(). It is also so after a change of the shard map, because a request
   // with a new route could overtake earlier requests.
-  [[nodiscard]] bool must_drain() {
+  [[nodiscard]] bool must_wait_for_earlier_requests() {
     if (replies.empty()) routing_epoch_ = routing.routing_epoch();
     return barrier_request_count_ != 0 || routing_epoch_ != routing.routing_epoch();
   }
@@ -467,7 +471,7 @@ class InFlightRequests {
   // Returns whether a command such as BLPOP is blocked or may yet block. Later requests must wait.
   [[nodiscard]] bool has_blocking_request() const { return blocking_request != nullptr; }
   // Returns whether a request is blocked on keys, and all requests before it are answered.
-  [[nodiscard]] bool waits_for_keys() const {
+  [[nodiscard]] bool is_oldest_request_blocked() const {
     return session.is_blocked && blocking_request == &replies.front();
   }
 
@@ -481,7 +485,7 @@ class InFlightRequests {
   [[nodiscard]] ScriptTrackingTime script_tracking_time(const Command& command) const {
     const bool is_script = command.has_flag(kScripting) && command.keys.numkeys_at != 0;
     if (!is_script || !session.tracking.should_track_read_keys()) return std::nullopt;
-    return host.control().tracked_keys.change_clock();
+    return host.control().tracked_keys.change_epoch();
   }
   // Records the keys that a script has read, for CLIENT TRACKING. `report` is the text that
   // ScriptCallRecorder::encode_report() returned for the script.
@@ -492,8 +496,8 @@ class InFlightRequests {
   }
   // Makes later invalidation messages wait for the reply of `request`. The reply may contain old
   // values, which the client would keep cached if their invalidation arrived first.
-  void order_before_invalidations(Request& request) {
-    if (session.tracking.is_on()) replies.set_message_barrier(request);
+  void hold_invalidations_behind(Request& request) {
+    if (session.tracking.is_on()) replies.hold_messages_behind(request);
   }
 
   // ---- The client has stopped sending, or is gone
@@ -512,12 +516,12 @@ class InFlightRequests {
   // Records that the request has reached the processing phase `kind`, if the request is traced.
   void record_trace_event(const Request& request, RequestEvent::Kind kind) {
     if (const TraceHandle traced = request.trace_handle())
-      host.control().traces.record_event(traced, kind);
+      host.control().tracer.record_event(traced, kind);
   }
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.
-  [[nodiscard]] std::string_view permissions() const {
+  [[nodiscard]] std::string_view acl_rules_text() const {
     return session.permissions ? std::string_view(session.permissions->rules_text())
-                               : remote_permissions;
+                               : remote_acl_rules;
   }
 
   ConnectionHost& host;
@@ -531,7 +535,7 @@ class InFlightRequests {
   // (with SELECT, for example), and changes of ACL users.
   std::size_t session_changes_in_flight = 0;
   SlowWriteLimiter slow_write_limiter;
-  std::string_view remote_permissions;  // the client's ACL rules, for a forwarded read
+  std::string_view remote_acl_rules;    // the client's ACL rules, for a forwarded read
   Request* blocking_request = nullptr;  // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
@@ -540,11 +544,11 @@ class InFlightRequests {
   using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
   // How long a request may wait for a leader, excluding the duration of elections. Each retry
-  // counts as kRetryCostMs of waiting, regardless of its real duration.
-  static constexpr std::uint64_t kLeaderWaitMs = 2'400;
-  static constexpr std::uint64_t kRetryCostMs = 12;
+  // counts as kWaitChargedPerRetryMs of waiting, regardless of its real duration.
+  static constexpr std::uint64_t kMaxLeaderWaitMs = 2'400;
+  static constexpr std::uint64_t kWaitChargedPerRetryMs = 12;
 
-  [[nodiscard]] std::optional<Route> route(const Router& router);
+  [[nodiscard]] std::optional<Route> route_or_reply_error(const RouteBuilder& router);
   // Removes the request at `place` from the retry queue, marks it as running, and returns it.
   [[nodiscard]] Request& take_from_retry_queue(Queue::iterator place) {
     Request& request = *retry_queue_.extract(place).mapped();
@@ -562,15 +566,15 @@ class InFlightRequests {
   void refuse_overtaken_writes();
   // Records that `request` was executed, to detect whether it has overtaken an earlier request for
   // the same shard.
-  void record_execution(const Request& request) {
+  void record_executed_sequence(const Request& request) {
     if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
     std::uint64_t& last = last_executed_sequence_[request.route.group];
     last = std::max(last, request.sequence_number());
   }
 
-  // The receiver of the next request's reply, if begin_sub_request() has announced a sub-request.
+  // The receiver of the next request's reply, if mark_next_as_sub_request() has announced a sub-request.
   SubRequestReceiver* next_reply_receiver_ = nullptr;
-  std::map<GroupId, WriteTicket> last_writes_;
+  std::map<GroupId, WriteTicket> last_write_tickets_;
   // For each group, the highest sequence_number() of an executed request; see
   // refuse_overtaken_writes().
   std::map<GroupId, std::uint64_t> last_executed_sequence_;
@@ -580,10 +584,11 @@ class InFlightRequests {
   // The number of unanswered requests that keep later requests from starting.
   std::size_t barrier_request_count_ = 0;
   std::uint64_t routing_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
-  std::uint64_t last_retry_ms_ = 0;
+  std::uint64_t last_retry_at_ms_ = 0;
   bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
-  std::shared_ptr<InFlightRequests*> self_;  // lets callbacks detect that this object was destroyed
+  std::shared_ptr<InFlightRequests*>
+      lifetime_token_;  // lets callbacks detect that this object was destroyed
 };
 
 // =================================================================================================
@@ -594,7 +599,7 @@ inline Request::Request(InFlightRequests& owner, const Command* its_command)
     : QueuedReply(owner.session.protocol), requests(owner), command(its_command) {}
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
-inline bool Request::follows_redirects() const { return requests.session.is_cluster_aware; }
+inline bool Request::client_follows_redirects() const { return requests.session.is_cluster_aware; }
 // Returns the request's trace. The trace is stored in the session while Executor::execute() runs,
 // and in the request's timer afterwards.
 inline TraceHandle Request::trace_handle() const {
@@ -612,7 +617,7 @@ inline void Request::refuse(Refusal refusal) {
   const bool ends_connection =
       (is_outcome_unknown(refusal) || must_reconnect) && session.closes_on_unknown_outcome;
   // Act as if the connection had broken before this reply. Earlier replies are still sent.
-  if (ends_connection) ends_output = session.close_after_reply = true;
+  if (ends_connection) discards_remaining_output = session.close_after_reply = true;
   InFlightRequests& all = requests;
   all.finish(*this);
   if (ends_connection) all.on_end_of_input();
@@ -628,7 +633,7 @@ Type& InFlightRequests::add(const Command* command, std::size_t reserved_bytes, 
                   reserved_bytes + values * value_size_estimate_.bytes());
   request.sequence_number_ = replies.added_count();
   request.reply_value_count_ = values;
-  request.is_muted = session.is_muted();
+  request.is_suppressed = session.is_reply_suppressed();
   request.reply_receiver = std::exchange(next_reply_receiver_, nullptr);
   return request;
 }
@@ -637,13 +642,13 @@ inline void InFlightRequests::finish(Request& request) {
   raft::require(request.state_ != Request::State::kQueued, "a request has ended in the queue");
   request.on_finish();
   if (request.delays_later_requests_) --barrier_request_count_;
-  retry_queued_soon();
+  schedule_queued_retries();
   const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
   if (was_for_group && request.refusal_reason != Refusal::kNotLeader &&
       request.refusal_reason != Refusal::kRetry)
-    record_execution(request);
+    record_executed_sequence(request);
   if (request.timer) {
-    request.timer->stop(host.control(), session, request.reply);
+    request.timer->stop_and_record_stats(host.control(), session, request.reply);
     if (request.timer->trace_handle) {
       request.timer->end_trace(host.control(), {.has_failed = request.reply.starts_with('-'),
                                                 .is_read = request.is_read(),
@@ -657,7 +662,8 @@ inline void InFlightRequests::finish(Request& request) {
   if (SubRequestReceiver* const part = request.reply_receiver) {
     // Pass the sub-request's reply to its parent. Both stay alive after replies.complete(), because
     // the unfinished parent comes first in the reply queue.
-    part->parent_request().ends_output = part->parent_request().ends_output || request.ends_output;
+    part->parent_request().discards_remaining_output =
+        part->parent_request().discards_remaining_output || request.discards_remaining_output;
     std::string reply = std::exchange(request.reply, {});
     const std::optional<Refusal> refusal = request.refusal_reason;
     replies.complete(request);
@@ -668,19 +674,19 @@ inline void InFlightRequests::finish(Request& request) {
 }
 
 template <class Write>
-void InFlightRequests::reply_at_once(Write write, bool is_push_reply) {
+void InFlightRequests::add_complete_reply(Write write, bool is_push_reply) {
   if (replies.empty()) return write(replies.output_buffer());
   Request& request = add(nullptr, 0);
   write(request.reply);
   // Check again whether replies are turned off, because `write` may have executed CLIENT REPLY.
-  request.is_muted = session.is_muted() && !is_push_reply;
-  if (is_push_reply) replies.set_message_barrier(request);
+  request.is_suppressed = session.is_reply_suppressed() && !is_push_reply;
+  if (is_push_reply) replies.hold_messages_behind(request);
   finish(request);
 }
 
 // ---- Routing ------------------------------------------------------------------------------------
 
-inline std::optional<Route> InFlightRequests::route(const Router& router) {
+inline std::optional<Route> InFlightRequests::route_or_reply_error(const RouteBuilder& router) {
   if (router.crosses_slots()) ++host.control().stats.cross_slot_commands;
   if (router.crosses_databases()) ++host.control().stats.cross_database_commands;
   const std::string_view error = router.error();
@@ -705,17 +711,17 @@ inline bool InFlightRequests::require_lua_on_all_nodes(OperationType type) {
 // ---- Waiting ------------------------------------------------------------------------------------
 
 inline std::uint64_t Request::retry_wait_ms() const {
-  return retry_wait_ ? requests.host.control().now_ms() - retry_wait_->since_ms : 0;
+  return retry_wait_ ? requests.host.control().now_ms() - retry_wait_->first_queued_at_ms : 0;
 }
 
-inline void Request::retry_later_or_refuse(WaitReason reason) {
+inline void Request::retry_later_or_refuse(RetryWaitReason reason) {
   if (requests.try_queue_for_retry(*this, reason)) return;
-  if (reason == WaitReason::kLeader || requests.host.control().is_shutting_down)
+  if (reason == RetryWaitReason::kLeader || requests.host.control().is_shutting_down)
     return refuse(Refusal::kNotLeader);
   if (!try_stay_blocked(Refusal::kRetry)) refuse(Refusal::kRetry);
 }
 
-inline bool Request::reroute(const Router& router) {
+inline bool Request::try_reroute(const RouteBuilder& router) {
   if (const std::string_view error = router.error(); !error.empty()) {
     writer().error(error);
     requests.finish(*this);
@@ -726,20 +732,21 @@ inline bool Request::reroute(const Router& router) {
   return true;
 }
 
-inline bool InFlightRequests::try_queue_for_retry(Request& request, WaitReason reason) {
+inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitReason reason) {
   // A stopping node forwards no requests, so it does not queue them for a retry either.
   if (host.control().is_shutting_down || is_disconnected ||
       (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
     return false;
   const std::uint64_t now_ms = host.control().now_ms();
   const std::optional<Request::RetryWait> last = request.retry_wait_;
-  const std::uint64_t since_ms = last ? last->since_ms : now_ms;
+  const std::uint64_t since_ms = last ? last->first_queued_at_ms : now_ms;
   std::uint64_t deadline_ms = since_ms + host.limits().max_retry_ms;
-  if (reason == WaitReason::kLeader) {
+  if (reason == RetryWaitReason::kLeader) {
     const bool is_repeated = last && last->reason == reason;
     deadline_ms = std::min(
-        deadline_ms, is_repeated ? last->deadline_ms + (now_ms - last_retry_ms_) - kRetryCostMs
-                                 : now_ms + kLeaderWaitMs);
+        deadline_ms, is_repeated
+                         ? last->deadline_ms + (now_ms - last_retry_at_ms_) - kWaitChargedPerRetryMs
+                         : now_ms + kMaxLeaderWaitMs);
   }
   if (now_ms >= deadline_ms) return false;
   const bool would_fail_again =
@@ -755,12 +762,12 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, WaitReason r
 
 inline void InFlightRequests::schedule_retry(std::optional<GroupId> group) {
   if (std::exchange(is_retry_scheduled_, true)) return;
-  if (!self_) self_ = std::make_shared<InFlightRequests*>(this);
-  auto serve = [self = std::weak_ptr(self_)] {
+  if (!lifetime_token_) lifetime_token_ = std::make_shared<InFlightRequests*>(this);
+  auto serve = [self = std::weak_ptr(lifetime_token_)] {
     if (const auto requests = self.lock()) (*requests)->retry_queued_requests();
   };
   if (!group) return host.store().post(std::move(serve));
-  host.store().run_on_shard_change(std::max(*group, kFirstDataGroup), std::move(serve));
+  host.store().run_on_shard_change_or_tick(std::max(*group, kFirstDataGroup), std::move(serve));
 }
 
 inline void InFlightRequests::retry_queued_requests() {
@@ -768,7 +775,7 @@ inline void InFlightRequests::retry_queued_requests() {
   if (retry_queue_.empty() || has_running_request()) return;
   refuse_overtaken_writes();
   if (retry_queue_.empty() || defer_retry_if_electing()) return;
-  last_retry_ms_ = host.control().now_ms();
+  last_retry_at_ms_ = host.control().now_ms();
   const bool is_alone = std::exchange(has_newly_queued_request_, false);
   do {
     Request& request = take_from_retry_queue(retry_queue_.begin());
@@ -783,7 +790,7 @@ inline bool InFlightRequests::has_running_request() {
   bool found = false;
   replies.for_each([&](const Request& other) {
     if (other.is_complete || other.state_ != Request::State::kRunning || other.command == nullptr ||
-        other.has_blocked())
+        other.has_ever_blocked())
       return;
     found = found || other.route.group != kSystemGroup || other.command->accesses_keys();
   });
@@ -795,13 +802,13 @@ inline bool InFlightRequests::has_running_request() {
 // request. A write that found a key locked or moved is never overtaken, because the shard refuses
 // the later requests, too.
 inline void InFlightRequests::refuse_overtaken_writes() {
-  if (blocking_request != nullptr && blocking_request->has_blocked())
-    record_execution(*blocking_request);
+  if (blocking_request != nullptr && blocking_request->has_ever_blocked())
+    record_executed_sequence(*blocking_request);
   auto executed = std::exchange(last_executed_sequence_, {});
   for (auto next = retry_queue_.begin(); next != retry_queue_.end();) {
     const auto place = next++;
     const Request& request = *place->second;
-    if (request.retry_wait_->reason == WaitReason::kLeader && !request.is_read() &&
+    if (request.retry_wait_->reason == RetryWaitReason::kLeader && !request.is_read() &&
         executed[request.route.group] > request.sequence_number_)
       take_from_retry_queue(place).refuse(Refusal::kNotLeader);
   }
@@ -809,13 +816,15 @@ inline void InFlightRequests::refuse_overtaken_writes() {
 
 inline bool InFlightRequests::defer_retry_if_electing() {
   const Request& first = *retry_queue_.begin()->second;
-  const auto is_electing = [this](GroupId group) { return host.store().awaits_leader(group); };
-  if (first.retry_wait_->reason != WaitReason::kLeader || !host.control().access.awaits_leader ||
-      !first.route.any_group_matches(is_electing))
+  const auto is_electing = [this](GroupId group) {
+    return host.store().should_wait_for_election(group);
+  };
+  if (first.retry_wait_->reason != RetryWaitReason::kLeader ||
+      !host.control().access.should_wait_for_leader || !first.route.any_group_matches(is_electing))
     return false;
-  const std::uint64_t deadline_ms = host.control().now_ms() + kLeaderWaitMs;
+  const std::uint64_t deadline_ms = host.control().now_ms() + kMaxLeaderWaitMs;
   for (const auto& [sequence_number, request] : retry_queue_) {
-    if (request->retry_wait_->reason == WaitReason::kLeader)
+    if (request->retry_wait_->reason == RetryWaitReason::kLeader)
       request->retry_wait_->deadline_ms = deadline_ms;
   }
   schedule_retry(first.route.group);

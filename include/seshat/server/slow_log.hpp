@@ -39,17 +39,17 @@ namespace seshat {
 
 // The arguments of a request in flight, saved in case it turns out to be slow. Saving is cheap:
 // formatting is deferred, and a short request needs no allocation.
-class SavedArguments {
+class SlowLogArguments {
  public:
-  explicit SavedArguments(std::span<const std::string_view> args);
+  explicit SlowLogArguments(std::span<const std::string_view> args);
   // Returns the saved arguments in the format of format_arguments_for_log().
   [[nodiscard]] std::vector<std::string> format_for_log() const;
 
  private:
-  // Storage for the size and the first bytes of each argument. `heap_bytes_` is used instead of
-  // `inline_bytes_` if the data does not fit.
-  std::array<char, 256> inline_bytes_;
-  std::string heap_bytes_;
+  // Storage for the size and the first bytes of each argument. `heap_buffer_` is used instead of
+  // `inline_buffer_` if the data does not fit.
+  std::array<char, 256> inline_buffer_;
+  std::string heap_buffer_;
   std::size_t argument_count_;
 };
 
@@ -112,7 +112,7 @@ class LatencyMonitor {
   // Records a latency sample. `event` must be one of a few fixed names.
   void add(std::string_view event, std::uint64_t at_secs, std::uint64_t took_us) {
     const std::uint64_t took_ms = took_us / 1000;
-    EventHistory& history = events_[std::string(event)];
+    EventHistory& history = history_by_event_[std::string(event)];
     history.max_ms = std::max(history.max_ms, took_ms);
     if (!history.samples.empty() && history.samples.back().at_secs == at_secs) {
       history.samples.back().took_ms = std::max(history.samples.back().took_ms, took_ms);
@@ -122,13 +122,15 @@ class LatencyMonitor {
     if (history.samples.size() > kMaxSamples) history.samples.pop_front();
   }
   // Deletes the samples of `event`. Returns whether there were any.
-  bool reset_event(std::string_view event) { return events_.erase(std::string(event)) != 0; }
-  [[nodiscard]] const std::map<std::string, EventHistory, std::less<>>& events() const {
-    return events_;
+  bool reset_event_history(std::string_view event) {
+    return history_by_event_.erase(std::string(event)) != 0;
+  }
+  [[nodiscard]] const std::map<std::string, EventHistory, std::less<>>& history_by_event() const {
+    return history_by_event_;
   }
 
  private:
-  std::map<std::string, EventHistory, std::less<>> events_;
+  std::map<std::string, EventHistory, std::less<>> history_by_event_;
 };
 
 namespace monitor_detail {
@@ -149,54 +151,54 @@ inline void append_line_prefix(std::string& out, std::uint64_t wall_us, std::str
 // Bounds: one event loop iteration buffers kMaxBufferedLineBytes of output. Requests beyond that
 //         are counted, but not shown.
 // Cost:   one comparison for each request while nobody watches.
-class Monitor {
+class MonitorFeed {
  public:
   static constexpr std::size_t kMaxBufferedLineBytes = 1 << 20;
 
   // The ids of the sessions that have sent MONITOR. The class Clients removes ended sessions.
-  std::vector<std::uint64_t> watchers;
+  std::vector<std::uint64_t> client_ids;
 
-  [[nodiscard]] bool has_watchers() const { return !watchers.empty(); }
+  [[nodiscard]] bool has_clients() const { return !client_ids.empty(); }
   // Queues a line that shows the request to MONITOR clients. Drops it if the buffer is full.
   void record_request(std::uint64_t wall_us, std::string_view address,
                       std::span<const std::string_view> args, std::uint32_t database = 0) {
     last_request_at_us_ = wall_us;
-    if (lines_.size() >= kMaxBufferedLineBytes) {
-      ++dropped_lines_;
+    if (buffered_lines_.size() >= kMaxBufferedLineBytes) {
+      ++dropped_line_count_;
       return;
     }
-    monitor_detail::append_line_prefix(lines_, wall_us, address, database);
+    monitor_detail::append_line_prefix(buffered_lines_, wall_us, address, database);
     for (const std::string& argument : format_arguments_for_log(args)) {
-      lines_ += ' ';
-      append_quoted_string(lines_, argument);
+      buffered_lines_ += ' ';
+      append_quoted_string(buffered_lines_, argument);
     }
-    lines_ += "\r\n";
+    buffered_lines_ += "\r\n";
   }
   // Adds a line for a command that a script has called. In `arguments`, each argument is already
   // quoted and preceded by a space.
   void record_script_call(std::uint64_t wall_us, std::uint32_t database,
                           std::string_view arguments) {
-    if (lines_.size() >= kMaxBufferedLineBytes) return (void)++dropped_lines_;
-    monitor_detail::append_line_prefix(lines_, wall_us, "lua", database);
-    lines_.append(arguments).append("\r\n");
+    if (buffered_lines_.size() >= kMaxBufferedLineBytes) return (void)++dropped_line_count_;
+    monitor_detail::append_line_prefix(buffered_lines_, wall_us, "lua", database);
+    buffered_lines_.append(arguments).append("\r\n");
   }
 
   // Returns and clears the buffered MONITOR lines, encoded in RESP. If lines were dropped, a last
   // line gives their number. That line is formatted like a request, because clients parse it.
   [[nodiscard]] std::string take_lines() {
-    if (dropped_lines_ > 0) {
-      monitor_detail::append_line_prefix(lines_, last_request_at_us_, "127.0.0.1:0");
-      lines_ +=
-          " \"... (" + std::to_string(std::exchange(dropped_lines_, 0)) + " more requests)\"\r\n";
+    if (dropped_line_count_ > 0) {
+      monitor_detail::append_line_prefix(buffered_lines_, last_request_at_us_, "127.0.0.1:0");
+      buffered_lines_ += " \"... (" + std::to_string(std::exchange(dropped_line_count_, 0)) +
+                         " more requests)\"\r\n";
     }
-    return std::exchange(lines_, std::string());
+    return std::exchange(buffered_lines_, std::string());
   }
 
  private:
   // The MONITOR output that take_lines() has not returned yet.
-  std::string lines_;
+  std::string buffered_lines_;
   std::uint64_t last_request_at_us_ = 0;
-  std::uint64_t dropped_lines_ = 0;
+  std::uint64_t dropped_line_count_ = 0;
 };
 
 // =================================================================================================
@@ -216,7 +218,7 @@ inline bool argument_equals(std::span<const std::string_view> args, std::size_t 
 
 // Returns whether args[index] is a credential in AUTH, HELLO ... AUTH, ACL SETUSER or CONFIG SET
 // requirepass.
-inline bool is_secret(std::span<const std::string_view> args, std::size_t index) {
+inline bool is_secret_argument(std::span<const std::string_view> args, std::size_t index) {
   if (index == 0) return false;
   if (argument_equals(args, 0, "auth")) return true;
   if (argument_equals(args, 0, "hello")) {
@@ -240,7 +242,7 @@ std::vector<std::string> truncate_and_redact(std::span<const std::string_view> a
   const std::size_t shown = count > kMaxArguments ? kMaxArguments - 1 : count;
   std::vector<std::string> texts;
   for (std::size_t i = 0; i < shown; ++i) {
-    const bool is_hidden = is_secret(args, i);
+    const bool is_hidden = is_secret_argument(args, i);
     texts.emplace_back(is_hidden ? kRedacted : args[i].substr(0, kMaxArgumentSizeBytes));
     if (is_hidden || size_of(i) <= kMaxArgumentSizeBytes) continue;
     texts.back() += "... (" + std::to_string(size_of(i) - kMaxArgumentSizeBytes) + " more bytes)";
@@ -256,7 +258,7 @@ inline std::vector<std::string> format_arguments_for_log(std::span<const std::st
                                               [&](std::size_t i) { return args[i].size(); });
 }
 
-inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
+inline SlowLogArguments::SlowLogArguments(std::span<const std::string_view> args)
     : argument_count_(args.size()) {
   namespace detail = slow_log_detail;
   args = args.first(std::min(argument_count_, detail::kMaxArguments));
@@ -264,8 +266,8 @@ inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
   for (const std::string_view arg : args) {
     kept_bytes += sizeof(std::size_t) + std::min(arg.size(), detail::kMaxArgumentSizeBytes);
   }
-  if (kept_bytes > inline_bytes_.size()) heap_bytes_.resize(kept_bytes);
-  char* next = heap_bytes_.empty() ? inline_bytes_.data() : heap_bytes_.data();
+  if (kept_bytes > inline_buffer_.size()) heap_buffer_.resize(kept_bytes);
+  char* next = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
   for (const std::string_view arg : args) {
     const std::size_t size_bytes = arg.size();
     std::memcpy(next, &size_bytes, sizeof(size_bytes));
@@ -274,11 +276,11 @@ inline SavedArguments::SavedArguments(std::span<const std::string_view> args)
   }
 }
 
-inline std::vector<std::string> SavedArguments::format_for_log() const {
+inline std::vector<std::string> SlowLogArguments::format_for_log() const {
   namespace detail = slow_log_detail;
   std::vector<std::size_t> sizes(std::min(argument_count_, detail::kMaxArguments));
   std::vector<std::string_view> args;
-  const char* next = heap_bytes_.empty() ? inline_bytes_.data() : heap_bytes_.data();
+  const char* next = heap_buffer_.empty() ? inline_buffer_.data() : heap_buffer_.data();
   for (std::size_t& size_bytes : sizes) {
     std::memcpy(&size_bytes, next, sizeof(size_bytes));
     next += sizeof(size_bytes);

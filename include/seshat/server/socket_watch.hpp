@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/socket_watch.hpp - reports which of many sockets are ready to be read or written.
 //
-//   sockets ──> one epoll for all of them ──> wakes the event loop ──> take(): all that are ready
+//   sockets ──> one epoll for all of them ──> wakes the event loop ──> take_ready_sockets(): all that are ready
 //
 // asio tries to read from a socket before it waits for data. Most clients wait for a reply before
-// they send more, so that read finds nothing and wastes one system call per request. EpollWatch
-// avoids this by registering each socket with epoll once. Systems without epoll use AsioWatch.
+// they send more, so that read finds nothing and wastes one system call per request. EpollSocketPoller
+// avoids this by registering each socket with epoll once. Systems without epoll use AsioSocketPoller.
 //
-// Guarantees: After await(), take() reports the socket when it is ready. take() may also report
+// Guarantees: After watch_socket(), take_ready_sockets() reports the socket when it is ready. take_ready_sockets() may also report
 //             sockets that are not ready.
-// Threads:    only the event loop calls take(). Any thread may call await(), but calls for the same
+// Threads:    only the event loop calls take_ready_sockets(). Any thread may call watch_socket(), but calls for the same
 //             socket must not overlap.
 #ifndef SESHAT_SERVER_SOCKET_WATCH_HPP
 #define SESHAT_SERVER_SOCKET_WATCH_HPP
@@ -35,7 +35,7 @@
 
 namespace seshat {
 
-// A socket that a SocketWatch can poll for readiness.
+// A socket that a SocketPoller can poll for readiness.
 struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
   explicit WatchedSocket(asio::ip::tcp::socket accepted) : socket(std::move(accepted)) {}
   WatchedSocket(const WatchedSocket&) = delete;
@@ -43,38 +43,38 @@ struct WatchedSocket : std::enable_shared_from_this<WatchedSocket> {
   virtual ~WatchedSocket() = default;
 
   asio::ip::tcp::socket socket;
-  bool is_watched = false;  // registered with epoll; only EpollWatch uses this
+  bool is_watched = false;  // registered with epoll; only EpollSocketPoller uses this
 };
 
 enum class SocketInterest : std::uint8_t { kReadable, kWritable };
 
-struct Readiness {
+struct SocketReadiness {
   bool is_readable = false;  // data, the end of the stream, or an error can be read
   bool is_writable = false;  // the socket's send buffer has room
   // Whether the caller must read again even after a short read. The socket may still hold an EOF,
   // an error, or bytes that follow TCP urgent data, and epoll reports these only once.
-  bool may_have_more = false;
+  bool must_read_again = false;
 };
 
-// The portable SocketWatch, based on asio's async_wait().
-class AsioWatch {
+// The portable SocketPoller, based on asio's async_wait().
+class AsioSocketPoller {
  public:
   // Creates a watch that wakes `loop` when a socket is ready.
-  explicit AsioWatch(asio::io_context& loop) : loop_(loop) {}
+  explicit AsioSocketPoller(asio::io_context& loop) : io_context_(loop) {}
   // Returns the context in which watched sockets must be created.
-  [[nodiscard]] asio::io_context& context() { return loop_; }
+  [[nodiscard]] asio::io_context& io_context() { return io_context_; }
 
-  // Makes take() report the socket when it is ready. Call this after an incomplete read or write.
-  [[nodiscard]] asio::error_code await(WatchedSocket& socket, SocketInterest interest);
+  // Makes take_ready_sockets() report the socket when it is ready. Call this after an incomplete read or write.
+  [[nodiscard]] asio::error_code watch_socket(WatchedSocket& socket, SocketInterest interest);
   // Stops watching a socket. Call this before the socket is closed.
-  void forget(WatchedSocket& /*socket*/) {}
-  // Returns whether take() can find all ready sockets without another poll of the io_context.
-  // Always false for AsioWatch, which learns of each socket through a separate handler.
-  [[nodiscard]] bool has_results() const { return false; }
+  void unwatch_socket(WatchedSocket& /*socket*/) {}
+  // Returns whether take_ready_sockets() can find all ready sockets without another poll of the io_context.
+  // Always false for AsioSocketPoller, which learns of each socket through a separate handler.
+  [[nodiscard]] bool has_ready_sockets() const { return false; }
   // Calls on_ready(WatchedSocket&, Readiness) for each socket that is ready. `on_ready` must not
   // destroy any watched socket.
   template <class OnReady>
-  void take(const OnReady& on_ready);
+  void take_ready_sockets(const OnReady& on_ready);
 
  private:
   struct ReadyEvent {
@@ -82,26 +82,26 @@ class AsioWatch {
     SocketInterest interest;
   };
 
-  asio::io_context& loop_;
+  asio::io_context& io_context_;
   std::vector<ReadyEvent> ready_events_;
   std::vector<ReadyEvent> events_being_reported_;
 };
 
 #if defined(__linux__)
 
-// The SocketWatch for Linux. It registers each socket once with edge-triggered epoll.
-class EpollWatch {
+// The SocketPoller for Linux. It registers each socket once with edge-triggered epoll.
+class EpollSocketPoller {
  public:
-  explicit EpollWatch(asio::io_context& loop);
-  [[nodiscard]] asio::io_context& context() { return socket_context_; }
+  explicit EpollSocketPoller(asio::io_context& loop);
+  [[nodiscard]] asio::io_context& io_context() { return socket_context_; }
 
   // Adds the socket to epoll, unless it was added before. Returns an error if the system can watch
   // no more sockets.
-  [[nodiscard]] asio::error_code await(WatchedSocket& socket, SocketInterest interest);
-  void forget(WatchedSocket& socket);
-  [[nodiscard]] bool has_results() const { return has_epoll_events_; }
+  [[nodiscard]] asio::error_code watch_socket(WatchedSocket& socket, SocketInterest interest);
+  void unwatch_socket(WatchedSocket& socket);
+  [[nodiscard]] bool has_ready_sockets() const { return has_epoll_events_; }
   template <class OnReady>
-  void take(const OnReady& on_ready);
+  void take_ready_sockets(const OnReady& on_ready);
 
  private:
   // Arranges for the event loop to wake up once, when epoll has events.
@@ -119,18 +119,19 @@ class EpollWatch {
 
 #endif
 
-// Tests define SESHAT_NO_EPOLL to use the portable AsioWatch on Linux.
+// Tests define SESHAT_NO_EPOLL to use the portable AsioSocketPoller on Linux.
 #if defined(__linux__) && !defined(SESHAT_NO_EPOLL)
-using SocketWatch = EpollWatch;
+using SocketPoller = EpollSocketPoller;
 #else
-using SocketWatch = AsioWatch;
+using SocketPoller = AsioSocketPoller;
 #endif
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline asio::error_code AsioWatch::await(WatchedSocket& socket, SocketInterest interest) {
+inline asio::error_code AsioSocketPoller::watch_socket(WatchedSocket& socket,
+                                                       SocketInterest interest) {
   using Tcp = asio::ip::tcp;
   const auto wait =
       interest == SocketInterest::kReadable ? Tcp::socket::wait_read : Tcp::socket::wait_write;
@@ -144,27 +145,27 @@ inline asio::error_code AsioWatch::await(WatchedSocket& socket, SocketInterest i
 }
 
 template <class OnReady>
-void AsioWatch::take(const OnReady& on_ready) {
+void AsioSocketPoller::take_ready_sockets(const OnReady& on_ready) {
   std::swap(ready_events_, events_being_reported_);
   for (const auto& [socket, interest] : events_being_reported_) {
     const std::shared_ptr<WatchedSocket> watched = socket.lock();
     const bool is_readable = interest == SocketInterest::kReadable;
     if (watched)
-      on_ready(*watched, Readiness{.is_readable = is_readable, .is_writable = !is_readable});
+      on_ready(*watched, SocketReadiness{.is_readable = is_readable, .is_writable = !is_readable});
   }
   events_being_reported_.clear();
 }
 
 #if defined(__linux__)
 
-inline EpollWatch::EpollWatch(asio::io_context& loop) : epoll_(loop) {
+inline EpollSocketPoller::EpollSocketPoller(asio::io_context& loop) : epoll_(loop) {
   const int descriptor = ::epoll_create1(EPOLL_CLOEXEC);
   if (descriptor < 0) throw asio::system_error(errno, asio::error::get_system_category());
   epoll_.assign(descriptor);
   arm_wakeup();
 }
 
-inline asio::error_code EpollWatch::await(WatchedSocket& socket, SocketInterest) {
+inline asio::error_code EpollSocketPoller::watch_socket(WatchedSocket& socket, SocketInterest) {
   if (std::exchange(socket.is_watched, true)) return {};
   epoll_event changes{};
   changes.events = EPOLLIN | EPOLLOUT | EPOLLPRI | EPOLLRDHUP | EPOLLET;
@@ -177,14 +178,14 @@ inline asio::error_code EpollWatch::await(WatchedSocket& socket, SocketInterest)
 
 // Removes the socket from epoll. Closing is not enough: epoll keeps reporting a socket while a
 // forked child process still holds its file descriptor.
-inline void EpollWatch::forget(WatchedSocket& socket) {
+inline void EpollSocketPoller::unwatch_socket(WatchedSocket& socket) {
   if (!std::exchange(socket.is_watched, false)) return;
   ::epoll_ctl(epoll_.native_handle(), EPOLL_CTL_DEL, socket.socket.native_handle(), nullptr);
 }
 
 // Reports up to 256 ready sockets. The next call reports the rest.
 template <class OnReady>
-void EpollWatch::take(const OnReady& on_ready) {
+void EpollSocketPoller::take_ready_sockets(const OnReady& on_ready) {
   if (!std::exchange(has_epoll_events_, false)) return;
   constexpr std::uint32_t kHangupEvents = EPOLLRDHUP | EPOLLHUP | EPOLLERR;
   constexpr std::uint32_t kReadAgainEvents = kHangupEvents | EPOLLPRI;
@@ -195,9 +196,9 @@ void EpollWatch::take(const OnReady& on_ready) {
   for (int i = 0; i < count; ++i) {
     const epoll_event& event = ready_events[static_cast<std::size_t>(i)];
     on_ready(*static_cast<WatchedSocket*>(event.data.ptr),
-             Readiness{.is_readable = (event.events & (EPOLLIN | kReadAgainEvents)) != 0,
-                       .is_writable = (event.events & (EPOLLOUT | kHangupEvents)) != 0,
-                       .may_have_more = (event.events & kReadAgainEvents) != 0});
+             SocketReadiness{.is_readable = (event.events & (EPOLLIN | kReadAgainEvents)) != 0,
+                             .is_writable = (event.events & (EPOLLOUT | kHangupEvents)) != 0,
+                             .must_read_again = (event.events & kReadAgainEvents) != 0});
   }
 }
 

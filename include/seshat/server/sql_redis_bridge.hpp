@@ -54,9 +54,9 @@ class SqlRedisBridge final : public sql::RedisBridge {
   // and features.
   void refresh_cluster_state(AccessMode access) {
     const std::lock_guard lock(mutex_);
-    if (routing_.map().epoch != store_.routing().map().epoch) {
-      routing_ = store_.routing();
-      outbox_routing_ = outbox_routing_of(routing_);
+    if (routing_.shard_map().epoch != store_.routing_table().shard_map().epoch) {
+      routing_ = store_.routing_table();
+      outbox_routing_ = make_outbox_routing_table(routing_);
     }
     limits_.databases = std::min(database_count_, routing_.database_count());
     access_mode_ = access;
@@ -65,7 +65,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
   }
   // Returns whether Redis clients are subject to access control.
   [[nodiscard]] AccessMode access_mode() const override { return access_mode_; }
-  [[nodiscard]] bool lacks_lua_for(const sql::RedisCommand& key_command) const override {
+  [[nodiscard]] bool needs_unavailable_lua(const sql::RedisCommand& key_command) const override {
     return !all_nodes_have_lua_ && is_script(key_command);
   }
 
@@ -103,7 +103,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
       return Error{"ERR request too large: see limits.max_request_size_bytes"};
     }
     if (outbox::is_publish_command(args) && key_command.database < limits_.databases) {
-      if (args[1].size() > kMaxChannelBytes) return Error{std::string(kChannelTooLargeError)};
+      if (args[1].size() > kMaxChannelNameBytes) return Error{std::string(kChannelTooLargeError)};
       return outbox_routing_.shard_of(key_command.database, slot_of(args[1]));
     }
     const Result<const Command*> found = find_allowed_command(key_command.database, args);
@@ -120,11 +120,11 @@ class SqlRedisBridge final : public sql::RedisBridge {
     const std::string problem = kv::check_write(command, args, limits_, key_command.database, true);
     if (!problem.empty()) return Error{problem.substr(1, problem.size() - 3)};
     const Slot slot = keys.empty() ? 0 : slot_of(keys.front());
-    if (routing_.key_scope_for(key_command.database) != KeyScope::Kind::kAll) {
-      const std::string_view why =
-          key_scope::cross_shard_error(command, args, !routing_.is_sharded(key_command.database));
+    if (routing_.key_scope_in_database(key_command.database) != KeyScope::Kind::kAll) {
+      const std::string_view why = key_scope::find_cross_shard_error(
+          command, args, !routing_.is_database_sharded(key_command.database));
       if (!why.empty()) return Error{std::string(why)};
-      if (routing_.is_sharded(key_command.database) &&
+      if (routing_.is_database_sharded(key_command.database) &&
           !key_scope::are_keys_in_slot(command, args, slot)) {
         return Error{
             "CROSSSLOT the keys have different slots: call at_commit for each, give them a hash "
@@ -165,7 +165,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
       }
       all->second += rows_by_shard.size();
       for (auto& [shard, rows] : rows_by_shard)
-        propose_batch({shard, batch.source, batch.number, std::move(rows)}, add);
+        propose_outbox_batch({shard, batch.source, batch.number, std::move(rows)}, add);
       add({BatchResult::Status::kDone});
     });
   }
@@ -174,12 +174,13 @@ class SqlRedisBridge final : public sql::RedisBridge {
   // Returns the table that maps keys to outbox queues, in which Redis commands from SQL
   // transactions wait. There is one queue for each of the cluster's initial shards. So the commands
   // for a key stay in one queue, and in order, even if the key moves to another shard.
-  [[nodiscard]] static RoutingTable outbox_routing_of(const RoutingTable& routing) {
-    return RoutingTable(initial_shard_map(initial_shard_count(routing.map())));
+  [[nodiscard]] static RoutingTable make_outbox_routing_table(const RoutingTable& routing) {
+    return RoutingTable(initial_shard_map(initial_shard_count(routing.shard_map())));
   }
   // Proposes a batch of outbox commands to its shard, and passes the result to `done`.
-  void propose_batch(const OutboxBatch& batch, const std::function<void(BatchResult)>& done) {
-    const std::vector<std::string> arguments = encode_batch(batch);
+  void propose_outbox_batch(const OutboxBatch& batch,
+                            const std::function<void(BatchResult)>& done) {
+    const std::vector<std::string> arguments = encode_outbox_batch(batch);
     Operation operation;
     operation.type = OperationType::kOutbox;
     if (std::ranges::any_of(batch.rows, is_script, &OutboxRow::command)) {
@@ -187,8 +188,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
       operation.type = OperationType::kOutboxScripts;
       operation.max_key_size_bytes = limits_.max_key_size_bytes;
       operation.max_transaction_size_bytes = limits_.max_transaction_size_bytes;
-      operation.scope.kind =
-          routing_.is_sharded(0) ? KeyScope::Kind::kEachSlot : routing_.key_scope_for(0);
+      operation.scope.kind = routing_.is_database_sharded(0) ? KeyScope::Kind::kEachSlot
+                                                             : routing_.key_scope_in_database(0);
     }
     operation.max_value_size_bytes = limits_.max_value_size_bytes;
     operation.routing_epoch = routing_.routing_epoch();
@@ -196,7 +197,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
     operation.arguments.assign(arguments.begin(), arguments.end());
     (void)store_.propose(
         batch.shard, std::move(operation),
-        waiters_.add([done](const Outcome* outcome) { done(batch_result_of(outcome)); }));
+        waiters_.create_waiter([done](const Outcome* outcome) { done(batch_result_of(outcome)); }));
   }
   [[nodiscard]] static bool is_script(const sql::RedisCommand& key_command) {
     const std::vector<std::string_view> args(key_command.words.begin(), key_command.words.end());
@@ -216,7 +217,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
       const std::string_view name = args.empty() ? "" : args[0].substr(0, 64);
       return Error{"ERR '" + std::string(name) + "' is not a command about keys"};
     }
-    if (command->first_version > cluster_version_) return Error{command_too_new_error(*command)};
+    if (command->min_cluster_version > cluster_version_)
+      return Error{command_too_new_error(*command)};
     const std::string name(command->name);
     if (!has_valid_arity(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
@@ -233,10 +235,10 @@ class SqlRedisBridge final : public sql::RedisBridge {
   [[nodiscard]] bool needs_newer_cluster_version(const OutboxRow& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);
-    return command != nullptr && command->first_version > cluster_version_;
+    return command != nullptr && command->min_cluster_version > cluster_version_;
   }
   // Encodes a batch of outbox commands as the arguments of a log entry.
-  [[nodiscard]] static std::vector<std::string> encode_batch(const OutboxBatch& batch) {
+  [[nodiscard]] static std::vector<std::string> encode_outbox_batch(const OutboxBatch& batch) {
     std::vector<std::string> arguments = {batch.source, std::to_string(batch.number)};
     for (const auto& [id, command] : batch.rows) {
       for (const std::uint64_t number :
@@ -259,9 +261,9 @@ class SqlRedisBridge final : public sql::RedisBridge {
   // Guards routing_, outbox_routing_ and limits_, which refresh_cluster_state() changes and other
   // threads read.
   mutable std::mutex mutex_;
-  RoutingTable routing_ = store_.routing();
-  // Maps each key to the queue for its Redis commands from SQL; see outbox_routing_of().
-  RoutingTable outbox_routing_ = outbox_routing_of(routing_);
+  RoutingTable routing_ = store_.routing_table();
+  // Maps each key to the queue for its Redis commands from SQL; see make_outbox_routing_table().
+  RoutingTable outbox_routing_ = make_outbox_routing_table(routing_);
   const std::uint32_t database_count_;
   kv::Limits limits_;
   CallbackWaiters waiters_;

@@ -71,7 +71,7 @@ struct MemoryUse {
 // threads for up to a second. So all memory that `use` does not account for is reported as
 // fragmentation.
 inline void append_memory_section(std::string& out, const MemoryUse& use) {
-  const ProcessMemory now = process_memory();
+  const ProcessMemoryUsage now = process_memory_usage();
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
   const std::uint64_t known_bytes =
       std::min(use.startup_bytes + data_bytes + use.clients_bytes, now.used_bytes);
@@ -143,7 +143,7 @@ class RateMeter {
     while (samples_.size() > 1 && now_ms - samples_.front().at_ms > kWindowMs) samples_.pop_front();
   }
   // Returns the events per second. `count` is the total number of events so far.
-  [[nodiscard]] std::uint64_t per_sec(std::uint64_t now_ms, std::uint64_t count) const {
+  [[nodiscard]] std::uint64_t rate_per_sec(std::uint64_t now_ms, std::uint64_t count) const {
     if (samples_.empty() || now_ms <= samples_.front().at_ms) return 0;
     return (count - samples_.front().count) * 1000 / (now_ms - samples_.front().at_ms);
   }
@@ -224,18 +224,18 @@ class ServerStats {
   std::uint64_t memory_sampled_at_ms = 0;
 
   SlowLog slow_log;
-  LatencyMonitor latency;
+  LatencyMonitor latency_monitor;
   // An optional callback that is called for each answered request.
-  std::function<void(const RequestSummary&)> on_answered;
+  std::function<void(const RequestSummary&)> on_request_answered;
 
   // Samples the rates and, once a second, the memory usage. Call this on each tick.
-  void sample(std::uint64_t now_ms) {
+  void sample_rates_and_memory(std::uint64_t now_ms) {
     command_rate.sample(now_ms, commands_processed);
     input_rate.sample(now_ms, bytes_read);
     output_rate.sample(now_ms, bytes_written);
     if (now_ms - memory_sampled_at_ms < 1000) return;
     memory_sampled_at_ms = now_ms;
-    used_memory_peak_bytes = std::max(used_memory_peak_bytes, process_memory().used_bytes);
+    used_memory_peak_bytes = std::max(used_memory_peak_bytes, process_memory_usage().used_bytes);
   }
   // Resets the counters, for CONFIG RESETSTAT.
   void reset() {
@@ -245,8 +245,8 @@ class ServerStats {
     next.used_memory_peak_bytes = used_memory_peak_bytes;
     next.memory_sampled_at_ms = memory_sampled_at_ms;
     next.slow_log = std::move(slow_log);
-    next.latency = std::move(latency);
-    next.on_answered = std::move(on_answered);
+    next.latency_monitor = std::move(latency_monitor);
+    next.on_request_answered = std::move(on_request_answered);
     *this = std::move(next);
   }
 
@@ -265,7 +265,7 @@ class ServerStats {
     return stats_by_command_;
   }
   // Returns the latencies of all commands together.
-  [[nodiscard]] Histogram latencies() const {
+  [[nodiscard]] Histogram all_command_latencies() const {
     Histogram all;
     for (const auto& [name, command] : stats_by_command_) all.add(command.latencies);
     return all;
@@ -293,7 +293,7 @@ class ServerStats {
     const auto found = error_counts_by_prefix_.find(word);
     if (found != error_counts_by_prefix_.end()) {
       ++found->second;
-    } else if (error_counts_by_prefix_.size() < kMaxErrorKinds && word.size() <= 32) {
+    } else if (error_counts_by_prefix_.size() < kMaxErrorPrefixes && word.size() <= 32) {
       error_counts_by_prefix_.emplace(word, 1);
     }
   }
@@ -336,7 +336,7 @@ class ServerStats {
   }
 
  private:
-  static constexpr std::size_t kMaxErrorKinds = 128;
+  static constexpr std::size_t kMaxErrorPrefixes = 128;
 
   std::map<std::string_view, CommandStats> stats_by_command_;
   // The name of the command that was counted last. `last_command_stats_` points to its statistics.

@@ -54,16 +54,16 @@ struct PublishedMessage {
   std::optional<bool> tls_filter = {};  // true: only to TLS clients; false: only to the others
   std::uint32_t database = 0;           // database that the publisher has selected
 
-  [[nodiscard]] SubscriptionKind kind() const {
+  [[nodiscard]] SubscriptionKind subscription_kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
   }
 };
 
 // Encodes a message for a subscriber: an array in RESP2, a push in RESP3. `pattern` is the pattern
 // that matched, or null if the client has subscribed to the channel itself.
-[[nodiscard]] inline std::string encode_message(const PublishedMessage& message,
-                                                const std::string* pattern,
-                                                resp::Protocol protocol) {
+[[nodiscard]] inline std::string encode_pubsub_message(const PublishedMessage& message,
+                                                       const std::string* pattern,
+                                                       resp::Protocol protocol) {
   constexpr std::size_t kRespOverheadBytes = 96;
   std::string out;
   out.reserve(message.channel.size() + message.text.size() + kRespOverheadBytes +
@@ -150,7 +150,7 @@ class Subscriptions {
     bool has_ended = false;
   };
   // The cost of delivering a message to one client, in units of pattern-matching work (steps).
-  static constexpr std::uint64_t kStepsPerDelivery = 100;
+  static constexpr std::uint64_t kMatchStepsPerDelivery = 100;
 
   // Finds the receivers of `message`. Calls visit(nullptr, clients) for the channel's subscribers,
   // and visit(pattern, clients) for each matching pattern. A client gets the message once per
@@ -160,8 +160,8 @@ class Subscriptions {
   std::uint64_t visit_receivers(const PublishedMessage& message, MatchCursor& search,
                                 std::uint64_t max_steps, Visit visit) const {
     if (!search.next_pattern) {
-      const auto found = subscribers_by_name(message.kind()).find(message.channel);
-      if (found != subscribers_by_name(message.kind()).end()) {
+      const auto found = subscribers_by_name(message.subscription_kind()).find(message.channel);
+      if (found != subscribers_by_name(message.subscription_kind()).end()) {
         visit(static_cast<const std::string*>(nullptr), found->second);
       }
     }
@@ -178,7 +178,7 @@ class Subscriptions {
   }
   // Calls `visit` for all subscribers of the message, with no limit on the work.
   template <class Visit>
-  void match(const PublishedMessage& message, Visit visit) const {
+  void visit_all_receivers(const PublishedMessage& message, Visit visit) const {
     MatchCursor search;
     (void)visit_receivers(message, search, GlobMatcher::kUnlimited, visit);
   }
@@ -221,15 +221,16 @@ class Subscriptions {
   static std::uint64_t visit_if_pattern_matches(const PublishedMessage& message,
                                                 const SubscribersByName::value_type& entry,
                                                 Visit& visit) {
-    constexpr std::uint64_t kStepsPerPattern = 8;
-    constexpr std::uint64_t kBytesPerStep = 8;
+    constexpr std::uint64_t kMatchStepsPerPattern = 8;
+    constexpr std::uint64_t kCopiedBytesPerMatchStep = 8;
     const auto& [pattern, clients] = entry;
     GlobMatcher glob;
-    if (!glob.matches(pattern, message.channel)) return kStepsPerPattern + glob.steps_used();
+    if (!glob.matches(pattern, message.channel)) return kMatchStepsPerPattern + glob.steps_used();
     visit(&pattern, clients);
     const std::uint64_t copied_bytes =
         pattern.size() + message.channel.size() + message.text.size();
-    return glob.steps_used() + copied_bytes / kBytesPerStep + clients.size() * kStepsPerDelivery;
+    return glob.steps_used() + copied_bytes / kCopiedBytesPerMatchStep +
+           clients.size() * kMatchStepsPerDelivery;
   }
   [[nodiscard]] const SubscribersByName& subscribers_by_name(SubscriptionKind kind) const {
     return subscribers_by_kind_[static_cast<std::size_t>(kind)];
@@ -276,7 +277,9 @@ class SwitchMasterAnnouncer {
     return routing.shard_of(database.value_or(0), 0);
   }
   // Returns the node that was last passed to record_new_leader() for `shard`.
-  [[nodiscard]] NodeId last_known_leader(GroupId shard) const { return leaders_[shard.value].id; }
+  [[nodiscard]] NodeId last_known_leader(GroupId shard) const {
+    return last_known_leaders_[shard.value].id;
+  }
 
   // The +switch-master messages for one change of leader, with plain ports and with TLS ports.
   struct Announcements {
@@ -287,7 +290,7 @@ class SwitchMasterAnnouncer {
   // no messages if the shard had no known leader before.
   [[nodiscard]] Announcements record_new_leader(const RoutingTable& routing, GroupId shard,
                                                 const ClusterNode& node) {
-    const ClusterNode before = std::exchange(leaders_[shard.value], node);
+    const ClusterNode before = std::exchange(last_known_leaders_[shard.value], node);
     Announcements texts;
     if (before.id == NodeId{}) return texts;
     const auto address = [](const ClusterNode& master, bool by_tls) {
@@ -303,7 +306,7 @@ class SwitchMasterAnnouncer {
 
  private:
   std::set<std::string, std::less<>> master_names_;
-  std::array<ClusterNode, kMaxGroups> leaders_;  // indexed by group id
+  std::array<ClusterNode, kMaxGroups> last_known_leaders_;  // indexed by group id
 };
 
 }  // namespace seshat

@@ -48,7 +48,7 @@ class TraceExporter {
   static constexpr std::size_t kMaxQueuedTraces = 1000;
 
   TraceExporter(HostPort collector, const Logger& logger);
-  // Waits up to kTimeout for the queued traces to be sent.
+  // Waits up to kExportTimeout for the queued traces to be sent.
   ~TraceExporter();
   TraceExporter(const TraceExporter&) = delete;
   TraceExporter& operator=(const TraceExporter&) = delete;
@@ -58,13 +58,13 @@ class TraceExporter {
 
  private:
   // The time limit for a request to the collector, and for the wait until queued traces are sent.
-  static constexpr std::chrono::seconds kTimeout{2};
+  static constexpr std::chrono::seconds kExportTimeout{2};
   // The interval between two requests to the collector, during which traces are batched.
   static constexpr std::chrono::seconds kExportInterval{1};
   static constexpr std::chrono::seconds kPauseAfterFailure{10};
 
   // The state that the exporter shares with its sending thread.
-  struct State {
+  struct SharedState {
     HostPort collector;
     std::uint64_t trace_id_prefix = 0;
     Logger logger;
@@ -76,12 +76,12 @@ class TraceExporter {
     bool is_closing = false;
   };
 
-  static void run(State& state);
+  static void run(SharedState& state);
   // Sends `json` to the collector. Returns an error text, or an empty string on success.
   [[nodiscard]] static std::string post_to_collector(const HostPort& collector,
                                                      const std::string& json);
 
-  std::shared_ptr<State> state_;
+  std::shared_ptr<SharedState> shared_state_;
 };
 
 // =================================================================================================
@@ -93,9 +93,9 @@ namespace trace_detail {
 inline void append_attribute(std::string& out, std::string_view key, std::string_view value) {
   if (!out.empty() && out.back() == '}') out += ',';
   out += "{\"key\":";
-  append_quoted(out, key);
+  append_json_string(out, key);
   out += ",\"value\":{\"stringValue\":";
-  append_quoted(out, value);
+  append_json_string(out, value);
   out += "}}";
 }
 
@@ -121,7 +121,7 @@ inline void append_span(std::string& out, const RequestTrace& trace, std::size_t
   if (!is_root)
     out += ",\"parentSpanId\":\"" + span_id(parent_step_index(trace.steps, number)) + "\"";
   out += ",\"name\":";
-  append_quoted(out, step.name);
+  append_json_string(out, step.name);
   out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // span kinds SERVER and INTERNAL
   out += ",\"startTimeUnixNano\":\"" + std::to_string(begin_us * 1000) + "\"";
   out += ",\"endTimeUnixNano\":\"" + std::to_string((begin_us + step.took_us) * 1000) + "\"";
@@ -157,41 +157,42 @@ inline std::string encode_otlp_json(std::span<const RequestTrace> traces,
     trace_detail::append_attribute(attributes, "service.instance.id", std::to_string(node.value));
     out += "{\"resource\":{\"attributes\":[" + attributes + "]},\"scopeSpans\":[{";
     out += "\"scope\":{\"name\":\"seshat\",\"version\":";
-    append_quoted(out, kVersion);
+    append_json_string(out, kVersion);
     out += "},\"spans\":[" + node_spans + "]}]}";
   }
   return out + "]}";
 }
 
 inline TraceExporter::TraceExporter(HostPort collector, const Logger& logger)
-    : state_(std::make_shared<State>()) {
-  state_->collector = std::move(collector);
-  state_->trace_id_prefix = system_random();
-  state_->logger = logger;
+    : shared_state_(std::make_shared<SharedState>()) {
+  shared_state_->collector = std::move(collector);
+  shared_state_->trace_id_prefix = system_random();
+  shared_state_->logger = logger;
   // Detach the thread, so that the destructor does not wait for a slow DNS lookup.
-  std::thread([state = state_] { run(*state); }).detach();
+  std::thread([state = shared_state_] { run(*state); }).detach();
 }
 
 inline TraceExporter::~TraceExporter() {
-  std::unique_lock lock(state_->mutex);
-  state_->is_closing = true;
-  state_->state_changed.notify_all();
-  state_->state_changed.wait_for(lock, kTimeout, [&] { return state_->is_idle; });
+  std::unique_lock lock(shared_state_->mutex);
+  shared_state_->is_closing = true;
+  shared_state_->state_changed.notify_all();
+  shared_state_->state_changed.wait_for(lock, kExportTimeout,
+                                        [&] { return shared_state_->is_idle; });
 }
 
 inline void TraceExporter::add(RequestTrace trace) {
-  const std::lock_guard lock(state_->mutex);
-  if (state_->queued_traces.size() >= kMaxQueuedTraces) {
-    ++state_->dropped_traces;
+  const std::lock_guard lock(shared_state_->mutex);
+  if (shared_state_->queued_traces.size() >= kMaxQueuedTraces) {
+    ++shared_state_->dropped_traces;
     return;
   }
-  state_->queued_traces.push_back(std::move(trace));
-  state_->is_idle = false;
-  state_->state_changed.notify_all();
+  shared_state_->queued_traces.push_back(std::move(trace));
+  shared_state_->is_idle = false;
+  shared_state_->state_changed.notify_all();
 }
 
 // Sends the queued traces in batches until the exporter closes. Runs on the exporter's thread.
-inline void TraceExporter::run(State& state) {
+inline void TraceExporter::run(SharedState& state) {
   name_this_thread("seshat-traces");
   std::unique_lock lock(state.mutex);
   while (true) {
@@ -206,7 +207,7 @@ inline void TraceExporter::run(State& state) {
     if (!problem.empty() || dropped_traces != 0) {
       state.logger.warn("traces were lost",
                         {{"traces", dropped_traces + (problem.empty() ? 0 : traces.size())},
-                         {"collector", join_address(state.collector.host, state.collector.port)},
+                         {"collector", join_host_port(state.collector.host, state.collector.port)},
                          {"reason", problem.empty() ? "the collector is too slow" : problem}});
     }
     lock.lock();
@@ -220,9 +221,9 @@ inline void TraceExporter::run(State& state) {
 inline std::string TraceExporter::post_to_collector(const HostPort& collector,
                                                     const std::string& json) {
   asio::ip::tcp::iostream stream;
-  stream.expires_after(kTimeout);
+  stream.expires_after(kExportTimeout);
   stream.connect(collector.host, std::to_string(collector.port));
-  stream << "POST /v1/traces HTTP/1.1\r\nHost: " << join_address(collector.host, collector.port)
+  stream << "POST /v1/traces HTTP/1.1\r\nHost: " << join_host_port(collector.host, collector.port)
          << "\r\nContent-Type: application/json\r\nContent-Length: " << json.size()
          << "\r\nConnection: close\r\n\r\n"
          << json << std::flush;

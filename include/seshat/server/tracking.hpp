@@ -11,7 +11,7 @@
 // reply (server/reply_queue.hpp), and the client drops the value from its cache. This also holds if
 // another node executes the read as part of a transaction.
 //
-// Memory:  at most kMaxBytes. Beyond that, keys are evicted, and their clients get invalidations.
+// Memory:  at most kDefaultMaxBytes. Beyond that, keys are evicted, and their clients get invalidations.
 // Threads: one at a time (the event loop).
 // Needs:   format/records.hpp, kv/applied_reports.hpp, resp.hpp. No other part of the server.
 #ifndef SESHAT_SERVER_TRACKING_HPP
@@ -63,7 +63,7 @@ struct ClientTracking {
   }
   // Ends the effect of CLIENT CACHING, which covers the next command or a whole transaction. `name`
   // is the command that has just finished.
-  void end_command(std::string_view name, bool in_transaction) {
+  void on_command_finished(std::string_view name, bool in_transaction) {
     is_after_caching_command =
         is_after_caching_command && (in_transaction || name.starts_with("client|"));
   }
@@ -94,7 +94,7 @@ class TrackedKeys {
  public:
   using ClientIds = std::vector<std::uint64_t>;
 
-  explicit TrackedKeys(std::size_t max_bytes = kMaxBytes) : max_bytes_(max_bytes) {}
+  explicit TrackedKeys(std::size_t max_bytes = kDefaultMaxBytes) : max_bytes_(max_bytes) {}
 
   // ---- Clients
   // Updates the tables after a client has changed its tracking options from `before` to `now`.
@@ -105,7 +105,9 @@ class TrackedKeys {
     update_client_options(client, std::exchange(tracking, {}), {});
   }
   // Returns the ids of the clients that have tracking on.
-  [[nodiscard]] const std::set<std::uint64_t>& clients() const { return clients_; }
+  [[nodiscard]] const std::set<std::uint64_t>& tracking_client_ids() const {
+    return tracking_client_ids_;
+  }
 
   // Whether a CLIENT TRACKING request is waiting for the store to report all key changes. The
   // request is retried in the next iteration of the event loop.
@@ -123,7 +125,7 @@ class TrackedKeys {
   void invalidate_keys(const ChangedKeys& changed, Visit visit);
   // Stops tracking all keys, and records that any key may have changed.
   void untrack_all_keys() {
-    all_keys_changed_at_ = ++change_clock_;
+    all_keys_changed_epoch_ = ++change_epoch_;
     clients_by_key_.clear();
     size_bytes_ = key_client_pair_count_ = 0;
   }
@@ -134,9 +136,9 @@ class TrackedKeys {
 
   // ---- Scripts, whose keys are known only after they were read
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
-  [[nodiscard]] std::uint64_t change_clock() const { return change_clock_; }
+  [[nodiscard]] std::uint64_t change_epoch() const { return change_epoch_; }
   // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
-  // `change_clock_at_start` is the value of change_clock() when the script was sent. A key that may
+  // `change_clock_at_start` is the value of change_epoch() when the script was sent. A key that may
   // have changed since then is added to `uncacheable_keys` instead.
   void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
                           std::uint64_t change_clock_at_start) {
@@ -145,7 +147,7 @@ class TrackedKeys {
       return;
     }
     for (const std::string& key : *keys) {
-      if (std::max(all_keys_changed_at_, last_change_of(key)) <= change_clock_at_start) {
+      if (std::max(all_keys_changed_epoch_, last_change_epoch_of(key)) <= change_clock_at_start) {
         track_key(client, key);
       } else {
         uncacheable_keys.emplace_back(client, key);
@@ -158,17 +160,18 @@ class TrackedKeys {
 
   // ---- NOLOOP
   // Records that `client` wrote the log entry at `index`.
-  void record_entry_writer(GroupId group, Index index, std::uint64_t client) {
+  void record_log_entry_writer(GroupId group, Index index, std::uint64_t client) {
     writer_by_log_entry_[{group, index}] = client;
   }
   // Returns whether `client` made the write in the log entry `index` of `group`.
-  [[nodiscard]] bool is_entry_writer(GroupId group, Index index, std::uint64_t client) const {
+  [[nodiscard]] bool did_client_write_log_entry(GroupId group, Index index,
+                                                std::uint64_t client) const {
     const auto writer = writer_by_log_entry_.find({group, index});
     return writer != writer_by_log_entry_.end() && writer->second == client;
   }
   // Forgets which clients wrote which log entries. Call it after sending the entries'
   // invalidations.
-  void clear_entry_writers() { writer_by_log_entry_.clear(); }
+  void clear_log_entry_writers() { writer_by_log_entry_.clear(); }
 
   // Counts for INFO: tracked keys, (key, client) pairs, and BCAST prefixes.
   [[nodiscard]] std::size_t key_count() const { return clients_by_key_.size(); }
@@ -181,15 +184,15 @@ class TrackedKeys {
   using ClientsByName = std::map<std::string, ClientIds, std::less<>>;
 
   // The default memory limit for the tracked keys.
-  static constexpr std::size_t kMaxBytes = 32 << 20;
+  static constexpr std::size_t kDefaultMaxBytes = 32 << 20;
   static constexpr std::size_t kKeyOverheadBytes = 120;  // estimated memory overhead per key
 
-  // Returns the logical time (see change_clock()) of the last change to any key in `key`'s hash
+  // Returns the logical time (see change_epoch()) of the last change to any key in `key`'s hash
   // bucket.
-  [[nodiscard]] std::uint64_t& last_change_of(std::string_view key) {
+  [[nodiscard]] std::uint64_t& last_change_epoch_of(std::string_view key) {
     constexpr std::size_t kHashBuckets = 16'384;
-    last_change_by_key_hash_.resize(kHashBuckets);
-    return last_change_by_key_hash_[fnv1a(key) % kHashBuckets];
+    change_epoch_by_key_hash_.resize(kHashBuckets);
+    return change_epoch_by_key_hash_[fnv1a(key) % kHashBuckets];
   }
   void add_prefix(std::uint64_t client, std::string_view prefix) {
     auto known = clients_by_prefix_.find(prefix);
@@ -215,7 +218,7 @@ class TrackedKeys {
   void visit_prefixes(const ChangedKeys& changed, Visit& visit) const;
 
   const std::size_t max_bytes_;
-  std::set<std::uint64_t> clients_;
+  std::set<std::uint64_t> tracking_client_ids_;
   ClientsByName clients_by_key_;  // for each tracked key, the sorted ids of its clients
   std::size_t size_bytes_ = 0;
   std::size_t key_client_pair_count_ = 0;
@@ -225,21 +228,22 @@ class TrackedKeys {
   // The id of the client that wrote each log entry, for the NOLOOP option of CLIENT TRACKING.
   std::map<std::pair<GroupId, Index>, std::uint64_t> writer_by_log_entry_;
   // A logical clock that advances with each batch of changed keys.
-  std::uint64_t change_clock_ = 0;
-  // The value of `change_clock_` when all keys were last invalidated at once.
-  std::uint64_t all_keys_changed_at_ = 0;
+  std::uint64_t change_epoch_ = 0;
+  // The value of `change_epoch_` when all keys were last invalidated at once.
+  std::uint64_t all_keys_changed_epoch_ = 0;
   // For each bucket of key hashes, the logical time of the last change to one of its keys.
-  std::vector<std::uint64_t> last_change_by_key_hash_;
+  std::vector<std::uint64_t> change_epoch_by_key_hash_;
 };
 
 // How a client receives invalidations: as a RESP3 push, or as a RESP2 message on the channel
 // __redis__:invalidate.
-enum class InvalidationForm : std::uint8_t { kPush, kChannel };
+enum class InvalidationEncoding : std::uint8_t { kPush, kChannel };
 inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
 // Encodes an invalidation message for `keys`, or for all keys if `keys` is null.
-[[nodiscard]] inline std::string encode_invalidation(const StaleKeys* keys, InvalidationForm form) {
+[[nodiscard]] inline std::string encode_invalidation(const StaleKeys* keys,
+                                                     InvalidationEncoding form) {
   std::string out;
-  const bool is_push = form == InvalidationForm::kPush;
+  const bool is_push = form == InvalidationEncoding::kPush;
   resp::Writer writer(out, is_push ? resp::Protocol::kResp3 : resp::Protocol::kResp2);
   if (is_push) {
     writer.push(2);
@@ -260,8 +264,8 @@ inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
 
 // Adds BCAST prefixes to a client's options. Returns an empty string on success. On failure, adds
 // nothing and returns the error.
-[[nodiscard]] std::string add_prefixes(std::span<const std::string_view> prefixes,
-                                       ClientTracking& tracking);
+[[nodiscard]] std::string try_add_bcast_prefixes(std::span<const std::string_view> prefixes,
+                                                 ClientTracking& tracking);
 
 // =================================================================================================
 // Bodies
@@ -271,7 +275,8 @@ inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
 
 inline void TrackedKeys::update_client_options(std::uint64_t client, const ClientTracking& before,
                                                const ClientTracking& now) {
-  now.is_on() ? (void)clients_.insert(client) : (void)clients_.erase(client);
+  now.is_on() ? (void)tracking_client_ids_.insert(client)
+              : (void)tracking_client_ids_.erase(client);
   for (const std::string& prefix : before.prefixes) {
     if (!now.prefixes.contains(prefix)) remove_prefix(client, prefix);
   }
@@ -310,8 +315,8 @@ TrackedKeys::ClientsByName::iterator TrackedKeys::invalidate_key(ClientsByName::
 
 template <class Visit>
 void TrackedKeys::invalidate_keys(const ChangedKeys& changed, Visit visit) {
-  ++change_clock_;
-  for (const auto& [key, index] : changed.keys()) last_change_of(key) = change_clock_;
+  ++change_epoch_;
+  for (const auto& [key, index] : changed.keys()) last_change_epoch_of(key) = change_epoch_;
   if (!clients_by_key_.empty()) {
     for (const auto& [key, index] : changed.keys()) {
       const auto known = clients_by_key_.find(key);
@@ -378,8 +383,8 @@ inline const std::string* find_overlapping_prefix(std::string_view prefix,
   return prefix.starts_with(before) ? &before : nullptr;
 }
 
-inline std::string overlap_error(std::string_view prefix, std::string_view kind,
-                                 std::string_view other) {
+inline std::string format_prefix_overlap_error(std::string_view prefix, std::string_view kind,
+                                               std::string_view other) {
   return "ERR Prefix '" + std::string(prefix) + "' overlaps with " + std::string(kind) +
          " prefix '" + std::string(other) + "'. Prefixes for a single client must not overlap.";
 }
@@ -388,9 +393,9 @@ inline std::string overlap_error(std::string_view prefix, std::string_view kind,
 
 // Adds BCAST prefixes to `tracking`, or returns an error. An empty list adds the empty prefix,
 // which matches all keys. As in Redis, that prefix is not checked for overlaps.
-inline std::string add_prefixes(std::span<const std::string_view> prefixes,
-                                ClientTracking& tracking) {
-  constexpr std::size_t kOverheadBytes = 200;  // estimated memory overhead of one prefix
+inline std::string try_add_bcast_prefixes(std::span<const std::string_view> prefixes,
+                                          ClientTracking& tracking) {
+  constexpr std::size_t kPrefixOverheadBytes = 200;  // estimated memory overhead of one prefix
   std::set<std::string, std::less<>>& known = tracking.prefixes;
   if (known.size() + prefixes.size() > ClientTracking::kMaxPrefixes) {
     return "ERR too many prefixes: a client may have at most " +
@@ -399,15 +404,16 @@ inline std::string add_prefixes(std::span<const std::string_view> prefixes,
   std::set<std::string, std::less<>> added;
   for (const std::string_view prefix : prefixes) {
     if (const std::string* other = tracking_detail::find_overlapping_prefix(prefix, known)) {
-      return tracking_detail::overlap_error(prefix, "an existing", *other);
+      return tracking_detail::format_prefix_overlap_error(prefix, "an existing", *other);
     }
     if (const std::string* other = tracking_detail::find_overlapping_prefix(prefix, added)) {
-      return tracking_detail::overlap_error(*other, "another provided", prefix);
+      return tracking_detail::format_prefix_overlap_error(*other, "another provided", prefix);
     }
     added.emplace(prefix);
   }
   if (prefixes.empty() && !known.contains("")) added.emplace();
-  for (const std::string& prefix : added) tracking.memory_bytes += prefix.size() + kOverheadBytes;
+  for (const std::string& prefix : added)
+    tracking.memory_bytes += prefix.size() + kPrefixOverheadBytes;
   known.merge(added);
   return {};
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/users.hpp - the users that clients of this node can log in as.
 //
-//   ACL SETUSER ──> every node's UserChangeQueue (kv/users.hpp) ──> apply_cluster_changes() ─┐
+//   ACL SETUSER ──> every node's UserChangeQueue (kv/users.hpp) ──> apply_cluster_user_changes() ─┐
 //   this node's client.acl_file ──> read_acl_file() ──> set_acl_file_users() ──> find() <────┘
 //
 // Users from client.acl_file exist on this node alone. They take precedence over cluster users with
@@ -57,10 +57,10 @@ class Users {
   Users() { ensure_default_user(); }
 
   // Applies changes to the users of the cluster. `commands` is this node's full command table.
-  void apply_cluster_changes(ChangedUsers changed, CommandTable commands) {
+  void apply_cluster_user_changes(ChangedUsers changed, CommandTable commands) {
     std::erase_if(cluster_accounts_, [&](const auto& account) {
-      return changed.deleted.contains(account.first) ||
-             (changed.is_full_list && !changed.users.contains(account.first));
+      return changed.deleted_names.contains(account.first) ||
+             (changed.lists_all_users && !changed.users.contains(account.first));
     });
     for (auto& [name, user] : changed.users) {
       if (user) set_account(cluster_accounts_, name, *std::move(user), commands);
@@ -77,7 +77,7 @@ class Users {
   // Restricts access while a new node waits for the users of its cluster. Until
   // mark_cluster_users_loaded(), find() hides those users, and the default user may only query the
   // node's state.
-  void restrict_until_loaded(CommandTable commands) {
+  void restrict_until_users_loaded(CommandTable commands) {
     constexpr std::string_view kRestrictedAclRules =
         "+acl|whoami +client|getname +client|id +client|info +client|reply +client|setinfo "
         "+client|setname +cluster -cluster|countkeysinslot -cluster|getkeysinslot +command +echo "
@@ -99,11 +99,11 @@ class Users {
     const auto own = acl_file_accounts_.find(name);
     if (own != acl_file_accounts_.end()) return &own->second;
     if (restricted_default_account_)
-      return name == acl::kDefaultUser ? &*restricted_default_account_ : nullptr;
+      return name == acl::kDefaultUserName ? &*restricted_default_account_ : nullptr;
     const auto found = cluster_accounts_.find(name);
     return found == cluster_accounts_.end() ? nullptr : &found->second;
   }
-  [[nodiscard]] const Account& default_account() const { return *find(acl::kDefaultUser); }
+  [[nodiscard]] const Account& default_account() const { return *find(acl::kDefaultUserName); }
   // Returns whether the user is defined in client.acl_file.
   [[nodiscard]] bool is_from_acl_file(std::string_view name) const {
     return acl_file_accounts_.contains(name);
@@ -136,14 +136,14 @@ class Users {
     const auto known = accounts.find(name);
     if (known != accounts.end()) {
       account.id = known->second.id;
-    } else if (name != acl::kDefaultUser) {
+    } else if (name != acl::kDefaultUserName) {
       account.id = ++last_account_id_;
     }
     accounts.insert_or_assign(name, std::move(account));
   }
   void ensure_default_user() {
-    if (cluster_accounts_.contains(acl::kDefaultUser)) return;
-    cluster_accounts_.emplace(acl::kDefaultUser, Account{acl::default_user(), nullptr});
+    if (cluster_accounts_.contains(acl::kDefaultUserName)) return;
+    cluster_accounts_.emplace(acl::kDefaultUserName, Account{acl::default_user(), nullptr});
   }
 
   Accounts cluster_accounts_;   // stored in the cluster
@@ -167,11 +167,12 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   }
   std::size_t unmatched = 0;
   const std::span<const std::string_view> given = std::span(words).subspan(2);
-  const auto rules = acl::join_selectors(given, unmatched);
+  const auto rules = acl::merge_selector_arguments(given, unmatched);
   if (!rules) return Error{"the parenthesis of '" + std::string(given[unmatched]) + "' is open"};
   const std::vector<std::string_view> views(rules->begin(), rules->end());
   acl::User user;
-  if (const auto error = acl::apply_user_rules(user, views, make_acl_name_check(commands))) {
+  if (const auto error =
+          acl::apply_user_rules(user, views, make_command_name_validator(commands))) {
     // Hide a rule that contains a password, because the error may be logged.
     const bool is_secret = error->rule.starts_with('>') || error->rule.starts_with('<');
     return Error{"'" + (is_secret ? "(a password)" : error->rule) +

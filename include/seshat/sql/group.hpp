@@ -25,7 +25,7 @@ using raft::NodeId;
 using raft::Term;
 
 // A snapshot of the SQL group's state, as this node knows it.
-struct GroupView {
+struct RaftGroupView {
   NodeId self;
   NodeId leader;  // 0: unknown
   Term term;
@@ -37,22 +37,22 @@ struct GroupView {
   bool is_stopping = false;
   std::optional<NodeId> transfer_target;  // target of a requested leadership transfer; 0: any node
   // The metadata of PostgreSQL's replicated WAL.
-  WalMetadata log;
+  WalMetadata wal_metadata;
   bool may_create_database = false;          // as leader, this node may create the initial database
   std::optional<std::uint64_t> recovery_id;  // last `seshat recover`; 0: none; nullopt: unknown
 
   // Returns a name for the database's history, which changes with each restore or recovery. WAL
   // positions and transaction ids are unique only within one history.
-  [[nodiscard]] std::string history_name() const {
-    return std::to_string(log.database.token) +
+  [[nodiscard]] std::string database_history_id() const {
+    return std::to_string(wal_metadata.database.token) +
            (recovery_id.value_or(0) == 0 ? "" : "-" + std::to_string(*recovery_id));
   }
 
-  friend bool operator==(const GroupView&, const GroupView&) = default;
+  friend bool operator==(const RaftGroupView&, const RaftGroupView&) = default;
 };
 
 // The interface through which the threads that manage PostgreSQL use the Raft group for SQL.
-class Group {
+class RaftGroup {
  public:
   // Receives the group's events on threads of the node, one call at a time. Its functions must not
   // block or call set_listener().
@@ -74,7 +74,7 @@ class Group {
 
   // Sets the listener; null removes it. After this returns, the previous listener is not called.
   virtual void set_listener(Listener* listener) = 0;
-  [[nodiscard]] virtual GroupView view() const = 0;
+  [[nodiscard]] virtual RaftGroupView view() const = 0;
 
   // Proposes an encoded Entry if this node leads in `term`. `done` gets true if the entry was
   // committed and took effect, and false if it did not or the outcome is unknown. Callbacks may run
@@ -96,7 +96,7 @@ class Group {
   // Confirms that this node leads in `term`, by its lease or by asking a majority. `done` gets true
   // if no other node had taken over before this call.
   virtual void confirm_leadership(Term term, Done done) = 0;
-  // Requests a leadership transfer by setting GroupView::transfer_target for a few seconds.
+  // Requests a leadership transfer by setting RaftGroupView::transfer_target for a few seconds.
   // PostgresSupervisor then stops PostgreSQL and performs the transfer. nullopt cancels the
   // request.
   virtual void request_transfer(std::optional<NodeId> to) = 0;
@@ -115,7 +115,7 @@ class Group {
   virtual void send(NodeId to, EncodedMessage message) = 0;
 
  protected:
-  ~Group() = default;
+  ~RaftGroup() = default;
 };
 
 }  // namespace seshat::sql

@@ -38,14 +38,15 @@ class Postgres {
   // How begin_database_copy() obtains a new PostgreSQL data directory.
   struct CopyPlan {
     CopyMethod method = CopyMethod::kCreate;
-    Timeline timeline = {};       // the WAL timeline that the source server must be on
-    bool from_replica = false;    // whether the source server is still a standby
-    bool may_delete_old = false;  // whether the old data directory may be deleted to make room
+    Timeline timeline = {};     // the WAL timeline that the source server must be on
+    bool from_replica = false;  // whether the source server is still a standby
+    bool may_delete_old_data_dir =
+        false;  // whether the old data directory may be deleted to make room
   };
   enum class FailureCause : std::uint8_t {
     kOther,
-    kBackend,  // one process has crashed, and the server can recover
-    kData,     // the server's files are damaged
+    kBackendCrash,    // one process has crashed, and the server can recover
+    kDataCorruption,  // the server's files are damaged
   };
   // The state of the PostgreSQL server, as poll() reports it.
   struct Status {
@@ -61,8 +62,8 @@ class Postgres {
   // The progress of a standby's WAL replay.
   struct ReplayProgress {
     Lsn position = 0;
-    bool is_waiting = false;   // the server is waiting for more WAL
-    bool is_complete = false;  // every complete WAL record in the log has been replayed
+    bool is_waiting_for_wal = false;  // the server is waiting for more WAL
+    bool is_complete = false;         // every complete WAL record in the log has been replayed
   };
   // The timeline and the WAL positions of a primary.
   struct PrimaryWalState {
@@ -102,9 +103,9 @@ class Postgres {
   virtual void begin_database_copy(const CopyPlan& plan) = 0;
   // Replaces the old data directory with the one from begin_database_copy(), and stores `copy` as
   // its metadata. After a crash, the files and the metadata are both old or both new.
-  [[nodiscard]] virtual Result<void> install_copy(const LocalCopyMetadata& copy) = 0;
+  [[nodiscard]] virtual Result<void> install_database_copy(const LocalCopyMetadata& copy) = 0;
   // Turns a primary into a standby, if it has shut down cleanly and `log` has all its WAL.
-  virtual void demote(const WalMetadata& log) = 0;
+  virtual void try_demote_to_standby(const WalMetadata& log) = 0;
   // Starts the PostgreSQL server in the given role: primary or replica.
   virtual void start(LocalCopyMetadata::Kind as) = 0;
 

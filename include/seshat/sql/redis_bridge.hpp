@@ -59,7 +59,7 @@ class RedisBridge {
   [[nodiscard]] virtual Result<raft::GroupId> validate_outbox_command(
       const RedisCommand& command) const = 0;
   // Returns whether `command` is a script and some node can't run scripts now.
-  [[nodiscard]] virtual bool lacks_lua_for(const RedisCommand& command) const = 0;
+  [[nodiscard]] virtual bool needs_unavailable_lua(const RedisCommand& command) const = 0;
   // Executes the Redis commands in `batch`, skipping those that were already executed.
   virtual void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) = 0;
   // Returns whether Redis clients are subject to access control.

@@ -24,7 +24,7 @@
 namespace seshat::sql {
 
 // The state of a node's PostgreSQL server. Nodes send each other these numbers: never change them.
-enum class State : std::uint8_t {
+enum class PostgresState : std::uint8_t {
   kWaiting = 0,   // waiting for a Raft leader, or for a primary to clone the database from
   kUnusable = 1,  // this node has no PostgreSQL that can run the database
   kCreating = 2,
@@ -35,7 +35,7 @@ enum class State : std::uint8_t {
   kPrimary = 7,
 };
 
-[[nodiscard]] inline std::string_view name_of(State state) {
+[[nodiscard]] inline std::string_view name_of(PostgresState state) {
   constexpr std::array<std::string_view, 8> kNames = {
       "waiting", "unusable", "creating", "cloning", "rewinding", "starting", "replica", "primary"};
   const auto place = static_cast<std::size_t>(state);
@@ -43,11 +43,11 @@ enum class State : std::uint8_t {
 }
 
 // What a node periodically tells the other nodes about its PostgreSQL server.
-struct Report {
+struct PostgresReport {
   // The value of `needs_from` or `archives_from` if the node needs no WAL from the Raft log.
   static constexpr std::uint64_t kNoWalNeeded = ~std::uint64_t{0};
 
-  State state = State::kWaiting;
+  PostgresState state = PostgresState::kWaiting;
   // What is wrong with SQL on the node; empty if nothing is.
   std::string problem = {};
   // Identifies the database in the node's data directory. It is 0 if the node has no data directory
@@ -80,16 +80,16 @@ struct Report {
   std::string extensions = {};  // extensions whose files are installed, separated by spaces
   std::string locales = {};     // installed locales, separated by spaces
 
-  friend bool operator==(const Report&, const Report&) = default;
+  friend bool operator==(const PostgresReport&, const PostgresReport&) = default;
 };
 
 // Keeps each node's latest Report about its PostgreSQL server, and answers queries from them.
-class Reports {
+class PostgresReportTable {
  public:
   static constexpr std::uint64_t kReportIntervalMs = 500;
   static constexpr std::uint64_t kReportLifetimeMs = 4 * kReportIntervalMs;
 
-  void record_report(NodeId from, Report report, std::uint64_t now_ms) {
+  void record_report(NodeId from, PostgresReport report, std::uint64_t now_ms) {
     latest_reports_[from] = {std::move(report), now_ms + kReportLifetimeMs};
   }
   // Marks the last report of `node` as stale, because the node has disconnected.
@@ -98,42 +98,44 @@ class Reports {
       found->second.fresh_until_ms = 0;
   }
   // Returns the latest report of `node`, or null if there is no recent one.
-  [[nodiscard]] const Report* fresh_report_of(NodeId node, std::uint64_t now_ms) const {
+  [[nodiscard]] const PostgresReport* fresh_report_of(NodeId node, std::uint64_t now_ms) const {
     const auto found = latest_reports_.find(node);
     const bool is_fresh = found != latest_reports_.end() && now_ms < found->second.fresh_until_ms;
     return is_fresh ? &found->second.report : nullptr;
   }
   // Returns the leader's report, or null if the leader's server is not the primary yet.
-  [[nodiscard]] const Report* primary_report(const GroupView& view, std::uint64_t now_ms) const {
-    const Report* leader = fresh_report_of(view.leader, now_ms);
+  [[nodiscard]] const PostgresReport* primary_report(const RaftGroupView& view,
+                                                     std::uint64_t now_ms) const {
+    const PostgresReport* leader = fresh_report_of(view.leader, now_ms);
     return leader != nullptr && leader->primary_in == view.term ? leader : nullptr;
   }
 
   // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first`.
   // A report of an earlier term is ignored, because that replica may have been promoted since.
-  [[nodiscard]] std::vector<NodeId> caught_up_replicas(const GroupView& view, std::uint64_t first,
+  [[nodiscard]] std::vector<NodeId> caught_up_replicas(const RaftGroupView& view,
+                                                       std::uint64_t first,
                                                        std::uint64_t now_ms) const {
     std::vector<NodeId> found = view.voters;
     std::erase_if(found, [&](NodeId voter) {
-      const Report* report = fresh_report_of(voter, now_ms);
+      const PostgresReport* report = fresh_report_of(voter, now_ms);
       return voter == view.self || report == nullptr || report->replica_in != view.term ||
-             report->database != view.log.database.token || report->needs_from < first;
+             report->database != view.wal_metadata.database.token || report->needs_from < first;
     });
     return found;
   }
   // Returns whether a majority of the voters has a usable copy of the SQL database. It counts the
   // PostgreSQL replicas of the other voters, and adds `extra_copies`.
-  [[nodiscard]] bool majority_has_copy(const GroupView& view, std::size_t extra_copies,
-                                       std::uint64_t now_ms) const {
-    return caught_up_replicas(view, view.log.first, now_ms).size() + extra_copies >=
+  [[nodiscard]] bool majority_has_database_copy(const RaftGroupView& view, std::size_t extra_copies,
+                                                std::uint64_t now_ms) const {
+    return caught_up_replicas(view, view.wal_metadata.first, now_ms).size() + extra_copies >=
            raft::majority_of(view.voters.size());
   }
   // Returns another voter whose report passes `test`, or 0 if there is none.
   template <class Test>
-  [[nodiscard]] NodeId find_other_voter(const GroupView& view, std::uint64_t now_ms,
+  [[nodiscard]] NodeId find_other_voter(const RaftGroupView& view, std::uint64_t now_ms,
                                         Test test) const {
     for (const NodeId voter : view.voters) {
-      const Report* report = fresh_report_of(voter, now_ms);
+      const PostgresReport* report = fresh_report_of(voter, now_ms);
       if (voter != view.self && report != nullptr && test(*report)) return voter;
     }
     return {};
@@ -141,14 +143,15 @@ class Reports {
 
   // Returns the highest number n such that a majority of the voters has synced all WAL pieces below
   // n to PostgreSQL's files. Returns nullopt if no majority has a copy of the database.
-  [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(const GroupView& view,
+  [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(const RaftGroupView& view,
                                                                        std::uint64_t now_ms) const {
     std::vector<std::uint64_t> synced;
     for (const NodeId voter : view.voters) {
-      const Report* report = fresh_report_of(voter, now_ms);
+      const PostgresReport* report = fresh_report_of(voter, now_ms);
       if (report == nullptr || report->database == 0) continue;
       if (voter != view.self && report->replica_in != view.term) continue;
-      if (report->database == view.log.database.token) synced.push_back(report->needs_from);
+      if (report->database == view.wal_metadata.database.token)
+        synced.push_back(report->needs_from);
     }
     const std::size_t majority = raft::majority_of(view.voters.size());
     if (synced.size() < majority) return std::nullopt;
@@ -159,14 +162,15 @@ class Reports {
   // Returns the number of the first WAL piece that the log must keep. A piece is always kept
   // until a majority has synced it to PostgreSQL's files. For slower members, up to
   // `max_kept_bytes` are kept; a member that lags more must clone the database again.
-  [[nodiscard]] std::uint64_t first_piece_to_keep(const GroupView& view,
+  [[nodiscard]] std::uint64_t first_piece_to_keep(const RaftGroupView& view,
                                                   std::uint64_t max_kept_bytes,
                                                   std::uint64_t now_ms) const {
-    const WalMetadata& log = view.log;
+    const WalMetadata& log = view.wal_metadata;
     std::uint64_t needed = log.next;
     for (const NodeId member : view.members) {
       const auto found = latest_reports_.find(member);
-      const Report* report = found == latest_reports_.end() ? nullptr : &found->second.report;
+      const PostgresReport* report =
+          found == latest_reports_.end() ? nullptr : &found->second.report;
       needed =
           report == nullptr ? 0 : std::min({needed, report->needs_from, report->archives_from});
     }
@@ -180,12 +184,12 @@ class Reports {
 
   // Returns the best other voter to take over leadership, or 0 if none can. Voters that are short
   // of disk space rank last, and are excluded if `needs_disk_space` is true.
-  [[nodiscard]] NodeId best_next_leader(const GroupView& view, bool needs_disk_space,
+  [[nodiscard]] NodeId best_next_leader(const RaftGroupView& view, bool needs_disk_space,
                                         std::uint64_t now_ms) const {
     NodeId best;
     std::tuple<bool, bool, Lsn> best_rank;
     for (const NodeId voter : view.voters) {
-      const Report* report = fresh_report_of(voter, now_ms);
+      const PostgresReport* report = fresh_report_of(voter, now_ms);
       if (voter == view.self || report == nullptr || !report->can_lead) continue;
       const std::tuple rank(!report->disk_low, report->is_current, report->position);
       if ((needs_disk_space && report->disk_low) || (best != NodeId{} && rank <= best_rank))
@@ -198,7 +202,7 @@ class Reports {
 
   // Returns whether a majority of the voters has enough free disk space. A node counts as having
   // enough until it reports otherwise.
-  [[nodiscard]] bool majority_has_disk_space(const GroupView& view) const {
+  [[nodiscard]] bool majority_has_disk_space(const RaftGroupView& view) const {
     const auto with_room = std::ranges::count_if(view.voters, [this](NodeId voter) {
       const auto found = latest_reports_.find(voter);
       return found == latest_reports_.end() || !found->second.report.disk_low;
@@ -208,7 +212,7 @@ class Reports {
 
  private:
   struct ReceivedReport {
-    Report report;
+    PostgresReport report;
     std::uint64_t fresh_until_ms = 0;
   };
 

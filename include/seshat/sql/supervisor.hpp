@@ -57,56 +57,57 @@ class PostgresSupervisor {
     std::uint64_t max_retained_wal_bytes = 512 << 20;  // most WAL bytes retained for lagging nodes
   };
 
-  PostgresSupervisor(Group& group, Postgres& postgres, Options options)
+  PostgresSupervisor(RaftGroup& group, Postgres& postgres, Options options)
       : group_(group),
         postgres_(postgres),
         options_(std::move(options)),
-        copy_metadata_(postgres.load_copy_metadata()),
-        next_piece_to_write_(copy_metadata_.next_piece) {}
+        local_copy_metadata_(postgres.load_copy_metadata()),
+        next_wal_piece_to_write_(local_copy_metadata_.next_piece) {}
 
   // Takes the next action that makes PostgreSQL a primary or a standby, as the Raft group requires.
-  // Call it when Group::view() has changed, and every few milliseconds while
+  // Call it when Group::group_view() has changed, and every few milliseconds while
   // needs_frequent_steps().
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool needs_frequent_steps() const {
-    return (postgres_state_ != Activity::kStopped && postgres_state_ != Activity::kReplica &&
-            !is_serving_) ||
-           (view_.is_ready_leader && !is_serving_ && last_error_.empty()) || has_wal_to_write_ ||
-           leadership_transfer_;
+    return (postgres_state_ != LifecycleState::kStopped &&
+            postgres_state_ != LifecycleState::kReplica && !is_serving_as_primary_) ||
+           (group_view_.is_ready_leader && !is_serving_as_primary_ && last_error_.empty()) ||
+           has_wal_to_write_ || leadership_transfer_;
   }
 
   // Returns the latest status reports of all nodes.
-  [[nodiscard]] Reports& node_reports() { return node_reports_; }
+  [[nodiscard]] PostgresReportTable& node_reports() { return node_reports_; }
   // Returns this node's status report, to be sent to the other nodes.
-  [[nodiscard]] Report own_report() const;
+  [[nodiscard]] PostgresReport own_report() const;
   // Returns the last known state of the Raft group for SQL.
-  [[nodiscard]] const GroupView& view() const { return view_; }
+  [[nodiscard]] const RaftGroupView& group_view() const { return group_view_; }
   // Returns how often this node's PostgreSQL has failed in total.
   [[nodiscard]] std::uint64_t total_failures() const { return total_failures_; }
   // Requests that this node's PostgreSQL standby be cloned afresh as soon as a primary serves.
-  void request_clone() { wants_clone_ = true; }
+  void request_clone() { is_clone_requested_ = true; }
   // Sets the number of the first piece (WAL chunk) that this node has not archived yet.
   void set_first_unarchived_piece(std::uint64_t piece) { first_unarchived_piece_ = piece; }
   // Stops a PostgreSQL server that does not respond. A later step() starts it again.
-  void restart_postgres(const Error& why) { stop_and_back_off(why); }
+  void stop_postgres_for_restart(const Error& why) { stop_and_back_off(why); }
   [[nodiscard]] bool are_commits_blocked() const {
-    return is_serving_ && view_.log.is_established && !majority_has_copy();
+    return is_serving_as_primary_ && group_view_.wal_metadata.is_established &&
+           !majority_has_database_copy();
   }
 
  private:
-  using Activity = Postgres::LifecycleState;
+  using LifecycleState = Postgres::LifecycleState;
   using CopyMethod = Postgres::CopyMethod;
 
   // How often the supervisor saves its progress, checks the WAL replay, and maintains the log.
   static constexpr std::uint64_t kMaintenanceIntervalMs = 500;
   // The minimum time between two attempts to transfer leadership.
-  static constexpr std::uint64_t kTransferRetryIntervalMs = 250;
+  static constexpr std::uint64_t kLeaderTransferRetryMs = 250;
   // How long this node declines to lead after a failure.
-  static constexpr std::uint64_t kDeclineLeadershipMs = 5'000;
+  static constexpr std::uint64_t kLeadershipCooldownMs = 5'000;
   // How long to wait for a primary to start serving, or for a standby's replay to progress.
   static constexpr std::uint64_t kStallTimeoutMs = 30'000;
-  static constexpr std::uint64_t kFailuresUntilClone = 5;
-  static constexpr std::uint64_t kFailuresUntilFailover = 3;
+  static constexpr std::uint64_t kFailuresBeforeReclone = 5;
+  static constexpr std::uint64_t kFailuresBeforeFailover = 3;
 
   // The state of a planned leadership transfer.
   struct LeadershipTransfer {
@@ -118,29 +119,29 @@ class PostgresSupervisor {
   };
 
   [[nodiscard]] bool has_database_copy() const {
-    return copy_role_ == CopyRole::kReplica || copy_role_ == CopyRole::kPrimary;
+    return local_copy_role_ == CopyRole::kReplica || local_copy_role_ == CopyRole::kPrimary;
   }
   // Returns whether a majority of the voters has a copy of the database, counting this node.
-  [[nodiscard]] bool majority_has_copy() const {
-    return node_reports_.majority_has_copy(view_, std::ranges::count(view_.voters, view_.self),
-                                           now_ms_);
+  [[nodiscard]] bool majority_has_database_copy() const {
+    return node_reports_.majority_has_database_copy(
+        group_view_, std::ranges::count(group_view_.voters, group_view_.self), now_ms_);
   }
   [[nodiscard]] bool can_start_postgres() const {
-    return postgres_state_ == Activity::kStopped && now_ms_ >= retry_at_ms_;
+    return postgres_state_ == LifecycleState::kStopped && now_ms_ >= restart_backoff_until_ms_;
   }
   [[nodiscard]] bool may_create_database() const {
-    return view_.may_create_database && !view_.log.is_established;
+    return group_view_.may_create_database && !group_view_.wal_metadata.is_established;
   }
-  [[nodiscard]] RandomId new_random_token() const { return options_.random() | 1; }
+  [[nodiscard]] RandomId new_random_id() const { return options_.random() | 1; }
 
   // Reacts to PostgreSQL's latest status: a shutdown, a failure, or a finished database copy.
-  void handle_status(const Postgres::Status& status);
+  void handle_postgres_status(const Postgres::Status& status);
   void step_as_leader();
-  void await_replicas();
+  void handle_too_few_replicas();
   // Starts a leadership transfer if one was requested or disk space is low, once a target is ready.
-  void maybe_begin_transfer();
+  void maybe_begin_leader_transfer();
   // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
-  [[nodiscard]] bool continue_transfer();
+  [[nodiscard]] bool advance_leader_transfer();
   // Describes this node's current SQL problem for its status report, or returns "" if there is
   // none.
   [[nodiscard]] std::string describe_problem() const;
@@ -157,37 +158,38 @@ class PostgresSupervisor {
   void run_primary_maintenance();
   // Measures the standby's replay lag. If WAL replay has stalled, marks the database files as
   // damaged.
-  void check_replay();
+  void check_wal_replay_progress();
   // Starts to create, clone or rewind the local PostgreSQL database, as `plan` says.
   void begin_database_copy(const Postgres::CopyPlan& plan);
   void install_database_copy(Lsn copied_to_lsn);
-  [[nodiscard]] bool write_wal();
+  [[nodiscard]] bool write_next_wal_batch();
   // Syncs the WAL files, and stores `copy` as the data directory's metadata.
   [[nodiscard]] bool save_copy_metadata(const LocalCopyMetadata& copy);
-  void save_progress();
+  void save_wal_progress_if_due();
 
-  // Transfers leadership to `to`, at most once per kTransferRetryIntervalMs. Returns false if `to`
+  // Transfers leadership to `to`, at most once per kLeaderTransferRetryMs. Returns false if `to`
   // is 0.
-  bool transfer_leadership(NodeId to) {
-    if (to != NodeId{} && now_ms_ >= next_transfer_attempt_ms_) {
-      next_transfer_attempt_ms_ = now_ms_ + kTransferRetryIntervalMs;
+  bool try_transfer_leadership(NodeId to) {
+    if (to != NodeId{} && now_ms_ >= leader_transfer_retry_at_ms_) {
+      leader_transfer_retry_at_ms_ = now_ms_ + kLeaderTransferRetryMs;
       group_.transfer_leadership(to);
     }
     return to != NodeId{};
   }
   // Transfers leadership to the best successor. Returns false if there is none.
-  bool transfer_leadership() {
-    return transfer_leadership(node_reports_.best_next_leader(view_, false, now_ms_));
+  bool try_transfer_leadership() {
+    return try_transfer_leadership(node_reports_.best_next_leader(group_view_, false, now_ms_));
   }
   // Ends the streaming of WAL, and stops PostgreSQL.
   void stop_postgres() {
     if (wal_feed_) wal_feed_->mark_broken();
     wal_feed_.reset();
-    is_serving_ = false;
-    primary_term_ = {};
-    if (postgres_state_ == Activity::kStopped || postgres_state_ == Activity::kStopping) return;
+    is_serving_as_primary_ = false;
+    term_as_primary_ = {};
+    if (postgres_state_ == LifecycleState::kStopped || postgres_state_ == LifecycleState::kStopping)
+      return;
     postgres_.stop_immediately();
-    postgres_state_ = Activity::kStopping;
+    postgres_state_ = LifecycleState::kStopping;
   }
   // Stops PostgreSQL after `error`, and schedules a retry with exponential backoff. Depending on
   // the cause, also marks the data as damaged or makes this node decline leadership for a while.
@@ -196,83 +198,86 @@ class PostgresSupervisor {
     stop_postgres();
     last_error_ = error.text;
     ++total_failures_;
-    retry_at_ms_ =
+    restart_backoff_until_ms_ =
         now_ms_ + (std::uint64_t{50} << std::min<std::uint64_t>(consecutive_failures_++, 7));
-    is_data_damaged_ = is_data_damaged_ || (cause == Postgres::FailureCause::kData &&
-                                            consecutive_failures_ >= kFailuresUntilClone);
-    if (cause == Postgres::FailureCause::kBackend && consecutive_failures_ < kFailuresUntilFailover)
+    is_data_damaged_ = is_data_damaged_ || (cause == Postgres::FailureCause::kDataCorruption &&
+                                            consecutive_failures_ >= kFailuresBeforeReclone);
+    if (cause == Postgres::FailureCause::kBackendCrash &&
+        consecutive_failures_ < kFailuresBeforeFailover)
       return;
-    declines_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
+    leadership_cooldown_until_ms_ = now_ms_ + kLeadershipCooldownMs;
   }
   void clear_failures() {
     last_error_.clear();
     consecutive_failures_ = 0;
     is_data_damaged_ = false;
-    declines_leadership_until_ms_ = 0;
+    leadership_cooldown_until_ms_ = 0;
   }
 
-  Group& group_;
+  RaftGroup& group_;
   Postgres& postgres_;
   const Options options_;
   // The latest PostgreSQL status report of each node, including this one.
-  Reports node_reports_;
+  PostgresReportTable node_reports_;
 
   // State that each step() refreshes.
   std::uint64_t now_ms_ = 0;
   // The SQL group's state, as this node knows it.
-  GroupView view_;
-  Result<DatabaseIdentity> postgres_build_ = DatabaseIdentity{};  // local version and platform
+  RaftGroupView group_view_;
+  Result<DatabaseIdentity> local_postgres_build_ =
+      DatabaseIdentity{};  // local version and platform
   // What the local PostgreSQL server is currently doing.
-  Activity postgres_state_ = Activity::kStopped;
-  CopyRole copy_role_ = CopyRole::kUnknown;
+  LifecycleState postgres_state_ = LifecycleState::kStopped;
+  CopyRole local_copy_role_ = CopyRole::kUnknown;
   bool has_wal_to_write_ = false;
 
-  LocalCopyMetadata copy_metadata_;    // metadata of the local database, as stored on disk
-  std::uint64_t next_piece_to_write_;  // number of the next WAL chunk to write to pg_wal
-  std::uint64_t next_progress_save_ms_ = 0;
+  LocalCopyMetadata local_copy_metadata_;  // metadata of the local database, as stored on disk
+  std::uint64_t next_wal_piece_to_write_;  // number of the next WAL chunk to write to pg_wal
+  std::uint64_t next_progress_save_at_ms_ = 0;
   // The number of the first WAL chunk that this node still has to archive.
-  std::uint64_t first_unarchived_piece_ = Report::kNoWalNeeded;
+  std::uint64_t first_unarchived_piece_ = PostgresReport::kNoWalNeeded;
 
   // State while the local database is being created, cloned or rewound.
-  CopyMethod copy_method_ = CopyMethod::kClone;
+  CopyMethod database_copy_method_ = CopyMethod::kClone;
   LocalCopyMetadata pending_copy_metadata_;
   // The Raft term in which this node began to create a new database.
-  Term creation_term_;
+  Term database_creation_term_;
   // Whether request_clone() has asked for a fresh copy of the database.
-  bool wants_clone_ = false;
+  bool is_clone_requested_ = false;
   bool is_data_damaged_ = false;
 
   // State while PostgreSQL runs as a standby.
   Lsn replayed_lsn_ = 0;
-  bool has_caught_up_ = false;
+  bool has_replica_caught_up_ = false;
   // The Raft term in which this leader lets other nodes clone its PostgreSQL replica; 0: none.
-  Term clone_source_term_;
-  std::uint64_t lag_bytes_ = 0;
-  std::uint64_t next_replay_check_ms_ = 0;
-  std::uint64_t last_replay_progress_ms_ = 0;
+  Term term_as_clone_source_;
+  std::uint64_t replay_lag_bytes_ = 0;
+  std::uint64_t next_replay_check_at_ms_ = 0;
+  std::uint64_t last_replay_progress_at_ms_ = 0;
 
   // State while PostgreSQL runs as the primary.
-  Term primary_term_;  // Raft term in which PostgreSQL became the primary; 0 if it is not
+  Term term_as_primary_;  // Raft term in which PostgreSQL became the primary; 0 if it is not
   std::shared_ptr<WalFeed> wal_feed_;
-  std::uint64_t next_feed_attempt_ms_ = 0;
+  std::uint64_t wal_feed_retry_at_ms_ = 0;
   // The WAL position that the Raft log must reach before a new primary serves clients.
   Lsn min_lsn_to_serve_ = 0;
-  bool is_serving_ = false;
+  bool is_serving_as_primary_ = false;
   bool is_read_only_ = false;
-  std::uint64_t next_log_maintenance_ms_ = 0;
+  std::uint64_t next_log_maintenance_at_ms_ = 0;
   // The number of the first WAL chunk (piece) to keep. This leader has proposed to delete all
   // earlier ones from the Raft log.
-  std::uint64_t proposed_trim_point_ = 0;
+  std::uint64_t proposed_first_piece_to_keep_ = 0;
   std::optional<LeadershipTransfer> leadership_transfer_;
-  std::uint64_t next_transfer_attempt_ms_ = 0;
-  std::uint64_t primary_wait_start_ms_ = 0;  // start of the leader's wait for PostgreSQL to serve
+  std::uint64_t leader_transfer_retry_at_ms_ = 0;
+  std::uint64_t awaiting_primary_since_ms_ =
+      0;  // start of the leader's wait for PostgreSQL to serve
 
   // The last problem with the local PostgreSQL server, or empty if there is none.
   std::string last_error_;
   std::uint64_t consecutive_failures_ = 0;  // sets the backoff before the next retry
   std::uint64_t total_failures_ = 0;
-  std::uint64_t retry_at_ms_ = 0;
-  std::uint64_t declines_leadership_until_ms_ = 0;
+  std::uint64_t restart_backoff_until_ms_ = 0;
+  std::uint64_t leadership_cooldown_until_ms_ = 0;
 };
 
 // =================================================================================================
@@ -284,96 +289,107 @@ inline void PostgresSupervisor::step(std::uint64_t now_ms) {
   // Poll PostgreSQL before reading the group's view, so that the view includes the last WAL that
   // PostgreSQL has sent.
   const Postgres::Status status = postgres_.poll();
-  view_ = group_.view();
-  view_.is_disk_low = view_.is_disk_low || postgres_.is_disk_low();
+  group_view_ = group_.view();
+  group_view_.is_disk_low = group_view_.is_disk_low || postgres_.is_disk_low();
   has_wal_to_write_ = false;
-  postgres_build_ = postgres_.check_compatibility(view_.log.database);
-  handle_status(status);
-  if (!view_.is_ready_leader) proposed_trim_point_ = 0;
-  if (leadership_transfer_ && (!view_.is_ready_leader || view_.term != leadership_transfer_->term))
+  local_postgres_build_ = postgres_.check_compatibility(group_view_.wal_metadata.database);
+  handle_postgres_status(status);
+  if (!group_view_.is_ready_leader) proposed_first_piece_to_keep_ = 0;
+  if (leadership_transfer_ &&
+      (!group_view_.is_ready_leader || group_view_.term != leadership_transfer_->term))
     leadership_transfer_.reset();
-  copy_role_ = postgres_build_ ? eligible_role(copy_metadata_, view_.log) : CopyRole::kUnknown;
-  if (primary_term_ != Term{} && (!view_.is_ready_leader || view_.term != primary_term_))
+  local_copy_role_ = local_postgres_build_
+                         ? eligible_role(local_copy_metadata_, group_view_.wal_metadata)
+                         : CopyRole::kUnknown;
+  if (term_as_primary_ != Term{} &&
+      (!group_view_.is_ready_leader || group_view_.term != term_as_primary_))
     stop_postgres();
-  if (!view_.is_ready_leader || is_serving_ || leadership_transfer_ || primary_wait_start_ms_ == 0)
-    primary_wait_start_ms_ = now_ms_;
-  if (!postgres_build_) {
+  if (!group_view_.is_ready_leader || is_serving_as_primary_ || leadership_transfer_ ||
+      awaiting_primary_since_ms_ == 0)
+    awaiting_primary_since_ms_ = now_ms_;
+  if (!local_postgres_build_) {
     stop_postgres();
-    if (view_.is_ready_leader) transfer_leadership();
+    if (group_view_.is_ready_leader) try_transfer_leadership();
   } else {
-    view_.is_ready_leader ? step_as_leader() : step_as_follower();
-    copy_role_ = eligible_role(copy_metadata_, view_.log);
+    group_view_.is_ready_leader ? step_as_leader() : step_as_follower();
+    local_copy_role_ = eligible_role(local_copy_metadata_, group_view_.wal_metadata);
   }
-  has_caught_up_ = has_caught_up_ && postgres_state_ == Activity::kReplica;
+  has_replica_caught_up_ = has_replica_caught_up_ && postgres_state_ == LifecycleState::kReplica;
   group_.set_has_copy(has_database_copy() && !is_data_damaged_);
-  node_reports_.record_report(view_.self, own_report(), now_ms_);
+  node_reports_.record_report(group_view_.self, own_report(), now_ms_);
 }
 
-inline void PostgresSupervisor::handle_status(const Postgres::Status& status) {
-  const Activity before = std::exchange(postgres_state_, status.lifecycle_state);
-  if (before == Activity::kShuttingDown && postgres_state_ == Activity::kStopped) {
+inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& status) {
+  const LifecycleState before = std::exchange(postgres_state_, status.lifecycle_state);
+  if (before == LifecycleState::kShuttingDown && postgres_state_ == LifecycleState::kStopped) {
     stop_postgres();
-    if (copy_metadata_.timeline == view_.log.current_timeline().token) postgres_.demote(view_.log);
+    if (local_copy_metadata_.timeline == group_view_.wal_metadata.current_timeline().token)
+      postgres_.try_demote_to_standby(group_view_.wal_metadata);
   }
   if (status.failure) stop_and_back_off(*status.failure);
-  if (status.failure && before == Activity::kCopying) wants_clone_ = false;
+  if (status.failure && before == LifecycleState::kCopying) is_clone_requested_ = false;
   if (status.copied_to_lsn) install_database_copy(*status.copied_to_lsn);
-  if (postgres_state_ == Activity::kStopped &&
-      copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary && postgres_.is_still_replica()) {
-    (void)save_copy_metadata(
-        {LocalCopyMetadata::Kind::kReplica, copy_metadata_.database, 0, copy_metadata_.next_piece});
+  if (postgres_state_ == LifecycleState::kStopped &&
+      local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary &&
+      postgres_.is_still_replica()) {
+    (void)save_copy_metadata({LocalCopyMetadata::Kind::kReplica, local_copy_metadata_.database, 0,
+                              local_copy_metadata_.next_piece});
   }
 }
 
-inline Report PostgresSupervisor::own_report() const {
-  Report report;
-  if (!postgres_build_) {
-    report.state = State::kUnusable;
-  } else if (postgres_state_ == Activity::kCopying) {
-    constexpr std::array kStates = {State::kCreating, State::kCloning, State::kRewinding};
-    report.state = kStates.at(static_cast<std::size_t>(copy_method_));
-  } else if (is_serving_) {
-    report.state = State::kPrimary;
-  } else if (postgres_state_ == Activity::kReplica) {
-    report.state = State::kReplica;
-  } else if (postgres_state_ == Activity::kStarting || postgres_state_ == Activity::kPrimary) {
-    report.state = State::kStarting;
+inline PostgresReport PostgresSupervisor::own_report() const {
+  PostgresReport report;
+  if (!local_postgres_build_) {
+    report.state = PostgresState::kUnusable;
+  } else if (postgres_state_ == LifecycleState::kCopying) {
+    constexpr std::array kStateByCopyMethod = {PostgresState::kCreating, PostgresState::kCloning,
+                                               PostgresState::kRewinding};
+    report.state = kStateByCopyMethod.at(static_cast<std::size_t>(database_copy_method_));
+  } else if (is_serving_as_primary_) {
+    report.state = PostgresState::kPrimary;
+  } else if (postgres_state_ == LifecycleState::kReplica) {
+    report.state = PostgresState::kReplica;
+  } else if (postgres_state_ == LifecycleState::kStarting ||
+             postgres_state_ == LifecycleState::kPrimary) {
+    report.state = PostgresState::kStarting;
   }
   report.problem = describe_problem();
   const bool is_usable = has_database_copy() && !is_data_damaged_;
-  if (is_usable) report.database = copy_metadata_.database;
-  if (is_usable && copy_role_ == CopyRole::kReplica) report.replica_in = view_.term;
-  if (view_.is_ready_leader && postgres_state_ == Activity::kReplica)
-    report.source_in = clone_source_term_;
-  report.can_resume = is_usable && copy_role_ == CopyRole::kPrimary;
-  report.is_current = is_serving_ || has_caught_up_;
+  if (is_usable) report.database = local_copy_metadata_.database;
+  if (is_usable && local_copy_role_ == CopyRole::kReplica) report.replica_in = group_view_.term;
+  if (group_view_.is_ready_leader && postgres_state_ == LifecycleState::kReplica)
+    report.source_in = term_as_clone_source_;
+  report.can_resume = is_usable && local_copy_role_ == CopyRole::kPrimary;
+  report.is_current = is_serving_as_primary_ || has_replica_caught_up_;
   report.archives_from = first_unarchived_piece_;
-  report.needs_from = Report::kNoWalNeeded;
-  if (postgres_state_ == Activity::kCopying) report.needs_from = pending_copy_metadata_.next_piece;
-  const bool may_have_copy =
-      copy_role_ == CopyRole::kUnknown && copy_metadata_.kind != LocalCopyMetadata::Kind::kNone;
-  if (has_database_copy() || may_have_copy) report.needs_from = copy_metadata_.next_piece;
-  report.can_lead = postgres_build_ && (has_database_copy() || may_create_database()) &&
-                    !view_.is_stopping && now_ms_ >= declines_leadership_until_ms_;
-  report.disk_low = view_.is_disk_low;
-  report.position = is_serving_ ? view_.log.end : replayed_lsn_;
-  report.lag_bytes = postgres_state_ == Activity::kReplica ? lag_bytes_ : 0;
-  report.timeline = view_.log.current_timeline().token;
-  if (!is_serving_) return report;
-  report.primary_in = primary_term_;
-  report.admits_clients = view_.log.is_established;
+  report.needs_from = PostgresReport::kNoWalNeeded;
+  if (postgres_state_ == LifecycleState::kCopying)
+    report.needs_from = pending_copy_metadata_.next_piece;
+  const bool may_have_copy = local_copy_role_ == CopyRole::kUnknown &&
+                             local_copy_metadata_.kind != LocalCopyMetadata::Kind::kNone;
+  if (has_database_copy() || may_have_copy) report.needs_from = local_copy_metadata_.next_piece;
+  report.can_lead = local_postgres_build_ && (has_database_copy() || may_create_database()) &&
+                    !group_view_.is_stopping && now_ms_ >= leadership_cooldown_until_ms_;
+  report.disk_low = group_view_.is_disk_low;
+  report.position = is_serving_as_primary_ ? group_view_.wal_metadata.end : replayed_lsn_;
+  report.lag_bytes = postgres_state_ == LifecycleState::kReplica ? replay_lag_bytes_ : 0;
+  report.timeline = group_view_.wal_metadata.current_timeline().token;
+  if (!is_serving_as_primary_) return report;
+  report.primary_in = term_as_primary_;
+  report.admits_clients = group_view_.wal_metadata.is_established;
   return report;
 }
 
 inline std::string PostgresSupervisor::describe_problem() const {
-  if (!postgres_build_) return postgres_build_.error().text;
-  if (is_serving_ && is_read_only_) {
+  if (!local_postgres_build_) return local_postgres_build_.error().text;
+  if (is_serving_as_primary_ && is_read_only_) {
     return "transactions are read-only, because this node or a majority has less than "
            "limits.min_free_disk_mb of free disk space";
   }
   if (are_commits_blocked())
     return "commits wait until a majority of the nodes has a copy of the database";
-  if (view_.is_ready_leader && clone_source_term_ == view_.term && last_error_.empty()) {
+  if (group_view_.is_ready_leader && term_as_clone_source_ == group_view_.term &&
+      last_error_.empty()) {
     return "its server becomes the primary when a majority of the nodes has a copy of the database";
   }
   return last_error_;
@@ -382,38 +398,40 @@ inline std::string PostgresSupervisor::describe_problem() const {
 // ---- The leader ---------------------------------------------------------------------------------
 
 inline void PostgresSupervisor::step_as_leader() {
-  if (postgres_state_ == Activity::kCopying && copy_method_ == CopyMethod::kCreate &&
-      creation_term_ == view_.term)
+  if (postgres_state_ == LifecycleState::kCopying && database_copy_method_ == CopyMethod::kCreate &&
+      database_creation_term_ == group_view_.term)
     return;
   if (!has_database_copy()) {
     stop_postgres();
     if (!may_create_database()) {
-      if (transfer_leadership()) return;
+      if (try_transfer_leadership()) return;
       last_error_ =
           "this node leads, but has no current copy of the database: start a node that has one";
-    } else if (!(now_ms_ < declines_leadership_until_ms_ && transfer_leadership()) &&
+    } else if (!(now_ms_ < leadership_cooldown_until_ms_ && try_transfer_leadership()) &&
                can_start_postgres()) {
       begin_database_copy({CopyMethod::kCreate});
     }
     return;
   }
-  if (postgres_state_ == Activity::kCopying) stop_postgres();
-  if ((leadership_transfer_ && continue_transfer()) || view_.is_stopping) return;
-  const bool others_can_serve =
-      node_reports_.majority_has_copy(view_, copy_role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
-  if (now_ms_ - primary_wait_start_ms_ > kStallTimeoutMs && !is_serving_ && others_can_serve) {
+  if (postgres_state_ == LifecycleState::kCopying) stop_postgres();
+  if ((leadership_transfer_ && advance_leader_transfer()) || group_view_.is_stopping) return;
+  const bool others_can_serve = node_reports_.majority_has_database_copy(
+      group_view_, local_copy_role_ == CopyRole::kReplica ? 1 : 0, now_ms_);
+  if (now_ms_ - awaiting_primary_since_ms_ > kStallTimeoutMs && !is_serving_as_primary_ &&
+      others_can_serve) {
     if (last_error_.empty())
       last_error_ = "its server takes long to become the primary; see its log";
-    declines_leadership_until_ms_ = now_ms_ + kDeclineLeadershipMs;
-    transfer_leadership();  // PostgreSQL keeps running, in case no node takes over
-  } else if (now_ms_ < declines_leadership_until_ms_ && primary_term_ == Term{} &&
-             (others_can_serve || consecutive_failures_ >= kFailuresUntilFailover) &&
-             transfer_leadership()) {
+    leadership_cooldown_until_ms_ = now_ms_ + kLeadershipCooldownMs;
+    try_transfer_leadership();  // PostgreSQL keeps running, in case no node takes over
+  } else if (now_ms_ < leadership_cooldown_until_ms_ && term_as_primary_ == Term{} &&
+             (others_can_serve || consecutive_failures_ >= kFailuresBeforeFailover) &&
+             try_transfer_leadership()) {
     return;
   }
-  if (copy_role_ == CopyRole::kPrimary) return run_primary();
+  if (local_copy_role_ == CopyRole::kPrimary) return run_primary();
   run_replica();
-  if (postgres_state_ == Activity::kReplica && next_piece_to_write_ == view_.log.next)
+  if (postgres_state_ == LifecycleState::kReplica &&
+      next_wal_piece_to_write_ == group_view_.wal_metadata.next)
     promote_if_ready();
 }
 
@@ -421,121 +439,135 @@ inline void PostgresSupervisor::step_as_leader() {
 // function only waits, because the nodes' status reports are usually in flight. Then it tries to
 // transfer leadership to the old primary, unless that would abort a clone. If there is no transfer,
 // it lets the other nodes clone this node's standby.
-inline void PostgresSupervisor::await_replicas() {
-  if (clone_source_term_ != view_.term &&
-      now_ms_ - primary_wait_start_ms_ < 2 * Reports::kReportIntervalMs)
+inline void PostgresSupervisor::handle_too_few_replicas() {
+  if (term_as_clone_source_ != group_view_.term &&
+      now_ms_ - awaiting_primary_since_ms_ < 2 * PostgresReportTable::kReportIntervalMs)
     return;
-  const auto is_cloning = [](const Report& other) { return other.state == State::kCloning; };
-  const auto can_resume = [](const Report& other) { return other.can_resume && other.can_lead; };
-  const bool is_needed = clone_source_term_ == view_.term &&
-                         node_reports_.find_other_voter(view_, now_ms_, is_cloning) != NodeId{};
-  if (!is_needed && transfer_leadership(node_reports_.find_other_voter(view_, now_ms_, can_resume)))
+  const auto is_cloning = [](const PostgresReport& other) {
+    return other.state == PostgresState::kCloning;
+  };
+  const auto can_resume = [](const PostgresReport& other) {
+    return other.can_resume && other.can_lead;
+  };
+  const bool is_needed =
+      term_as_clone_source_ == group_view_.term &&
+      node_reports_.find_other_voter(group_view_, now_ms_, is_cloning) != NodeId{};
+  if (!is_needed &&
+      try_transfer_leadership(node_reports_.find_other_voter(group_view_, now_ms_, can_resume)))
     return;
-  clone_source_term_ = view_.term;
-  primary_wait_start_ms_ = now_ms_;
+  term_as_clone_source_ = group_view_.term;
+  awaiting_primary_since_ms_ = now_ms_;
 }
 
 // Starts a leadership transfer if one was requested or the disk is low, but only when the target
 // node could take over at once.
-inline void PostgresSupervisor::maybe_begin_transfer() {
+inline void PostgresSupervisor::maybe_begin_leader_transfer() {
   constexpr std::uint64_t kCheckpointTimeoutMs = 12'000;
-  const bool needs_disk_space = view_.is_disk_low && node_reports_.majority_has_disk_space(view_);
-  if (leadership_transfer_ || (!view_.transfer_target && !needs_disk_space) || !majority_has_copy())
+  const bool needs_disk_space =
+      group_view_.is_disk_low && node_reports_.majority_has_disk_space(group_view_);
+  if (leadership_transfer_ || (!group_view_.transfer_target && !needs_disk_space) ||
+      !majority_has_database_copy())
     return;
-  NodeId to = view_.transfer_target.value_or(NodeId{});
-  if (to == NodeId{}) to = node_reports_.best_next_leader(view_, !view_.transfer_target, now_ms_);
-  const Report* next = node_reports_.fresh_report_of(to, now_ms_);
-  if (next == nullptr || next->replica_in != view_.term || !next->can_lead || !next->is_current)
+  NodeId to = group_view_.transfer_target.value_or(NodeId{});
+  if (to == NodeId{})
+    to = node_reports_.best_next_leader(group_view_, !group_view_.transfer_target, now_ms_);
+  const PostgresReport* next = node_reports_.fresh_report_of(to, now_ms_);
+  if (next == nullptr || next->replica_in != group_view_.term || !next->can_lead ||
+      !next->is_current)
     return;
-  leadership_transfer_ = LeadershipTransfer{to, view_.term, LeadershipTransfer::Phase::kCheckpoint,
-                                            now_ms_ + kCheckpointTimeoutMs};
+  leadership_transfer_ = LeadershipTransfer{
+      to, group_view_.term, LeadershipTransfer::Phase::kCheckpoint, now_ms_ + kCheckpointTimeoutMs};
 }
 
 // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
-inline bool PostgresSupervisor::continue_transfer() {
+inline bool PostgresSupervisor::advance_leader_transfer() {
   constexpr std::uint64_t kShutdownTimeoutMs = 8'000;
   // How long to wait for the transfer's target to be elected.
   constexpr std::uint64_t kElectionWaitMs = 2'000;
   auto& [to, term, phase, deadline_ms] = *leadership_transfer_;
   const bool is_late = now_ms_ >= deadline_ms;
   group_.request_transfer(to);
-  if (phase == LeadershipTransfer::Phase::kCheckpoint && is_serving_) {
+  if (phase == LeadershipTransfer::Phase::kCheckpoint && is_serving_as_primary_) {
     if (!postgres_.start_or_poll_checkpoint() && !is_late) return false;
     postgres_.shut_down_cleanly();
-    postgres_state_ = Activity::kShuttingDown;
-    is_serving_ = false;
+    postgres_state_ = LifecycleState::kShuttingDown;
+    is_serving_as_primary_ = false;
     phase = LeadershipTransfer::Phase::kShutdown;
     deadline_ms = now_ms_ + kShutdownTimeoutMs;
     return true;
   }
   if (phase == LeadershipTransfer::Phase::kShutdown) {
-    if (postgres_state_ == Activity::kShuttingDown && !is_late) return true;
+    if (postgres_state_ == LifecycleState::kShuttingDown && !is_late) return true;
     stop_postgres();
     phase = LeadershipTransfer::Phase::kElection;
     deadline_ms = now_ms_ + kElectionWaitMs;
   }
   if (phase == LeadershipTransfer::Phase::kElection && now_ms_ < deadline_ms)
-    return transfer_leadership(to);
+    return try_transfer_leadership(to);
   group_.request_transfer(std::nullopt);
   leadership_transfer_.reset();
   return false;
 }
 
 inline void PostgresSupervisor::promote_if_ready() {
-  raft::require(view_.is_ready_leader && copy_role_ == CopyRole::kReplica &&
-                    next_piece_to_write_ == view_.log.next,
+  raft::require(group_view_.is_ready_leader && local_copy_role_ == CopyRole::kReplica &&
+                    next_wal_piece_to_write_ == group_view_.wal_metadata.next,
                 "only the current replica of the leader may be promoted (guarantee 1)");
-  const Result<Postgres::ReplayProgress> replay = postgres_.replay_progress(view_.log);
+  const Result<Postgres::ReplayProgress> replay =
+      postgres_.replay_progress(group_view_.wal_metadata);
   if (!replay) return stop_and_back_off(replay.error());
   if (!replay->is_complete) return postgres_.terminate_sessions();
-  if (view_.log.is_established && !majority_has_copy()) return await_replicas();
-  if (!save_copy_metadata({LocalCopyMetadata::Kind::kPrimary, copy_metadata_.database,
-                           new_random_token(), next_piece_to_write_}))
+  if (group_view_.wal_metadata.is_established && !majority_has_database_copy())
+    return handle_too_few_replicas();
+  if (!save_copy_metadata({LocalCopyMetadata::Kind::kPrimary, local_copy_metadata_.database,
+                           new_random_id(), next_wal_piece_to_write_}))
     return;
-  clone_source_term_ = {};
+  term_as_clone_source_ = {};
   postgres_.promote();
-  postgres_state_ = Activity::kStarting;
-  primary_term_ = view_.term;
+  postgres_state_ = LifecycleState::kStarting;
+  term_as_primary_ = group_view_.term;
 }
 
 // Starts PostgreSQL as the primary, streams its WAL to the Raft log, and then admits clients.
-// Before the start, write_wal() restores any missing WAL from the Raft log. WAL is missing only if
+// Before the start, write_next_wal_batch() restores any missing WAL from the Raft log. WAL is missing only if
 // the disk was reverted to an older state.
 inline void PostgresSupervisor::run_primary() {
-  const WalMetadata& log = view_.log;
-  if (can_start_postgres() && write_wal()) {
+  const WalMetadata& log = group_view_.wal_metadata;
+  if (can_start_postgres() && write_next_wal_batch()) {
     postgres_.start(LocalCopyMetadata::Kind::kPrimary);
-    postgres_state_ = Activity::kStarting;
-    primary_term_ = view_.term;
+    postgres_state_ = LifecycleState::kStarting;
+    term_as_primary_ = group_view_.term;
   }
-  if (postgres_state_ != Activity::kPrimary) return;
-  if ((!wal_feed_ || wal_feed_->is_broken()) && now_ms_ >= next_feed_attempt_ms_) start_wal_feed();
-  if (!wal_feed_ || !log.has_timeline(copy_metadata_.timeline) ||
-      (!is_serving_ && log.end < min_lsn_to_serve_))
+  if (postgres_state_ != LifecycleState::kPrimary) return;
+  if ((!wal_feed_ || wal_feed_->is_broken()) && now_ms_ >= wal_feed_retry_at_ms_) start_wal_feed();
+  if (!wal_feed_ || !log.has_timeline(local_copy_metadata_.timeline) ||
+      (!is_serving_as_primary_ && log.end < min_lsn_to_serve_))
     return;
-  if (!std::exchange(is_serving_, true)) clear_failures();
-  next_piece_to_write_ = log.next;
-  save_progress();
-  if (!is_serving_) return;
+  if (!std::exchange(is_serving_as_primary_, true)) clear_failures();
+  next_wal_piece_to_write_ = log.next;
+  save_wal_progress_if_due();
+  if (!is_serving_as_primary_) return;
   run_primary_maintenance();
-  maybe_begin_transfer();
+  maybe_begin_leader_transfer();
 }
 
 inline void PostgresSupervisor::start_wal_feed() {
-  constexpr std::uint64_t kRetryMs = 100;
-  const WalMetadata& log = view_.log;
+  constexpr std::uint64_t kWalFeedRetryIntervalMs = 100;
+  const WalMetadata& log = group_view_.wal_metadata;
   const Result<Postgres::PrimaryWalState> origin = postgres_.primary_wal_state();
   if (!origin) return stop_and_back_off(origin.error());
-  WalPiece first{log.next, copy_metadata_.timeline, origin->timeline, log.end};
-  if (!log.has_timeline(copy_metadata_.timeline) && copy_metadata_.database == log.database.token) {
+  WalPiece first{log.next, local_copy_metadata_.timeline, origin->timeline, log.end};
+  if (!log.has_timeline(local_copy_metadata_.timeline) &&
+      local_copy_metadata_.database == log.database.token) {
     first.offset = origin->fork_lsn;
     first.beginning = {log.database, origin->parent_timeline, origin->timeline_history};
-  } else if (!log.has_timeline(copy_metadata_.timeline)) {
+  } else if (!log.has_timeline(local_copy_metadata_.timeline)) {
     first.offset = origin->redo_lsn;
-    first.beginning = TimelineStart{DatabaseIdentity{
-        copy_metadata_.database, postgres_build_->major, postgres_build_->platform}};
+    first.beginning =
+        TimelineStart{DatabaseIdentity{local_copy_metadata_.database, local_postgres_build_->major,
+                                       local_postgres_build_->platform}};
   }
-  const bool is_new_database = copy_metadata_.database != log.database.token;
+  const bool is_new_database = local_copy_metadata_.database != log.database.token;
   const bool continues = first.beginning ? is_new_database || origin->parent_timeline != 0
                                          : origin->timeline == log.current_timeline().number;
   if (!continues || !log.can_append(first) || origin->flushed_lsn < first.offset) {
@@ -543,99 +575,107 @@ inline void PostgresSupervisor::start_wal_feed() {
     return stop_and_back_off(
         {"the WAL of this node's server does not continue the log, so it needs a clone"});
   }
-  wal_feed_ = std::make_shared<WalFeed>(group_, primary_term_, std::move(first));
-  next_feed_attempt_ms_ = now_ms_ + kRetryMs;
+  wal_feed_ = std::make_shared<WalFeed>(group_, term_as_primary_, std::move(first));
+  wal_feed_retry_at_ms_ = now_ms_ + kWalFeedRetryIntervalMs;
   min_lsn_to_serve_ = origin->flushed_lsn;
   postgres_.stream_wal(wal_feed_);
 }
 
 inline void PostgresSupervisor::run_primary_maintenance() {
-  raft::require(view_.is_ready_leader && primary_term_ == view_.term &&
-                    view_.log.has_timeline(copy_metadata_.timeline),
+  raft::require(group_view_.is_ready_leader && term_as_primary_ == group_view_.term &&
+                    group_view_.wal_metadata.has_timeline(local_copy_metadata_.timeline),
                 "a primary serves outside of its term (guarantee 2)");
-  raft::require(copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary,
+  raft::require(local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary,
                 "a primary serves without its record (guarantee 3)");
-  const WalMetadata& log = view_.log;
-  is_read_only_ = view_.is_disk_low || !node_reports_.majority_has_disk_space(view_);
+  const WalMetadata& log = group_view_.wal_metadata;
+  is_read_only_ = group_view_.is_disk_low || !node_reports_.majority_has_disk_space(group_view_);
   postgres_.set_read_only(is_read_only_);
   const auto count_replicas = [&] {
-    group_.set_replicas(primary_term_,
-                        node_reports_.caught_up_replicas(
-                            view_, std::max(log.first, proposed_trim_point_), now_ms_));
+    group_.set_replicas(
+        term_as_primary_,
+        node_reports_.caught_up_replicas(
+            group_view_, std::max(log.first, proposed_first_piece_to_keep_), now_ms_));
   };
   count_replicas();
-  if (now_ms_ < next_log_maintenance_ms_) return;
-  Entry entry;
+  if (now_ms_ < next_log_maintenance_at_ms_) return;
+  SqlLogEntry entry;
   if (log.is_established) {
     // Limit the WAL pieces that one log entry deletes, so that the entry is applied quickly.
     constexpr std::uint64_t kMaxPiecesPerTrim = 20'000;
     entry.trim_before = std::min(
-        {node_reports_.first_piece_to_keep(view_, options_.max_retained_wal_bytes, now_ms_),
-         log.first + kMaxPiecesPerTrim, copy_metadata_.next_piece});
-  } else if (node_reports_.pieces_synced_by_majority(view_, now_ms_)) {
+        {node_reports_.first_piece_to_keep(group_view_, options_.max_retained_wal_bytes, now_ms_),
+         log.first + kMaxPiecesPerTrim, local_copy_metadata_.next_piece});
+  } else if (node_reports_.pieces_synced_by_majority(group_view_, now_ms_)) {
     entry.establishes = log.database.token;
   }
   if (entry.trim_before <= log.first && entry.establishes == 0) return;
-  next_log_maintenance_ms_ = now_ms_ + kMaintenanceIntervalMs;
-  proposed_trim_point_ = std::max(proposed_trim_point_, entry.trim_before);
+  next_log_maintenance_at_ms_ = now_ms_ + kMaintenanceIntervalMs;
+  proposed_first_piece_to_keep_ = std::max(proposed_first_piece_to_keep_, entry.trim_before);
   count_replicas();
-  group_.propose(primary_term_, encode(entry), [](bool) {});
+  group_.propose(term_as_primary_, encode(entry), [](bool) {});
 }
 
 // ---- The other nodes ----------------------------------------------------------------------------
 
 inline void PostgresSupervisor::step_as_follower() {
-  if (postgres_state_ == Activity::kCopying) {
-    if (copy_method_ == CopyMethod::kCreate) stop_postgres();
+  if (postgres_state_ == LifecycleState::kCopying) {
+    if (database_copy_method_ == CopyMethod::kCreate) stop_postgres();
     return;
   }
-  const Report* leader =
-      view_.leader == view_.self ? nullptr : node_reports_.fresh_report_of(view_.leader, now_ms_);
-  const bool from_replica = leader != nullptr && leader->source_in == view_.term;
-  const bool can_copy = leader != nullptr && (from_replica || leader->primary_in == view_.term) &&
-                        leader->timeline == view_.log.current_timeline().token;
-  const bool is_useless = copy_role_ == CopyRole::kNone || copy_role_ == CopyRole::kFormerPrimary ||
+  const PostgresReport* leader = group_view_.leader == group_view_.self
+                                     ? nullptr
+                                     : node_reports_.fresh_report_of(group_view_.leader, now_ms_);
+  const bool from_replica = leader != nullptr && leader->source_in == group_view_.term;
+  const bool can_copy = leader != nullptr &&
+                        (from_replica || leader->primary_in == group_view_.term) &&
+                        leader->timeline == group_view_.wal_metadata.current_timeline().token;
+  const bool is_useless = local_copy_role_ == CopyRole::kNone ||
+                          local_copy_role_ == CopyRole::kFormerPrimary ||
                           (has_database_copy() && is_data_damaged_);
-  if (can_copy && (is_useless || (copy_role_ == CopyRole::kReplica && wants_clone_))) {
+  if (can_copy && (is_useless || (local_copy_role_ == CopyRole::kReplica && is_clone_requested_))) {
     stop_postgres();
     if (!can_start_postgres()) return;
-    const bool rewinds = copy_role_ == CopyRole::kFormerPrimary && !wants_clone_ &&
+    const bool rewinds = local_copy_role_ == CopyRole::kFormerPrimary && !is_clone_requested_ &&
                          !is_data_damaged_ && !from_replica;
     return begin_database_copy(
-        {rewinds ? CopyMethod::kRewind : CopyMethod::kClone, view_.log.current_timeline(),
-         from_replica,
-         is_useless && !from_replica && node_reports_.majority_has_copy(view_, 1, now_ms_)});
+        {rewinds ? CopyMethod::kRewind : CopyMethod::kClone,
+         group_view_.wal_metadata.current_timeline(), from_replica,
+         is_useless && !from_replica &&
+             node_reports_.majority_has_database_copy(group_view_, 1, now_ms_)});
   }
-  copy_role_ == CopyRole::kReplica ? run_replica() : stop_postgres();
+  local_copy_role_ == CopyRole::kReplica ? run_replica() : stop_postgres();
 }
 
 // Writes new WAL to pg_wal, and runs PostgreSQL as a standby. PostgreSQL starts only after all
 // missing WAL is written, because after a crash the tables may be ahead of the WAL files.
 inline void PostgresSupervisor::run_replica() {
-  if (now_ms_ < retry_at_ms_) return;
-  if (write_wal() && can_start_postgres()) {
+  if (now_ms_ < restart_backoff_until_ms_) return;
+  if (write_next_wal_batch() && can_start_postgres()) {
     postgres_.start(LocalCopyMetadata::Kind::kReplica);
-    postgres_state_ = Activity::kStarting;
+    postgres_state_ = LifecycleState::kStarting;
   }
-  save_progress();
-  if (postgres_state_ != Activity::kReplica) last_replay_progress_ms_ = now_ms_;
-  if (postgres_state_ == Activity::kReplica && now_ms_ >= next_replay_check_ms_) check_replay();
+  save_wal_progress_if_due();
+  if (postgres_state_ != LifecycleState::kReplica) last_replay_progress_at_ms_ = now_ms_;
+  if (postgres_state_ == LifecycleState::kReplica && now_ms_ >= next_replay_check_at_ms_)
+    check_wal_replay_progress();
 }
 
-inline void PostgresSupervisor::check_replay() {
-  next_replay_check_ms_ =
-      now_ms_ + (has_caught_up_ ? kMaintenanceIntervalMs : kMaintenanceIntervalMs / 10);
-  const Result<Postgres::ReplayProgress> replay = postgres_.replay_progress(view_.log);
+inline void PostgresSupervisor::check_wal_replay_progress() {
+  next_replay_check_at_ms_ =
+      now_ms_ + (has_replica_caught_up_ ? kMaintenanceIntervalMs : kMaintenanceIntervalMs / 10);
+  const Result<Postgres::ReplayProgress> replay =
+      postgres_.replay_progress(group_view_.wal_metadata);
   if (!replay) return stop_and_back_off(replay.error());
   const bool has_moved = std::exchange(replayed_lsn_, replay->position) != replay->position;
-  lag_bytes_ = replay->is_complete ? 0 : view_.log.end - replayed_lsn_;
-  const Report* primary = node_reports_.primary_report(view_, now_ms_);
-  has_caught_up_ = has_caught_up_ ||
-                   (primary != nullptr && replayed_lsn_ + kWalSegmentBytes >= primary->position);
+  replay_lag_bytes_ = replay->is_complete ? 0 : group_view_.wal_metadata.end - replayed_lsn_;
+  const PostgresReport* primary = node_reports_.primary_report(group_view_, now_ms_);
+  has_replica_caught_up_ =
+      has_replica_caught_up_ ||
+      (primary != nullptr && replayed_lsn_ + kWalSegmentBytes >= primary->position);
   if (has_moved || replay->is_complete) clear_failures();
-  if (has_moved || replay->is_complete || !replay->is_waiting || has_wal_to_write_)
-    last_replay_progress_ms_ = now_ms_;
-  if (now_ms_ - last_replay_progress_ms_ < kStallTimeoutMs) return;
+  if (has_moved || replay->is_complete || !replay->is_waiting_for_wal || has_wal_to_write_)
+    last_replay_progress_at_ms_ = now_ms_;
+  if (now_ms_ - last_replay_progress_at_ms_ < kStallTimeoutMs) return;
   is_data_damaged_ = true;
   stop_and_back_off({"this node's server does not replay its WAL files, so it needs a clone"});
 }
@@ -643,68 +683,73 @@ inline void PostgresSupervisor::check_replay() {
 // ---- Files --------------------------------------------------------------------------------------
 
 inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& plan) {
-  copy_method_ = plan.method;
-  pending_copy_metadata_ = {LocalCopyMetadata::Kind::kReplica, view_.log.database.token, 0,
-                            view_.log.next};
-  if (copy_method_ == CopyMethod::kCreate) {
-    pending_copy_metadata_ = {LocalCopyMetadata::Kind::kPrimary, new_random_token(),
-                              new_random_token(), view_.log.next};
-    creation_term_ = view_.term;
+  database_copy_method_ = plan.method;
+  pending_copy_metadata_ = {LocalCopyMetadata::Kind::kReplica,
+                            group_view_.wal_metadata.database.token, 0,
+                            group_view_.wal_metadata.next};
+  if (database_copy_method_ == CopyMethod::kCreate) {
+    pending_copy_metadata_ = {LocalCopyMetadata::Kind::kPrimary, new_random_id(), new_random_id(),
+                              group_view_.wal_metadata.next};
+    database_creation_term_ = group_view_.term;
   }
   postgres_.begin_database_copy(plan);
-  postgres_state_ = Activity::kCopying;
+  postgres_state_ = LifecycleState::kCopying;
   replayed_lsn_ = 0;
 }
 
 // Installs a newly made copy of the database, which contains the WAL up to `copied_to_lsn`. Fails
 // if the Raft log has meanwhile dropped WAL that the copy lacks.
 inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
-  const WalMetadata& log = view_.log;
-  if (copy_method_ != CopyMethod::kCreate && pending_copy_metadata_.next_piece < log.first) {
+  const WalMetadata& log = group_view_.wal_metadata;
+  if (database_copy_method_ != CopyMethod::kCreate &&
+      pending_copy_metadata_.next_piece < log.first) {
     const bool is_covered =
         log.start <= copied_to_lsn && log.current_timeline().begins_at < log.start;
     if (!is_covered)
       return stop_and_back_off({"the primary has written WAL faster than this node could copy"});
     pending_copy_metadata_.next_piece = log.first;
   }
-  const Result<void> installed = postgres_.install_copy(pending_copy_metadata_);
-  copy_metadata_ = postgres_.load_copy_metadata();
-  next_piece_to_write_ = copy_metadata_.next_piece;
+  const Result<void> installed = postgres_.install_database_copy(pending_copy_metadata_);
+  local_copy_metadata_ = postgres_.load_copy_metadata();
+  next_wal_piece_to_write_ = local_copy_metadata_.next_piece;
   if (!installed) return stop_and_back_off(installed.error());
-  wants_clone_ = false;
+  is_clone_requested_ = false;
   clear_failures();
 }
 
 // Copies the next batch of WAL from the Raft log to pg_wal. Returns whether pg_wal has caught up.
-inline bool PostgresSupervisor::write_wal() {
-  if (next_piece_to_write_ >= view_.log.next) return true;
-  const Result<std::vector<WalPiece>> pieces = group_.read_wal(next_piece_to_write_);
+inline bool PostgresSupervisor::write_next_wal_batch() {
+  if (next_wal_piece_to_write_ >= group_view_.wal_metadata.next) return true;
+  const Result<std::vector<WalPiece>> pieces = group_.read_wal(next_wal_piece_to_write_);
   Result<void> written = pieces ? Result<void>() : pieces.error();
-  for (std::size_t i = 0; written && i < pieces->size() && next_piece_to_write_ < view_.log.next;
+  for (std::size_t i = 0;
+       written && i < pieces->size() && next_wal_piece_to_write_ < group_view_.wal_metadata.next;
        ++i) {
     written = postgres_.write_wal((*pieces)[i]);
-    if (written) ++next_piece_to_write_;
+    if (written) ++next_wal_piece_to_write_;
   }
   if (!written) stop_and_back_off(written.error());
-  has_wal_to_write_ = written && next_piece_to_write_ < view_.log.next;
-  return next_piece_to_write_ == view_.log.next;
+  has_wal_to_write_ = written && next_wal_piece_to_write_ < group_view_.wal_metadata.next;
+  return next_wal_piece_to_write_ == group_view_.wal_metadata.next;
 }
 
 // Syncs the WAL files and stores the metadata `copy`. Returns false on failure. A failed fsync may
 // lose data even if the next one succeeds, so the unsynced WAL is then written again.
 inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& copy) {
   const Result<void> saved = postgres_.save_copy_metadata(copy);
-  if (saved) copy_metadata_ = copy;
+  if (saved) local_copy_metadata_ = copy;
   if (!saved) stop_and_back_off(saved.error());
-  next_piece_to_write_ = copy_metadata_.next_piece;
+  next_wal_piece_to_write_ = local_copy_metadata_.next_piece;
   return static_cast<bool>(saved);
 }
 
-inline void PostgresSupervisor::save_progress() {
-  if (next_piece_to_write_ == copy_metadata_.next_piece || now_ms_ < next_progress_save_ms_) return;
-  next_progress_save_ms_ = now_ms_ + kMaintenanceIntervalMs;
-  (void)save_copy_metadata({copy_metadata_.kind, copy_metadata_.database, copy_metadata_.timeline,
-                            next_piece_to_write_});
+inline void PostgresSupervisor::save_wal_progress_if_due() {
+  if (next_wal_piece_to_write_ == local_copy_metadata_.next_piece ||
+      now_ms_ < next_progress_save_at_ms_)
+    return;
+  next_progress_save_at_ms_ = now_ms_ + kMaintenanceIntervalMs;
+  (void)save_copy_metadata({local_copy_metadata_.kind, local_copy_metadata_.database,
+                            local_copy_metadata_.timeline, next_wal_piece_to_write_});
 }
 
 }  // namespace seshat::sql

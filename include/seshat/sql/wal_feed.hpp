@@ -3,7 +3,7 @@
 //
 //   PostgreSQL ──> propose_wal() ── WalPiece ──> Group::propose()
 //       ^                                              │ committed
-//       └────────── acknowledge_when_safe() <──────────┘
+//       └────────── acknowledge_when_replicated() <──────────┘
 //
 // PostgreSQL treats the feed as its synchronous standby: a commit waits for the acknowledgement. If
 // a proposal fails or is rejected, the feed is broken, and PostgresSupervisor creates a new feed.
@@ -35,11 +35,11 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
 
   // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
   // WAL position of the first piece to propose; it has no bytes.
-  WalFeed(Group& group, Term term, WalPiece first)
+  WalFeed(RaftGroup& group, Term term, WalPiece first)
       : group_(group),
         term_(term),
         next_piece_(std::move(first)),
-        committed_wal_end_(next_piece_.offset) {}
+        committed_end_lsn_(next_piece_.offset) {}
 
   // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
   // first propose_wal().
@@ -49,13 +49,13 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_callback_ = std::move(acknowledge);
-    acknowledge_when_safe();  // commits may be waiting for WAL that is already in the Raft log
+    acknowledge_when_replicated();  // commits may be waiting for WAL that is already in the Raft log
   }
 
   // Proposes the next `bytes` of the WAL to Raft, as one log entry.
   void propose_wal(std::string_view bytes) {
     std::unique_lock lock(mutex_);
-    Entry entry{next_piece_};
+    SqlLogEntry entry{next_piece_};
     entry.piece->bytes = bytes;
     next_piece_ = {next_piece_.number + 1, next_piece_.token, next_piece_.timeline,
                    entry.piece->end_lsn()};
@@ -70,14 +70,14 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   [[nodiscard]] bool wait_for_capacity(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
     const auto may_continue = [this] {
-      return is_broken_ || next_piece_.offset - committed_wal_end_ < kMaxUncommittedBytes;
+      return is_broken_ || next_piece_.offset - committed_end_lsn_ < kMaxUncommittedBytes;
     };
     return (may_continue() || proposal_done_.wait_for(lock, time, may_continue)) && !is_broken_;
   }
   // Repeats the last acknowledgement to PostgreSQL.
   void repeat_acknowledgement() {
     const std::lock_guard lock(mutex_);
-    if (!is_broken_) acknowledge_callback_(acknowledged_wal_end_);
+    if (!is_broken_) acknowledge_callback_(acknowledged_end_lsn_);
   }
 
   // Marks the feed as broken. When this returns, the `acknowledge` callback is no longer called.
@@ -95,28 +95,28 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     is_broken_ = is_broken_ || !counts;
     proposal_done_.notify_all();
     if (is_broken_) return;
-    committed_wal_end_ = end;
-    acknowledge_when_safe();
+    committed_end_lsn_ = end;
+    acknowledge_when_replicated();
   }
   // Acknowledges the WAL in the Raft log to PostgreSQL, as soon as a majority of the nodes has a
   // copy of the database. Until then the feed keeps proposing WAL, which nodes need to finish
   // cloning the database. Requires that `mutex_` is held.
-  void acknowledge_when_safe() {
-    group_.await_replica_majority(term_, [self = shared_from_this(), end = committed_wal_end_] {
+  void acknowledge_when_replicated() {
+    group_.await_replica_majority(term_, [self = shared_from_this(), end = committed_end_lsn_] {
       const std::lock_guard lock(self->mutex_);
-      if (!self->is_broken_) self->acknowledge_callback_(self->acknowledged_wal_end_ = end);
+      if (!self->is_broken_) self->acknowledge_callback_(self->acknowledged_end_lsn_ = end);
     });
   }
 
-  Group& group_;
+  RaftGroup& group_;
   const Term term_;
   mutable std::mutex mutex_;
   std::condition_variable proposal_done_;
   // The number, timeline and WAL position of the next piece to propose.
   WalPiece next_piece_;
   // The position up to which the WAL is in the Raft log.
-  Lsn committed_wal_end_;
-  Lsn acknowledged_wal_end_ = 0;
+  Lsn committed_end_lsn_;
+  Lsn acknowledged_end_lsn_ = 0;
   bool is_broken_ = false;
   std::function<void(Lsn)> acknowledge_callback_;
 };

@@ -82,7 +82,7 @@ struct WalPiece {
 };
 
 // An entry of the SQL group's Raft log. One of `piece`, `trim_before` and `establishes` is set.
-struct Entry {
+struct SqlLogEntry {
   using Message = proto::SqlEntry;
   std::optional<WalPiece> piece = {};
   std::uint64_t trim_before = 0;  // deletes the WAL pieces with a lower number than this
@@ -133,7 +133,7 @@ struct WalMetadata {
            piece.offset > current_timeline().begins_at && piece.offset <= furthest;
   }
   // Updates the metadata for an appended piece. Requires can_append(piece).
-  void record_append(const WalPiece& piece) {
+  void update_after_append(const WalPiece& piece) {
     if (piece.beginning) {
       if (piece.beginning->parent == 0) timelines.clear();
       if (timelines.size() == kMaxTimelines) timelines.erase(timelines.begin());
@@ -148,7 +148,7 @@ struct WalMetadata {
   friend bool operator==(const WalMetadata&, const WalMetadata&) = default;
 };
 
-// Serializes a sql::Entry, sql::WalMetadata or sql::LocalCopyMetadata record as protobuf.
+// Serializes a sql::SqlLogEntry, sql::WalMetadata or sql::LocalCopyMetadata record as protobuf.
 template <class Record>
 [[nodiscard]] std::string encode(const Record& record) {
   return protobuf::encode<typename Record::Message>(record);

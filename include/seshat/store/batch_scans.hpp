@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/batch_scans.hpp - scans of a batch, for KEYS and SCAN in log entries.
 //
-//   rows in RocksDB that the batch has not changed ─┬─> scan_with_changes()
+//   rows in RocksDB that the batch has not changed ─┬─> scan_with_changes_applied()
 //   rows that the batch has written, sorted ────────┘
 //
 // A scan must step over deleted rows. Replicas compact those rows at different times, so the steps
@@ -31,33 +31,33 @@ class BatchScanner final : private OrderedMap {
   // Prepares scans that see `disk` as if a batch's `changes` were applied to it. While this object
   // exists, `disk` must not change, and `changes` must not be cleared.
   BatchScanner(const OrderedMap& disk, const RowTable& changes)
-      : disk_rows_(disk), changes_(changes) {
-    for (const RowTable::Row& row : changes) index_written_row(row);
+      : disk_rows_(disk), batch_changes_(changes) {
+    for (const RowTable::Row& row : changes) add_to_written_row_index(row);
   }
 
   // Adds `row` to the sorted index of written rows. Call it when a row of `changes` gets a value.
-  void index_written_row(const RowTable::Row& row) {
-    written_row_indexes_.insert(static_cast<std::size_t>(&row - changes_.begin()));
+  void add_to_written_row_index(const RowTable::Row& row) {
+    written_row_index_.insert(static_cast<std::size_t>(&row - batch_changes_.begin()));
   }
 
   // Visits the rows in a key range, including the batch's changes. See
   // OrderedMap::scan_with_skips().
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, const VisitOrSkip& visit) {
     const auto first_change = [this](std::string_view key) -> std::optional<ChangedRow> {
-      for (auto at = written_row_indexes_.lower_bound(key); at != written_row_indexes_.end();
-           at = written_row_indexes_.erase(at)) {
-        const RowTable::Row& row = changes_.begin()[*at];
+      for (auto at = written_row_index_.lower_bound(key); at != written_row_index_.end();
+           at = written_row_index_.erase(at)) {
+        const RowTable::Row& row = batch_changes_.begin()[*at];
         if (!row.is_tombstone()) return ChangedRow{row.key(), row.value()};
       }
       return std::nullopt;
     };
-    return scan_with_changes(*this, first_change, from, to, visit);
+    return scan_with_changes_applied(*this, first_change, from, to, visit);
   }
 
  private:
   using Clock = std::chrono::steady_clock;
   static constexpr std::chrono::microseconds kSlowSearchThreshold{20};
-  static constexpr std::size_t kMaxEmptyRangesBytes = 16 << 20;
+  static constexpr std::size_t kMaxEmptyRangeCacheBytes = 16 << 20;
 
   // Compares indexes into `rows` by the keys of the rows at those indexes.
   struct CompareByRowKey {
@@ -72,7 +72,7 @@ class BatchScanner final : private OrderedMap {
 
   // ---- OrderedMap: the rows on disk that the batch has not changed
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    return changes_.find(key) != nullptr ? Lookup::kAbsent : disk_rows_.get(key, value);
+    return batch_changes_.find(key) != nullptr ? Lookup::kAbsent : disk_rows_.get(key, value);
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
@@ -81,7 +81,7 @@ class BatchScanner final : private OrderedMap {
     bool continues = true;
     const auto visit_unchanged = [&](std::string_view key, std::string_view value,
                                      std::string& skip_to) {
-      if (changes_.find(key) != nullptr) {
+      if (batch_changes_.find(key) != nullptr) {
         skip_empty_range(key, skip_to);
         return true;
       }
@@ -103,34 +103,35 @@ class BatchScanner final : private OrderedMap {
 
   // Sets `skip_to` to the end of the known empty range that contains `key`, if there is one.
   void skip_empty_range(std::string_view key, std::string& skip_to) const {
-    const auto gap = empty_ranges_.upper_bound(key);
-    if (gap != empty_ranges_.end() && gap->second <= key) skip_to = gap->first;
+    const auto gap = empty_range_cache_.upper_bound(key);
+    if (gap != empty_range_cache_.end() && gap->second <= key) skip_to = gap->first;
   }
   // Remembers that the key range [begin, end) is empty, but only if searching it was slow.
   void cache_empty_range_if_slow(std::string_view begin, std::string_view end,
                                  Clock::time_point search_start_time) const {
     if (Clock::now() - search_start_time < kSlowSearchThreshold || begin >= end) return;
-    empty_ranges_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
-    if (empty_ranges_bytes_ > kMaxEmptyRangesBytes) {
-      empty_ranges_.clear();
-      empty_ranges_bytes_ = 0;
+    empty_range_cache_bytes_ += begin.size() + end.size() + RowTable::kRowOverheadBytes;
+    if (empty_range_cache_bytes_ > kMaxEmptyRangeCacheBytes) {
+      empty_range_cache_.clear();
+      empty_range_cache_bytes_ = 0;
     }
     std::string first(begin);
-    for (auto gap = empty_ranges_.upper_bound(begin);
-         gap != empty_ranges_.end() && gap->first <= end; gap = empty_ranges_.erase(gap))
+    for (auto gap = empty_range_cache_.upper_bound(begin);
+         gap != empty_range_cache_.end() && gap->first <= end; gap = empty_range_cache_.erase(gap))
       first = std::min(first, gap->second);
-    empty_ranges_.emplace(end, std::move(first));
+    empty_range_cache_.emplace(end, std::move(first));
   }
 
   const OrderedMap& disk_rows_;
-  const RowTable& changes_;
-  // Indexes into `changes_` of the rows that the batch has written, in key order. The batch may
+  const RowTable& batch_changes_;
+  // Indexes into `batch_changes_` of the rows that the batch has written, in key order. The batch may
   // have erased some of these rows since.
-  std::set<std::size_t, CompareByRowKey> written_row_indexes_{CompareByRowKey{&changes_}};
+  std::set<std::size_t, CompareByRowKey> written_row_index_{CompareByRowKey{&batch_changes_}};
   // Key ranges that scans of `disk_rows_` can skip, because they have no rows, or only rows that
   // the batch has changed. Maps the exclusive end of each range to its first key.
-  mutable std::map<std::string, std::string, std::less<>> empty_ranges_;
-  mutable std::size_t empty_ranges_bytes_ = 0;  // added since `empty_ranges_` was last cleared
+  mutable std::map<std::string, std::string, std::less<>> empty_range_cache_;
+  mutable std::size_t empty_range_cache_bytes_ =
+      0;  // added since `empty_range_cache_` was last cleared
 };
 
 }  // namespace seshat

@@ -34,7 +34,7 @@ class CacheResizer {
     expected_allocation_bytes_ = std::min<std::uint64_t>(
         expected_allocation_bytes_ + copies * write_bytes, options_.memory_size_bytes);
     const std::uint64_t excess_bytes =
-        bytes_to_free(process_memory().used_bytes + expected_allocation_bytes_);
+        bytes_to_free(process_memory_usage().used_bytes + expected_allocation_bytes_);
     std::uint64_t freed_bytes = shrink_row_caches(excess_bytes);
     freed_bytes += shrink_block_cache(excess_bytes - freed_bytes);
     if (freed_bytes >= resize_step_bytes_) release_free_memory();
@@ -46,7 +46,7 @@ class CacheResizer {
     // Halve the memory set aside by make_room_for_write(), assuming that large writes have
     // allocated half of it by now.
     expected_allocation_bytes_ /= 2;
-    const std::uint64_t used_bytes = process_memory().used_bytes;
+    const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));
     if (used_bytes > options_.memory_size_bytes) release_free_memory();
     const bool has_room = used_bytes + expected_allocation_bytes_ + 2 * resize_step_bytes_ <
@@ -75,7 +75,7 @@ class CacheResizer {
     if (wanted_bytes == 0) return 0;
     std::uint64_t used_bytes = 0;
     for (const StoreGroup& group : groups_)
-      used_bytes += group.data.current()->row_cache().size_bytes();
+      used_bytes += group.data.current_generation()->row_cache().size_bytes();
     const std::uint64_t freed_bytes = std::min(used_bytes, wanted_bytes);
     set_row_cache_limit(std::min(row_cache_limit_bytes_, used_bytes - freed_bytes));
     return freed_bytes;
@@ -93,7 +93,8 @@ class CacheResizer {
     row_cache_limit_bytes_ = limit_bytes;
     for (const StoreGroup& group : groups_) {
       if (group.kind != GroupKind::kData) continue;
-      group.data.current()->row_cache().set_limit_bytes(limit_bytes / database_.shard_count());
+      group.data.current_generation()->row_cache().set_limit_bytes(limit_bytes /
+                                                                   database_.shard_count());
     }
   }
 

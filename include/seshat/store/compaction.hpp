@@ -22,7 +22,7 @@
 //
 // Guarantees: A row is removed only after the effect of the FLUSHDB or FLUSHALL is durable.
 //             Otherwise a crash could bring back an older state that needs the row. Compaction
-//             filters ignore RocksDB snapshots, so a point_in_time_view() uses pause_cleanup().
+//             filters ignore RocksDB snapshots, so a point_in_time_view() uses pause_row_cleanup().
 // Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks.
 // Limits:     Some deleted log entries may remain on disk: up to a quarter of a write buffer, and
 //             those in the newest tables.
@@ -60,29 +60,29 @@ namespace seshat {
 // the key is raised only after a log compaction is durable.
 class LogLowWatermark {
  public:
-  [[nodiscard]] std::string key() const {
+  [[nodiscard]] std::string first_needed_key() const {
     const std::lock_guard lock(mutex_);
-    return key_;
+    return first_needed_key_;
   }
   // Makes `key` the lowest needed key, unless the current one is higher.
   void advance_to(std::string key) {
     const std::lock_guard lock(mutex_);
-    if (key > key_) key_ = std::move(key);
+    if (key > first_needed_key_) first_needed_key_ = std::move(key);
   }
 
  private:
   mutable std::mutex mutex_;
-  std::string key_;  // the lowest key that is still needed; empty: all rows are needed
+  std::string first_needed_key_;  // the lowest key that is still needed; empty: all rows are needed
 };
 
 namespace store_detail {
 
 // A factory that calls `make` to create the filter for each RocksDB compaction. If `make` returns
 // null, the compaction keeps all rows.
-class FilterFactory final : public rocksdb::CompactionFilterFactory {
+class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
  public:
   using MakeFilter = std::function<std::unique_ptr<rocksdb::CompactionFilter>()>;
-  FilterFactory(const char* name, bool filters_flushes, MakeFilter make)
+  CallbackFilterFactory(const char* name, bool filters_flushes, MakeFilter make)
       : name_(name), should_filter_flushes_(filters_flushes), make_filter_(std::move(make)) {}
   const char* Name() const override { return name_; }
   bool ShouldFilterTableFileCreation(rocksdb::TableFileCreationReason reason) const override {
@@ -119,9 +119,10 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
 // Returns a factory for compaction filters that drop the Raft log rows below the key `floor`.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> obsolete_log_filter_factory(
     std::shared_ptr<const LogLowWatermark> floor) {
-  return std::make_shared<FilterFactory>(
-      "seshat.BelowFloorFactory", true,
-      [floor = std::move(floor)] { return std::make_unique<ObsoleteLogRowsFilter>(floor->key()); });
+  return std::make_shared<CallbackFilterFactory>(
+      "seshat.BelowFloorFactory", true, [floor = std::move(floor)] {
+        return std::make_unique<ObsoleteLogRowsFilter>(floor->first_needed_key());
+      });
 }
 
 // Estimates how many bytes the rows below the key `floor` take in the table files of `log`. Returns
@@ -138,8 +139,8 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
 
 // Deletes the level-0 tables whose keys are all below `floor`. It does so by compacting them: the
 // compaction filter drops every row.
-inline void drop_level0_tables_below(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
-                                     const std::string& floor) {
+inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
+                                          const std::string& floor) {
   rocksdb::ColumnFamilyMetaData family;
   db.GetColumnFamilyMetaData(&log, &family);
   // The names of the table files that hold only compacted log entries.
@@ -161,7 +162,7 @@ inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
   rocksdb::DeleteFilesInRange(&db, &log, nullptr, &end, /*include_end=*/false)
       .PermitUncheckedError();
   if (sst_bytes_below_key(db, log, floor) < min_compaction_bytes) return;
-  drop_level0_tables_below(db, log, floor);
+  drop_level_0_tables_below_key(db, log, floor);
   if (sst_bytes_below_key(db, log, floor) < min_compaction_bytes) return;
   // CompactRange is the last resort: it also rewrites live entries, and flushes the memtable.
   rocksdb::CompactRangeOptions options;
@@ -174,11 +175,11 @@ inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
 // ---- Databases ----------------------------------------------------------------------------------
 
 // Tracks which Redis databases were emptied, so that compactions can drop their old rows.
-class DeadDatabaseTracker {
+class EmptiedDatabaseTracker {
  public:
   // The internal numbers that identify the Redis databases in row keys, as of a durable state.
   // FLUSHDB gives a database a new number; its old number is then dead.
-  struct DatabaseNumbers {
+  struct DatabaseStorageNumbers {
     std::uint32_t next_number = 0;  // the number that the next FLUSHDB will assign
     std::vector<std::uint32_t> live_numbers = {};
     // The initial numbers of emptied Redis databases with an index of 16 or more. These numbers are
@@ -199,47 +200,47 @@ class DeadDatabaseTracker {
   };
 
   // Records which database numbers are in use in `state`, so that compactions can drop the rows of
-  // flushed databases. `state` must be durable. Does nothing while a token from pause_cleanup()
+  // flushed databases. `state` must be durable. Does nothing while a token from pause_row_cleanup()
   // exists.
   void update_from_durable_state(const MachineState& state) {
     const std::lock_guard lock(mutex_);
-    if (is_cleanup_paused()) return;  // a later update_from_durable_state() records the numbers
-    database_numbers_.next_number = state.next_database_number;
-    database_numbers_.live_numbers.clear();
-    database_numbers_.dead_initial_numbers.clear();
+    if (is_row_cleanup_paused()) return;  // a later update_from_durable_state() records the numbers
+    storage_numbers_.next_number = state.next_database_number;
+    storage_numbers_.live_numbers.clear();
+    storage_numbers_.dead_initial_numbers.clear();
     state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-      database_numbers_.live_numbers.push_back(database.number);
+      storage_numbers_.live_numbers.push_back(database.number);
       const std::uint32_t first = DatabaseStates::initial_storage_number(i);
       if (i >= kStandardDatabaseCount && database.number != first)
-        database_numbers_.dead_initial_numbers.push_back(first);
+        storage_numbers_.dead_initial_numbers.push_back(first);
     });
   }
   // Returns a token that pauses the removal of dead rows. While the token exists, compactions keep
   // the rows of databases that are flushed after this call.
-  [[nodiscard]] std::shared_ptr<const void> pause_cleanup() const {
+  [[nodiscard]] std::shared_ptr<const void> pause_row_cleanup() const {
     const std::lock_guard lock(mutex_);
-    return pause_token_;
+    return cleanup_pause_token_;
   }
   // Returns the internal database numbers that update_from_durable_state() last recorded.
-  [[nodiscard]] DatabaseNumbers database_numbers() const {
+  [[nodiscard]] DatabaseStorageNumbers storage_numbers() const {
     const std::lock_guard lock(mutex_);
-    return database_numbers_;
+    return storage_numbers_;
   }
-  // Returns whether compactions must keep the rows of newly emptied databases; see pause_cleanup().
-  [[nodiscard]] bool is_cleanup_paused() const { return pause_token_.use_count() > 1; }
+  // Returns whether compactions must keep the rows of newly emptied databases; see pause_row_cleanup().
+  [[nodiscard]] bool is_row_cleanup_paused() const { return cleanup_pause_token_.use_count() > 1; }
 
  private:
   mutable std::mutex mutex_;
-  // The token that pause_cleanup() returns. Only its reference count matters.
-  std::shared_ptr<const int> pause_token_ = std::make_shared<const int>(0);
-  DatabaseNumbers database_numbers_;
+  // The token that pause_row_cleanup() returns. Only its reference count matters.
+  std::shared_ptr<const int> cleanup_pause_token_ = std::make_shared<const int>(0);
+  DatabaseStorageNumbers storage_numbers_;
 };
 
 namespace store_detail {
 
 // Returns the database number in the row key `row`. Returns nullopt if the row belongs to no
 // database; the compaction filter keeps such rows.
-[[nodiscard]] inline std::optional<std::uint32_t> database_number_of_row(std::string_view row) {
+[[nodiscard]] inline std::optional<std::uint32_t> storage_number_of_row(std::string_view row) {
   // The size of the row key's slot (2 bytes) and of its reserved "copy" field (4 bytes).
   constexpr std::size_t kSlotAndReservedBytes = 6;
   const auto number_at = [&](std::size_t at) -> std::optional<std::uint32_t> {
@@ -248,15 +249,15 @@ namespace store_detail {
   };
   if (row.empty()) return std::nullopt;
   switch (row.front()) {
-    case kValuePrefix:
-    case kExpiryPrefix:
+    case kValueRowPrefix:
+    case kExpiryRowPrefix:
       return 0;
-    case kValueWithDatabasePrefix:
+    case kDatabaseValueRowPrefix:
       return number_at(1 + kSlotAndReservedBytes);
-    case kExpiryWithDatabasePrefix:
+    case kDatabaseExpiryRowPrefix:
       return number_at(1 + sizeof(std::uint64_t) + kSlotAndReservedBytes);
-    case collections::kPagePrefix:
-    case collections::kGarbagePrefix:
+    case collections::kPageRowPrefix:
+    case collections::kGarbageMarkerPrefix:
       return number_at(1 + sizeof(Slot));
     default:
       return std::nullopt;
@@ -264,37 +265,38 @@ namespace store_detail {
 }
 
 // A compaction filter that drops the rows of databases that FLUSHDB or FLUSHALL has emptied.
-class DeadRowsFilter final : public rocksdb::CompactionFilter {
+class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit DeadRowsFilter(DeadDatabaseTracker::DatabaseNumbers numbers)
-      : database_numbers_(std::move(numbers)) {}
+  explicit EmptiedDatabaseFilter(EmptiedDatabaseTracker::DatabaseStorageNumbers numbers)
+      : storage_numbers_(std::move(numbers)) {}
   const char* Name() const override { return "seshat.DeadRows"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string*) const override {
-    const std::optional<std::uint32_t> number = database_number_of_row(key.ToStringView());
-    return number && database_numbers_.is_dead(*number) ? Decision::kRemove : Decision::kKeep;
+    const std::optional<std::uint32_t> number = storage_number_of_row(key.ToStringView());
+    return number && storage_numbers_.is_dead(*number) ? Decision::kRemove : Decision::kKeep;
   }
 
  private:
-  DeadDatabaseTracker::DatabaseNumbers database_numbers_;
+  EmptiedDatabaseTracker::DatabaseStorageNumbers storage_numbers_;
 };
 
 // Returns a factory of compaction filters that drop the rows of emptied databases. The factory
 // creates no filter if no database was emptied.
-[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> dead_rows_filter_factory(
-    std::shared_ptr<const DeadDatabaseTracker> databases) {
-  return std::make_shared<FilterFactory>(
+[[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory>
+emptied_database_filter_factory(std::shared_ptr<const EmptiedDatabaseTracker> databases) {
+  return std::make_shared<CallbackFilterFactory>(
       "seshat.DeadRowsFactory", false, [databases = std::move(databases)] {
-        DeadDatabaseTracker::DatabaseNumbers numbers = databases->database_numbers();
-        return numbers.has_dead_numbers() ? std::make_unique<DeadRowsFilter>(std::move(numbers))
-                                          : nullptr;
+        EmptiedDatabaseTracker::DatabaseStorageNumbers numbers = databases->storage_numbers();
+        return numbers.has_dead_numbers()
+                   ? std::make_unique<EmptiedDatabaseFilter>(std::move(numbers))
+                   : nullptr;
       });
 }
 
 // ---- Splitting tables ---------------------------------------------------------------------------
 
 // Makes a compaction start a new output table at each key that was passed to set_split_keys().
-class KeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
+class SplitKeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
  public:
   const char* Name() const override { return "seshat.SplitKeys"; }
 
@@ -304,14 +306,14 @@ class KeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
 
   std::unique_ptr<rocksdb::SstPartitioner> CreatePartitioner(
       const rocksdb::SstPartitioner::Context&) const override {
-    return split_keys_.empty() ? nullptr : std::make_unique<Partitioner>(split_keys_);
+    return split_keys_.empty() ? nullptr : std::make_unique<SplitKeyPartitioner>(split_keys_);
   }
 
  private:
   // Makes a compaction start a new SST file at each of the given keys.
-  class Partitioner final : public rocksdb::SstPartitioner {
+  class SplitKeyPartitioner final : public rocksdb::SstPartitioner {
    public:
-    explicit Partitioner(const std::vector<std::string>& keys) : split_keys_(keys) {}
+    explicit SplitKeyPartitioner(const std::vector<std::string>& keys) : split_keys_(keys) {}
     const char* Name() const override { return "seshat.SplitKeys"; }
 
     rocksdb::PartitionerResult ShouldPartition(const rocksdb::PartitionerRequest& rows) override {

@@ -47,7 +47,7 @@ struct CompactionStep {
 };
 
 // A compaction of all rows that existed when it began. It runs as a series of CompactionSteps.
-struct FullCompaction {
+struct FullCompactionPlan {
   std::uint64_t last_sequence = 0;  // highest RocksDB sequence number when the compaction began
   // The highest number of a table file when the compaction began.
   std::uint64_t last_file_number = 0;
@@ -65,23 +65,23 @@ class CompactionPicker {
   // `max_step_bytes`, unless that compaction is already minimal (one table from each level).
   CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
       : family_metadata_(std::move(family)),
-        max_level_0_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
-        max_step_bytes_(std::min<std::uint64_t>(max_step_bytes, 768ULL << 20)) {}
+        max_level_0_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
+        max_step_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 768ULL << 20)) {}
 
   [[nodiscard]] std::uint64_t total_table_bytes() const { return family_metadata_.size; }
   [[nodiscard]] std::size_t level_0_table_count() const { return tables_in_level(0).size(); }
 
   // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized.
   // Level 0 is checked last, so its size shows whether compactions keep up with writes.
-  [[nodiscard]] std::optional<CompactionStep> next_step() const {
+  [[nodiscard]] std::optional<CompactionStep> pick_next_step() const {
     for (int level = next_nonempty_level(0); level < bottom_level();
          level = next_nonempty_level(level)) {
       const int next = next_nonempty_level(level);
-      if (size_of(level) * kLevelSizeRatio > size_of(next))
+      if (size_bytes_of(level) * kLevelSizeRatio > size_bytes_of(next))
         return pick_merge_into_level(level, next);
     }
     if (level_0_table_count() >= kLevel0CompactionTrigger ||
-        size_of(0) > max_level_0_step_bytes_ / 2)
+        size_bytes_of(0) > max_level_0_input_bytes_ / 2)
       return pick_level_0_merge();
     return std::nullopt;
   }
@@ -92,23 +92,23 @@ class CompactionPicker {
     CompactionStep step;
     for (Tables left = tables_in_level(0); !left.empty(); left = left.first(left.size() - 1)) {
       if (!step.input_tables.empty() &&
-          step.input_bytes + left.back().size > max_level_0_step_bytes_ / 3 * 2)
+          step.input_bytes + left.back().size > max_level_0_input_bytes_ / 3 * 2)
         break;
       step.add_input_tables(left.last(1));
     }
     const int top = next_nonempty_level(0);
-    const bool fits =
-        size_of(top) == 0 || step.input_bytes + size_of(top) <= max_level_0_step_bytes_;
+    const bool fits = size_bytes_of(top) == 0 ||
+                      step.input_bytes + size_bytes_of(top) <= max_level_0_input_bytes_;
     if (!fits && top == 1) return pick_merge_into_level(1, 2);
-    const bool is_cheap =
-        size_of(top) <= std::max(kLevelSizeRatio * step.input_bytes, kSmallLevelBytes);
+    const bool is_cheap = size_bytes_of(top) <=
+                          std::max(kLevelSizeRatio * step.input_bytes, kCheapMergeMaxLevelBytes);
     step.output_level = fits && (is_cheap || top == 1) ? top : top - 1;
     step.add_input_tables(tables_in_level(step.output_level));
     return step;
   }
 
-  [[nodiscard]] FullCompaction plan_full_compaction() const {
-    FullCompaction full;
+  [[nodiscard]] FullCompactionPlan plan_full_compaction() const {
+    FullCompactionPlan full;
     for (int level = 0; level <= bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
         full.last_sequence = std::max(full.last_sequence, table.largest_seqno);
@@ -121,7 +121,7 @@ class CompactionPicker {
   // Returns the next step of the full compaction `full`, or nullopt if `full` is complete. The
   // steps first move all old rows to the bottom level, then rewrite that level's remaining old
   // tables.
-  [[nodiscard]] std::optional<CompactionStep> next_step(const FullCompaction& full) const {
+  [[nodiscard]] std::optional<CompactionStep> pick_next_step(const FullCompactionPlan& full) const {
     for (int level = 0; level < bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
         if (table.smallest_seqno > full.last_sequence) continue;
@@ -133,7 +133,7 @@ class CompactionPicker {
     for (const Table& table : tables_in_level(bottom_level())) {
       const bool is_old = table.file_number <= full.last_file_number;
       if (!step.input_tables.empty() &&
-          (!is_old || step.input_bytes + table.size > max_step_bytes_))
+          (!is_old || step.input_bytes + table.size > max_step_input_bytes_))
         break;
       if (is_old) step.add_input_tables({&table, 1});
     }
@@ -145,7 +145,7 @@ class CompactionPicker {
   using Tables = std::span<const Table>;
 
   // Merging level-0 tables into a level of at most this size always counts as cheap.
-  static constexpr std::uint64_t kSmallLevelBytes = 8 << 20;
+  static constexpr std::uint64_t kCheapMergeMaxLevelBytes = 8 << 20;
 
   [[nodiscard]] int bottom_level() const {
     return static_cast<int>(family_metadata_.levels.size()) - 1;
@@ -154,8 +154,10 @@ class CompactionPicker {
   [[nodiscard]] Tables tables_in_level(int level) const {
     return family_metadata_.levels[static_cast<std::size_t>(level)].files;
   }
-  [[nodiscard]] std::uint64_t size_of(int level) const { return size_of(tables_in_level(level)); }
-  [[nodiscard]] static std::uint64_t size_of(Tables table_list) {
+  [[nodiscard]] std::uint64_t size_bytes_of(int level) const {
+    return size_bytes_of(tables_in_level(level));
+  }
+  [[nodiscard]] static std::uint64_t size_bytes_of(Tables table_list) {
     std::uint64_t size_bytes = 0;
     for (const Table& table : table_list) size_bytes += table.size;
     return size_bytes;
@@ -177,7 +179,7 @@ class CompactionPicker {
   // with the lowest write amplification.
   [[nodiscard]] CompactionStep pick_merge_into_level(int level, int next) const {
     const auto cost = [&](const Table& table) {
-      return static_cast<double>(size_of(overlapping_tables(table, next))) /
+      return static_cast<double>(size_bytes_of(overlapping_tables(table, next))) /
              static_cast<double>(table.size);
     };
     return pick_merge_into_level(*std::ranges::min_element(tables_in_level(level), {}, cost), level,
@@ -188,7 +190,7 @@ class CompactionPicker {
     const Tables below = overlapping_tables(table, next);
     CompactionStep step{.output_level = next};
     step.add_input_tables({&table, 1});
-    if (below.size() <= 1 || table.size + size_of(below) <= max_step_bytes_) {
+    if (below.size() <= 1 || table.size + size_bytes_of(below) <= max_step_input_bytes_) {
       step.add_input_tables(below);
       return step;
     }
@@ -196,7 +198,7 @@ class CompactionPicker {
     std::uint64_t part_bytes = table.size + below.front().size;
     for (const Table& lower : below.subspan(1)) {
       part_bytes += lower.size;
-      if (part_bytes <= max_step_bytes_) continue;
+      if (part_bytes <= max_step_input_bytes_) continue;
       step.split_keys.push_back(lower.smallestkey);
       part_bytes = table.size + lower.size;
     }
@@ -206,8 +208,8 @@ class CompactionPicker {
   const rocksdb::ColumnFamilyMetaData family_metadata_;
   // The input size limits of one compaction. They are capped even on a large disk, because a
   // running compaction delays those of all other Raft groups.
-  const std::uint64_t max_level_0_step_bytes_;
-  const std::uint64_t max_step_bytes_;
+  const std::uint64_t max_level_0_input_bytes_;
+  const std::uint64_t max_step_input_bytes_;
 };
 
 }  // namespace seshat

@@ -10,10 +10,10 @@
 // Groups take turns. RocksDB itself compacts only the logs and the system group.
 //
 // Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If
-//             compactions fall behind, applying is throttled (apply_delay_for); log writes are not.
+//             compactions fall behind, applying is throttled (apply_throttle_delay); log writes are not.
 // Limits:     Rows that a backup or a snapshot still uses are freed only after it has ended.
 // Threads:    one low-priority thread inside. The owner calls start(), stop() and
-//             cancel_and_join(). A test may call run_once() instead. Any thread may call the rest.
+//             cancel_and_join(). A test may call run_compaction_round() instead. Any thread may call the rest.
 #ifndef SESHAT_STORE_COMPACTOR_HPP
 #define SESHAT_STORE_COMPACTOR_HPP
 
@@ -54,14 +54,14 @@ class StoreCompactor {
   // table files, so that deleting those files would free no space.
   StoreCompactor(StoreDatabase& database, const StoreGroups& groups,
                  std::function<bool()> has_checkpoint)
-      : database_(database), groups_(groups), has_checkpoint_(std::move(has_checkpoint)) {}
+      : database_(database), groups_(groups), has_snapshot_checkpoint_(std::move(has_checkpoint)) {}
 
   void start() {
     thread_ = std::thread([this] {
       name_this_thread("seshat-compact");
       lower_thread_priority();
       while (!is_stopping_) {
-        if (!run_once()) wakeup_.wait_until(Clock::now() + kPollInterval);
+        if (!run_compaction_round()) wakeup_.wait_until(Clock::now() + kPollInterval);
       }
     });
   }
@@ -70,7 +70,7 @@ class StoreCompactor {
     is_stopping_ = true;
     wakeup_.wake();
     const std::lock_guard lock(requests_mutex_);
-    complete_requests(compact_all_requests_.size(), Error{kStoppingMessage});
+    complete_oldest_requests(compact_all_requests_.size(), Error{kStoppingMessage});
   }
   // Cancels the running compaction and joins the thread. Call stop() first. RocksDB can't flush
   // afterwards.
@@ -92,8 +92,8 @@ class StoreCompactor {
   // Returns how long `group` must pause after applying `size_bytes` of changes, so that compactions
   // can catch up. Throttling starts at 64 MB/s with kLevel0SlowdownTrigger tables in level 0, and
   // the pause doubles with every four further tables.
-  [[nodiscard]] static std::chrono::microseconds apply_delay_for(const StoreGroup& group,
-                                                                 std::uint64_t size_bytes) {
+  [[nodiscard]] static std::chrono::microseconds apply_throttle_delay(const StoreGroup& group,
+                                                                      std::uint64_t size_bytes) {
     if (!has_compaction_backlog(group)) return {};
     const std::uint64_t tables =
         std::max<std::uint64_t>(group.level_0_table_count, kLevel0SlowdownTrigger);
@@ -107,20 +107,20 @@ class StoreCompactor {
   }
 
   // Runs the next compaction steps of each group. Returns false if no step was run.
-  bool run_once() {
+  bool run_compaction_round() {
     database_.disk_space().measure_free_space();
     begin_requested_compactions();
-    if (Clock::now() >= next_estimate_at_) schedule_full_compactions();
+    if (Clock::now() >= next_dead_bytes_estimate_at_) begin_needed_full_compactions();
     bool has_run_step = false;
     bool is_complete = true;
     for (StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
       has_run_step = try_leveled_compaction(group) || has_run_step;
       has_run_step = continue_full_compaction(group) || has_run_step;
-      is_complete = is_complete && !progress_of(group).full_compaction;
+      is_complete = is_complete && !compaction_state_of(group).full_compaction_plan;
     }
     if (running_request_count_ != 0 && (is_complete || !has_run_step))
-      end_requested_compactions(is_complete);
+      complete_running_requests(is_complete);
     return has_run_step;
   }
 
@@ -133,12 +133,12 @@ class StoreCompactor {
       2 * CompactionPicker::kLevel0CompactionTrigger;
   // The estimated cost of one Bloom filter miss, and of skipping one tombstone. The unit is the
   // number of bytes that could be compacted in the same time.
-  static constexpr std::uint64_t kFilterMissCostBytes = 128;
-  static constexpr std::uint64_t kSkippedRowCostBytes = 20;
+  static constexpr std::uint64_t kBloomFilterMissCostBytes = 128;
+  static constexpr std::uint64_t kTombstoneSkipCostBytes = 20;
 
   // The compaction state of one Raft group.
-  struct GroupProgress {
-    std::optional<FullCompaction> full_compaction;
+  struct GroupCompactionState {
+    std::optional<FullCompactionPlan> full_compaction_plan;
     Clock::time_point full_compaction_started_at;
     // End of the cooldown after a full compaction. The cooldown is four times as long as that
     // compaction took.
@@ -146,7 +146,7 @@ class StoreCompactor {
     DeadBytesEstimate dead_bytes_estimate;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
-    bool was_flushed = true;
+    bool were_memtables_flushed = true;
     // Baselines for two RocksDB counters. Only a counter's growth above its baseline can trigger a
     // compaction.
     std::uint64_t baseline_filter_misses = 0;
@@ -154,15 +154,15 @@ class StoreCompactor {
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
-  [[nodiscard]] GroupProgress& progress_of(const StoreGroup& group) {
-    return progress_by_group_[group.id.value];
+  [[nodiscard]] GroupCompactionState& compaction_state_of(const StoreGroup& group) {
+    return compaction_state_by_group_[group.id.value];
   }
   // Returns a RocksDB counter divided by the number of shards. This estimates one shard's share,
   // because RocksDB has one counter for all column families.
   [[nodiscard]] std::uint64_t ticker_count_per_shard(rocksdb::Tickers counter) const {
     return database_.ticker_count(counter) / database_.shard_count();
   }
-  [[nodiscard]] CompactionPicker picker_for(const DataGeneration& generation) const {
+  [[nodiscard]] CompactionPicker make_compaction_picker(const DataGeneration& generation) const {
     rocksdb::ColumnFamilyMetaData tables;
     db().GetColumnFamilyMetaData(&generation.column_family(), &tables);
     return {std::move(tables), database_.disk_space().max_compaction_bytes()};
@@ -175,11 +175,12 @@ class StoreCompactor {
   // or once lookups have wasted as much time as the merge would take.
   bool try_leveled_compaction(StoreGroup& group) {
     constexpr std::size_t kMinTablesToMerge = 4;
-    const std::shared_ptr<const DataGeneration> generation = group.data.current();
-    const CompactionPicker picker = picker_for(*generation);
-    if (const auto step = picker.next_step()) return run_step(*generation, *step);
+    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    const CompactionPicker picker = make_compaction_picker(*generation);
+    if (const auto step = picker.pick_next_step())
+      return try_run_compaction_step(*generation, *step);
     const std::uint64_t misses = ticker_count_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
-    std::uint64_t& baseline_misses = progress_of(group).baseline_filter_misses;
+    std::uint64_t& baseline_misses = compaction_state_of(group).baseline_filter_misses;
     if (picker.level_0_table_count() < kMinTablesToMerge) {
       baseline_misses = misses;
       return false;
@@ -187,27 +188,30 @@ class StoreCompactor {
     const CompactionStep step = picker.pick_level_0_merge();
     const bool is_small = picker.total_table_bytes() <=
                           database_.options().small_data_size_bytes / database_.shard_count();
-    if (!is_small && misses <= baseline_misses + step.input_bytes / kFilterMissCostBytes)
+    if (!is_small && misses <= baseline_misses + step.input_bytes / kBloomFilterMissCostBytes)
       return false;
     baseline_misses = misses;
-    return run_step(*generation, step);
+    return try_run_compaction_step(*generation, step);
   }
 
   void begin_full_compaction(StoreGroup& group) {
-    const std::shared_ptr<const DataGeneration> generation = group.data.current();
-    progress_of(group).was_flushed = database_.try_flush_memtables({&generation->column_family()});
-    progress_of(group).full_compaction = picker_for(*generation).plan_full_compaction();
-    progress_of(group).full_compaction_started_at = Clock::now();
+    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    compaction_state_of(group).were_memtables_flushed =
+        database_.try_flush_memtables({&generation->column_family()});
+    compaction_state_of(group).full_compaction_plan =
+        make_compaction_picker(*generation).plan_full_compaction();
+    compaction_state_of(group).full_compaction_started_at = Clock::now();
   }
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
   // returns false.
   bool continue_full_compaction(StoreGroup& group) {
-    GroupProgress& progress = progress_of(group);
-    if (!progress.full_compaction) return false;
-    const std::shared_ptr<const DataGeneration> generation = group.data.current();
-    if (const auto step = picker_for(*generation).next_step(*progress.full_compaction))
-      return run_step(*generation, *step);
-    progress.full_compaction.reset();
+    GroupCompactionState& progress = compaction_state_of(group);
+    if (!progress.full_compaction_plan) return false;
+    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    if (const auto step =
+            make_compaction_picker(*generation).pick_next_step(*progress.full_compaction_plan))
+      return try_run_compaction_step(*generation, *step);
+    progress.full_compaction_plan.reset();
     progress.cooldown_ends_at =
         Clock::now() + 4 * (Clock::now() - progress.full_compaction_started_at);
     progress.baseline_skipped_rows = ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP);
@@ -217,14 +221,14 @@ class StoreCompactor {
 
   // Runs one compaction step. Returns false and sets last_error_ if the step can't start or fails.
   // Disk errors are also reported by the database's listener.
-  bool run_step(const DataGeneration& generation, const CompactionStep& step) {
+  bool try_run_compaction_step(const DataGeneration& generation, const CompactionStep& step) {
     const DiskSpace& space = database_.disk_space();
     if (is_stopping_) {
       last_error_ = kStoppingMessage;
     } else if (step.input_bytes > space.free_bytes() / 4 * 3) {
       last_error_ = "its next step needs " + std::to_string((step.input_bytes / 3 * 4 >> 20) + 1) +
                     " MB of free disk space; free some space, or enlarge the disk";
-    } else if (space.is_below_twice_reserve() && has_checkpoint_()) {
+    } else if (space.is_below_twice_reserve() && has_snapshot_checkpoint_()) {
       last_error_ = "the disk is nearly full, and a snapshot keeps the old files; try again later";
     } else {
       const rocksdb::Status status = database_.run_compaction_step(generation.column_family(), step,
@@ -238,7 +242,7 @@ class StoreCompactor {
   // small, but each table needs a file descriptor.
   [[nodiscard]] std::uint64_t target_table_size_bytes() const {
     std::uint64_t size_bytes = 0;
-    for (const StoreGroup& group : groups_) size_bytes += group.size_bytes;
+    for (const StoreGroup& group : groups_) size_bytes += group.data_size_bytes;
     return std::clamp<std::uint64_t>(size_bytes / 128, 8 << 20, 64 << 20);
   }
 
@@ -246,39 +250,41 @@ class StoreCompactor {
 
   // Updates the estimate of the group's dead (deleted or overwritten) bytes.
   void update_dead_bytes_estimate(StoreGroup& group) {
-    const std::shared_ptr<const DataGeneration> generation = group.data.current();
-    const DeadBytesEstimate found =
-        estimate_dead_bytes(db(), generation->column_family(),
-                            database_.families_of(group.id).dead_databases->database_numbers());
-    progress_of(group).dead_bytes_estimate = found;
+    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    const DeadBytesEstimate found = estimate_dead_bytes(
+        db(), generation->column_family(),
+        database_.column_families_of(group.id).emptied_database_tracker->storage_numbers());
+    compaction_state_of(group).dead_bytes_estimate = found;
     group.dead_bytes = found.dead_bytes;
   }
   // Estimates the dead (deleted or overwritten) bytes of all groups, and starts full compactions
   // where needed. It schedules its next run so that estimating takes about 1 % of the time, or 10 %
   // while disk space is low. Estimating continues for a while after the last write, because
   // memtable flushes and FLUSHDB take effect with a delay.
-  void schedule_full_compactions() {
+  void begin_needed_full_compactions() {
     constexpr std::chrono::seconds kMaxEstimateInterval{20};
-    constexpr std::chrono::seconds kIdleDelay{5};
+    constexpr std::chrono::seconds kIdleThreshold{5};
     const Clock::time_point began = Clock::now();
     const std::uint64_t sequence = db().GetLatestSequenceNumber();
-    if (std::exchange(last_seen_sequence_, sequence) != sequence) last_data_change_at_ = began;
+    if (std::exchange(last_seen_rocksdb_sequence_, sequence) != sequence)
+      last_data_change_at_ = began;
     for (StoreGroup& group : groups_) {
-      if (database_.families_of(group.id).dead_databases->is_cleanup_paused())
+      if (database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
         last_data_change_at_ = began;
     }
-    if (last_estimate_at_ < last_data_change_at_ + 2 * kIdleDelay) {
-      last_estimate_at_ = began;
+    if (last_dead_bytes_estimate_at_ < last_data_change_at_ + 2 * kIdleThreshold) {
+      last_dead_bytes_estimate_at_ = began;
       for (StoreGroup& group : groups_) {
         if (group.id != kSystemGroup && !is_stopping_) update_dead_bytes_estimate(group);
       }
     }
     const int factor = database_.disk_space().is_below_reserve() ? 10 : 100;
-    next_estimate_at_ = Clock::now() + std::min<Clock::duration>(factor * (Clock::now() - began),
-                                                                 kMaxEstimateInterval);
+    next_dead_bytes_estimate_at_ =
+        Clock::now() +
+        std::min<Clock::duration>(factor * (Clock::now() - began), kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
       if (group.id != kSystemGroup &&
-          needs_full_compaction(group, began >= last_data_change_at_ + kIdleDelay))
+          needs_full_compaction(group, began >= last_data_change_at_ + kIdleThreshold))
         begin_full_compaction(group);
     }
   }
@@ -289,9 +295,9 @@ class StoreCompactor {
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.
     constexpr std::uint64_t kToleratedDeadBytes = 128 << 20;
     constexpr std::uint64_t kMinTombstonesToRemove = 10'000;
-    const GroupProgress& progress = progress_of(group);
-    if (progress.full_compaction ||
-        database_.families_of(group.id).dead_databases->is_cleanup_paused())
+    const GroupCompactionState& progress = compaction_state_of(group);
+    if (progress.full_compaction_plan ||
+        database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
       return false;
     const DeadBytesEstimate& found = progress.dead_bytes_estimate;
     const DiskSpace& space = database_.disk_space();
@@ -303,11 +309,11 @@ class StoreCompactor {
     const std::uint64_t allowed_bytes =
         std::max(kMinBytesToFree / database_.shard_count(), std::min(usual_bytes, free_bytes / 2));
     if (found.dead_bytes + found.unsampled_bytes > allowed_bytes)
-      return progress.was_flushed || Clock::now() >= progress.cooldown_ends_at;
+      return progress.were_memtables_flushed || Clock::now() >= progress.cooldown_ends_at;
     if (Clock::now() < progress.cooldown_ends_at) return false;
     if (space.is_below_reserve()) return found.tombstone_count != 0 || found.dead_bytes != 0;
     const std::uint64_t cost_rows =
-        4 * found.tombstone_count + found.table_bytes / kSkippedRowCostBytes;
+        4 * found.tombstone_count + found.table_bytes / kTombstoneSkipCostBytes;
     return found.tombstone_count >= kMinTombstonesToRemove &&
            ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP) >
                progress.baseline_skipped_rows + cost_rows;
@@ -327,14 +333,14 @@ class StoreCompactor {
   }
   // Answers the running compact_all() requests: with success if `is_complete`, else with the last
   // error.
-  void end_requested_compactions(bool is_complete) {
+  void complete_running_requests(bool is_complete) {
     const std::lock_guard lock(requests_mutex_);
-    complete_requests(std::exchange(running_request_count_, 0),
-                      is_complete ? Result<void>{} : Error{last_error_});
+    complete_oldest_requests(std::exchange(running_request_count_, 0),
+                             is_complete ? Result<void>{} : Error{last_error_});
   }
   // Completes the `count` oldest compact_all() requests with `result`. The caller holds
   // requests_mutex_.
-  void complete_requests(std::size_t count, const Result<void>& result) {
+  void complete_oldest_requests(std::size_t count, const Result<void>& result) {
     for (; count != 0 && !compact_all_requests_.empty(); --count) {
       compact_all_requests_.front()(result);
       compact_all_requests_.erase(compact_all_requests_.begin());
@@ -343,18 +349,18 @@ class StoreCompactor {
 
   StoreDatabase& database_;
   const StoreGroups& groups_;
-  const std::function<bool()> has_checkpoint_;
+  const std::function<bool()> has_snapshot_checkpoint_;
 
   // Only the compaction thread uses these members.
-  std::array<GroupProgress, kMaxGroups> progress_by_group_;
+  std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
   std::string last_error_;
   // The number of compact_all() requests, at the front of `compact_all_requests_`, that are being
   // served.
   std::size_t running_request_count_ = 0;
-  std::uint64_t last_seen_sequence_ = 0;  // RocksDB's sequence number, to detect writes
+  std::uint64_t last_seen_rocksdb_sequence_ = 0;  // RocksDB's sequence number, to detect writes
   Clock::time_point last_data_change_at_;
-  Clock::time_point last_estimate_at_;
-  Clock::time_point next_estimate_at_;
+  Clock::time_point last_dead_bytes_estimate_at_;
+  Clock::time_point next_dead_bytes_estimate_at_;
 
   std::mutex requests_mutex_;  // guards compact_all_requests_
   // Callbacks of pending compact_all() calls; bounded by the number of client requests.

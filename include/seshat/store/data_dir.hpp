@@ -48,7 +48,7 @@ inline rocksdb::Status sync_directory(rocksdb::Env& env, const std::string& path
 // Makes `path` accessible only to its owner. Does nothing on a simulated disk, which has no
 // permissions.
 inline void restrict_to_owner(const rocksdb::Env& env, const std::string& path) {
-  if (is_real_disk(env)) seshat::restrict_to_owner(path);
+  if (is_real_disk(env)) seshat::restrict_permissions_to_owner(path);
 }
 
 }  // namespace store_detail
@@ -61,7 +61,7 @@ class DataDir {
     Result<DataDir> dir = from_path(env, path);
     if (!dir) return dir;
     for (const auto step : {&DataDir::create_directories, &DataDir::check_contents, &DataDir::lock,
-                            &DataDir::create_database_directory}) {
+                            &DataDir::create_rocksdb_directory}) {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
     }
     // Restrict access to the subdirectories too. The data directory itself may be the root of a
@@ -110,11 +110,11 @@ class DataDir {
   }
   // Creates the marker file `removed`, which says that the node was removed from its cluster. The
   // file only tells the operator's scripts that they may delete the directory.
-  void create_removed_marker() const {
+  void create_node_removed_marker() const {
     rocksdb::WriteStringToFile(env_, "this node was removed from its cluster\n", path_ + "/removed")
         .PermitUncheckedError();
   }
-  void delete_removed_marker() const {
+  void delete_node_removed_marker() const {
     env_->DeleteFile(path_ + "/removed").PermitUncheckedError();
   }
   // Returns whether the directory contains a RocksDB database, even a partly initialized one.
@@ -143,13 +143,13 @@ class DataDir {
       path = path.parent_path();
     }
     for (; !missing.empty(); missing.pop_back()) {
-      if (Result<void> made = create_synced_directory(missing.back()); !made) return made;
+      if (Result<void> made = create_directory_durably(missing.back()); !made) return made;
     }
     return {};
   }
   // Creates `directory` and syncs its parent. Without the sync, a power failure could remove the
   // directory with everything in it.
-  [[nodiscard]] Result<void> create_synced_directory(const std::string& directory) {
+  [[nodiscard]] Result<void> create_directory_durably(const std::string& directory) {
     rocksdb::Status status = env_->CreateDirIfMissing(directory);
     const std::string parent = std::filesystem::path(directory).parent_path().string();
     if (status.ok()) status = store_detail::sync_directory(*env_, parent);
@@ -177,7 +177,7 @@ class DataDir {
     const auto has = [&names](std::string_view name) {
       return std::find(names.begin(), names.end(), name) != names.end();
     };
-    if (has("rejected")) return marked_unusable_error();
+    if (has("rejected")) return error_from_unusable_marker();
     if (has("rocksdb") || has("durable-mark")) return {};
     for (const std::string& name : names) {
       if (name == "." || name == "..") continue;
@@ -190,7 +190,7 @@ class DataDir {
   }
   // Returns the error for a data directory that was marked as unusable. The reason is read from the
   // file "rejected".
-  [[nodiscard]] Error marked_unusable_error() const {
+  [[nodiscard]] Error error_from_unusable_marker() const {
     std::string why;
     const rocksdb::Status status = rocksdb::ReadFileToString(env_, path_ + "/rejected", &why);
     return Error{path_ + " can't be used: " + (status.ok() ? why : status.ToString())};
@@ -214,9 +214,9 @@ class DataDir {
   }
   // Creates the directory `rocksdb` durably. RocksDB would create it without syncing the parent, so
   // a power failure could remove it.
-  [[nodiscard]] Result<void> create_database_directory() {
+  [[nodiscard]] Result<void> create_rocksdb_directory() {
     if (env_->FileExists(rocksdb_path()).ok()) return {};
-    return create_synced_directory(rocksdb_path());
+    return create_directory_durably(rocksdb_path());
   }
 
   rocksdb::Env* env_;

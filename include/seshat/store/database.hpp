@@ -59,31 +59,32 @@ namespace seshat {
 // Opens and owns a node's RocksDB instance and its column families.
 class StoreDatabase {
  public:
-  static constexpr const char* kIdentityKey = "identity";
+  static constexpr const char* kNodeIdentityKey = "identity";
   // The column families that belong to no single group.
   static constexpr std::array<store_detail::ColumnFamilyIndex, 3> kSharedColumnFamilies{
-      store_detail::kDefault, store_detail::kSystemState, store_detail::kDataState};
+      store_detail::kDefault, store_detail::kSystemRaftState, store_detail::kDataRaftState};
 
   // The column families of one Raft group, with their options and compaction filter inputs.
   struct GroupColumnFamilies {
-    rocksdb::ColumnFamilyHandle* log = nullptr;
-    // The column family with the state machine's data; null once release_data_family() has taken
+    rocksdb::ColumnFamilyHandle* log_family = nullptr;
+    // The column family with the state machine's data; null once take_data_family() has taken
     // it.
-    rocksdb::ColumnFamilyHandle* rows = nullptr;
+    rocksdb::ColumnFamilyHandle* data_family = nullptr;
     rocksdb::ColumnFamilyOptions log_options;
-    rocksdb::ColumnFamilyOptions rows_options;
+    rocksdb::ColumnFamilyOptions data_options;
     // The next two members tell the compaction filters which log rows and data rows to drop. Any
     // thread may use these members.
     std::shared_ptr<LogLowWatermark> log_low_watermark = std::make_shared<LogLowWatermark>();
-    std::shared_ptr<DeadDatabaseTracker> dead_databases = std::make_shared<DeadDatabaseTracker>();
+    std::shared_ptr<EmptiedDatabaseTracker> emptied_database_tracker =
+        std::make_shared<EmptiedDatabaseTracker>();
   };
 
   // A callback for errors in RocksDB's background threads (flush, compaction).
-  using OnFailure = std::function<void(const std::string&)>;
+  using BackgroundErrorCallback = std::function<void(const std::string&)>;
 
   explicit StoreDatabase(StoreOptions options) : options_(std::move(options)) {
-    if (options_.env == nullptr) real_env_ = env_with_nonblocking_reads();
-    if (options_.env == nullptr) options_.env = real_env_.get();
+    if (options_.env == nullptr) real_disk_env_ = env_with_nonblocking_reads();
+    if (options_.env == nullptr) options_.env = real_disk_env_.get();
     block_cache_ = store_detail::make_block_cache(options_);
   }
   StoreDatabase(const StoreDatabase&) = delete;
@@ -91,7 +92,7 @@ class StoreDatabase {
   ~StoreDatabase() { close(); }
 
   // Opens the data directory and RocksDB, and loads or creates the node's identity.
-  [[nodiscard]] Result<void> open(OnFailure on_failure);
+  [[nodiscard]] Result<void> open(BackgroundErrorCallback on_failure);
   // Closes RocksDB and stops its threads. Nothing from this object may be used afterwards.
   void close();
 
@@ -102,8 +103,8 @@ class StoreDatabase {
     return data_dir_ ? data_dir_->path() : options_.data_dir;
   }
   // Returns the ReadTier mode for lookups that must not wait for the disk.
-  [[nodiscard]] ReadTier nonblocking_read_mode() const {
-    return real_env_ != nullptr ? ReadTier::kFileCache : ReadTier::kMemory;
+  [[nodiscard]] ReadTier nonblocking_read_tier() const {
+    return real_disk_env_ != nullptr ? ReadTier::kFileCache : ReadTier::kMemory;
   }
   [[nodiscard]] const DataDir& data_dir() const { return *data_dir_; }
   [[nodiscard]] bool is_open() const { return db_ != nullptr; }
@@ -118,7 +119,7 @@ class StoreDatabase {
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
   // Durably stores `origin` (how the node entered its cluster) in the node's identity. Call it
   // before other threads write to the database.
-  [[nodiscard]] Result<void> record_origin(Origin origin) {
+  [[nodiscard]] Result<void> persist_node_origin(NodeOrigin origin) {
     identity_.origin = std::move(origin);
     return write_identity();
   }
@@ -129,7 +130,7 @@ class StoreDatabase {
   [[nodiscard]] bool has_group(GroupId group) const {
     return (present_groups_mask_ >> group.value & 1) != 0;
   }
-  [[nodiscard]] const GroupColumnFamilies& families_of(GroupId group) const {
+  [[nodiscard]] const GroupColumnFamilies& column_families_of(GroupId group) const {
     return *families_by_group_.at(group.value);
   }
   // Creates the column families of the groups in `missing`. Blocks on the disk. Only one thread may
@@ -142,12 +143,12 @@ class StoreDatabase {
   }
   // Returns the column families that installing a snapshot never replaces: all except those with
   // state machine data.
-  [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> permanent_families() const {
+  [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> non_data_column_families() const {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
     families.reserve(kSharedColumnFamilies.size() + families_by_group_.size());
     for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies)
       families.push_back(shared_families_[family]);
-    for (const auto& [id, group] : list_group_families()) families.push_back(group.log);
+    for (const auto& [id, group] : list_group_families()) families.push_back(group.log_family);
     return families;
   }
   // Returns the total size of the tables and memtables of `family`.
@@ -158,8 +159,8 @@ class StoreDatabase {
                             StoreMeasurements& measured) const;
   // Returns the column family with the current data of `group`, and passes its ownership to the
   // caller. Call it once for each group, and destroy the handle before the database.
-  [[nodiscard]] rocksdb::ColumnFamilyHandle* release_data_family(GroupId group) {
-    return std::exchange(families_by_group_.at(group.value)->rows, nullptr);
+  [[nodiscard]] rocksdb::ColumnFamilyHandle* take_data_family(GroupId group) {
+    return std::exchange(families_by_group_.at(group.value)->data_family, nullptr);
   }
   // Creates an empty column family that can later replace the current data of `group` (a new
   // generation). Blocks on the disk. Any thread may call it.
@@ -196,7 +197,7 @@ class StoreDatabase {
     return status;
   }
   // Flushes the memtables of `families` and waits for the flush. Returns false, without flushing,
-  // if the flush could fill the disk. Errors go to the OnFailure callback. Any thread may call it.
+  // if the flush could fill the disk. Errors go to the BackgroundErrorCallback callback. Any thread may call it.
   bool try_flush_memtables(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
     if (disk_space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage())
       return false;
@@ -209,7 +210,7 @@ class StoreDatabase {
     db_->DropColumnFamily(&family).PermitUncheckedError();
   }
   // Returns true if no group has a log, a vote or applied entries. Call it before
-  // release_data_family().
+  // take_data_family().
   [[nodiscard]] bool has_no_group_data() const;
 
   // Returns the error "<data directory> can't be used: <why>".
@@ -234,7 +235,7 @@ class StoreDatabase {
   // Handles RocksDB's background events: reports errors and tracks compactions.
   class BackgroundEventListener final : public rocksdb::EventListener {
    public:
-    BackgroundEventListener(OnFailure on_failure, DiskSpace& space)
+    BackgroundEventListener(BackgroundErrorCallback on_failure, DiskSpace& space)
         : on_failure_(std::move(on_failure)), disk_space_(space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
       // Ignore follow-up errors: the thread that hit the original error reports it.
@@ -260,12 +261,12 @@ class StoreDatabase {
     [[nodiscard]] std::uint64_t compaction_count() const { return compaction_count_; }
 
    private:
-    OnFailure on_failure_;
+    BackgroundErrorCallback on_failure_;
     DiskSpace& disk_space_;
     std::atomic<std::uint64_t> compaction_count_{0};
   };
 
-  GroupColumnFamilies& add_group(GroupId id);
+  GroupColumnFamilies& find_or_add_group_families(GroupId id);
   [[nodiscard]] std::vector<std::pair<GroupId, GroupColumnFamilies&>> list_group_families() const {
     std::vector<std::pair<GroupId, GroupColumnFamilies&>> groups;
     for (GroupId id; id.value < kMaxGroups; ++id.value) {
@@ -278,18 +279,18 @@ class StoreDatabase {
   // Returns the column families to open, each with its options.
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> list_family_descriptors();
   // Checks that no synced data is missing, without changing anything.
-  [[nodiscard]] Result<void> check_synced_data() {
+  [[nodiscard]] Result<void> verify_no_synced_data_lost() {
     if (synced_sequence_file_->sequence() == 0)
       return {};  // nothing was ever synced: a new or incomplete directory
     if (!data_dir_->has_database())
-      return missing_data_error(0, data_dir_->rocksdb_path() + "/CURRENT");
+      return synced_data_lost_error(0, data_dir_->rocksdb_path() + "/CURRENT");
     const auto families = list_family_descriptors();
     if (!families) return families.error();
     const Result<WalCheckResult> wal_check =
         check_wal_for_gaps(db_options_, data_dir_->rocksdb_path(), *families);
     if (!wal_check) return unusable_data_dir_error(wal_check.error().text);
     if (wal_check->last_intact_sequence < synced_sequence_file_->sequence())
-      return missing_data_error(wal_check->last_intact_sequence, wal_check->last_good_file);
+      return synced_data_lost_error(wal_check->last_intact_sequence, wal_check->last_good_file);
     wal_gap_detector_.set_flushed_sequence(wal_check->flushed_sequence);
     return {};
   }
@@ -297,19 +298,20 @@ class StoreDatabase {
   // Assigns the opened column families to their Raft groups and to `shared_families_`, and drops
   // orphaned data column families.
   [[nodiscard]] Result<void> assign_family_handles();
-  // Removes the column family `name` from `unassigned_handles_`, and returns its handle or null.
+  // Removes the column family `name` from `unassigned_family_handles_`, and returns its handle or null.
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_family_handle(const std::string& name) {
-    const auto found = std::find_if(unassigned_handles_.begin(), unassigned_handles_.end(),
-                                    [&](const auto* handle) { return handle->GetName() == name; });
-    if (found == unassigned_handles_.end()) return nullptr;
+    const auto found =
+        std::find_if(unassigned_family_handles_.begin(), unassigned_family_handles_.end(),
+                     [&](const auto* handle) { return handle->GetName() == name; });
+    if (found == unassigned_family_handles_.end()) return nullptr;
     rocksdb::ColumnFamilyHandle* handle = *found;
-    unassigned_handles_.erase(found);
+    unassigned_family_handles_.erase(found);
     return handle;
   }
   // Drops the unused data column families that a crash during a snapshot installation left behind.
   [[nodiscard]] Result<void> drop_orphaned_data_families() {
     if (options_.read_only) return {};
-    for (rocksdb::ColumnFamilyHandle* handle : unassigned_handles_) {
+    for (rocksdb::ColumnFamilyHandle* handle : unassigned_family_handles_) {
       const rocksdb::Status status = db_->DropColumnFamily(handle);
       if (!status.ok())
         return unusable_data_dir_error(handle->GetName() +
@@ -329,7 +331,7 @@ class StoreDatabase {
     identity_.shards = options_.shards;
     while (identity_.incarnation == 0) identity_.incarnation = system_random();
     if (Result<void> written = write_identity(); !written) return written;
-    if (Result<void> advanced = synced_sequence_file_->advance(db_->GetLatestSequenceNumber());
+    if (Result<void> advanced = synced_sequence_file_->advance_to(db_->GetLatestSequenceNumber());
         !advanced) {
       return advanced;
     }
@@ -339,13 +341,13 @@ class StoreDatabase {
   [[nodiscard]] Result<void> write_identity() {
     rocksdb::WriteOptions synced;
     synced.sync = true;
-    const rocksdb::Status status = db_->Put(synced, kIdentityKey, codec::encode(identity_));
+    const rocksdb::Status status = db_->Put(synced, kNodeIdentityKey, codec::encode(identity_));
     if (status.ok()) return {};
     return unusable_data_dir_error("it can't be written: " + status.ToString());
   }
   // Returns the error for a disk that has lost synced data. `found` is the last sequence number
   // that is still there.
-  [[nodiscard]] Error missing_data_error(std::uint64_t found, const std::string& file) const {
+  [[nodiscard]] Error synced_data_lost_error(std::uint64_t found, const std::string& file) const {
     const std::string where = file.empty() ? data_dir_->rocksdb_path() : file;
     return Error{"synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
                  " says that all changes up to " +
@@ -355,21 +357,21 @@ class StoreDatabase {
                  "and log entries of this node. " + node_rebuild_instructions(path())};
   }
 
-  std::unique_ptr<rocksdb::Env> real_env_;  // null if a test supplies its own Env
+  std::unique_ptr<rocksdb::Env> real_disk_env_;  // null if a test supplies its own Env
   StoreOptions options_;
   std::optional<DataDir> data_dir_;
   // A file that records how far RocksDB was synced, so that the next start can detect lost data.
   std::optional<SyncedSequenceFile> synced_sequence_file_;
   std::unique_ptr<DiskSpace> disk_space_;
   // Makes a compaction start a new output table at each of its split keys.
-  std::shared_ptr<store_detail::KeyPartitionerFactory> partitioner_factory_ =
-      std::make_shared<store_detail::KeyPartitionerFactory>();
+  std::shared_ptr<store_detail::SplitKeyPartitionerFactory> partitioner_factory_ =
+      std::make_shared<store_detail::SplitKeyPartitionerFactory>();
   std::atomic<std::uint64_t> compaction_step_count_{0};
   WalGapDetector wal_gap_detector_{WalGapDetector::Mode::kReplay};  // must outlive db_
   std::unique_ptr<rocksdb::Env> wal_zero_fill_env_;                 // must outlive db_
-  std::unique_ptr<rocksdb::Env> no_options_file_env_;               // wraps wal_zero_fill_env_
+  std::unique_ptr<rocksdb::Env> env_without_options_file_;          // wraps wal_zero_fill_env_
   std::shared_ptr<rocksdb::Cache> block_cache_;
-  std::shared_ptr<BackgroundEventListener> listener_;
+  std::shared_ptr<BackgroundEventListener> background_event_listener_;
   rocksdb::DBOptions db_options_;
   std::unique_ptr<rocksdb::DB> db_;
   // Writes hold this mutex shared. Creating or dropping a column family holds it exclusively.
@@ -381,9 +383,9 @@ class StoreDatabase {
   std::atomic<std::uint64_t> present_groups_mask_{0};  // bit i: families_by_group_[i] is ready
   std::atomic<std::size_t> shard_count_{1};
   // The handles of opened column families that nothing has taken ownership of yet.
-  std::vector<rocksdb::ColumnFamilyHandle*> unassigned_handles_;
+  std::vector<rocksdb::ColumnFamilyHandle*> unassigned_family_handles_;
   // The number in the name of the next data column family. All groups share this counter.
-  std::atomic<std::uint64_t> next_generation_number_{1};
+  std::atomic<std::uint64_t> next_data_generation_number_{1};
   NodeIdentity identity_;
 };
 
@@ -391,39 +393,41 @@ class StoreDatabase {
 // Bodies
 // =================================================================================================
 
-inline Result<void> StoreDatabase::open(OnFailure on_failure) {
+inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   if (Result<void> result = open_data_dir(); !result) return result;
-  db_options_ = store_detail::database_options(options_);
+  db_options_ = store_detail::make_db_options(options_);
   wal_zero_fill_env_ = env_with_wal_zero_fill(*options_.env);
   db_options_.env = wal_zero_fill_env_.get();
-  no_options_file_env_ = store_detail::omit_options_file(db_options_);
+  env_without_options_file_ = store_detail::install_options_file_blocker(db_options_);
   disk_space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
-  listener_ = std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
-  db_options_.listeners.push_back(listener_);
+  background_event_listener_ =
+      std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
+  db_options_.listeners.push_back(background_event_listener_);
   if (options_.read_only) db_options_.sst_file_manager.reset();  // the SstFileManager deletes files
-  if (Result<void> checked = check_synced_data(); !checked) return checked;
+  if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
   const std::vector<std::string> empty_wals =
       find_empty_wals(*options_.env, data_dir_->rocksdb_path());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
   if (Result<void> result = load_or_create_identity(); !result) return result;
   if (options_.read_only) return {};
   for (const std::string& wal : empty_wals) options_.env->DeleteFile(wal).PermitUncheckedError();
-  for (rocksdb::ColumnFamilyHandle* family : permanent_families())
+  for (rocksdb::ColumnFamilyHandle* family : non_data_column_families())
     merge_small_tables(*db_, *family);
-  merge_small_tables(*db_, *families_of(kSystemGroup).rows);
+  merge_small_tables(*db_, *column_families_of(kSystemGroup).data_family);
   return {};
 }
 
 inline void StoreDatabase::close() {
   if (db_ == nullptr) return;
-  unassigned_handles_.insert(unassigned_handles_.end(), shared_families_.begin(),
-                             shared_families_.end());
+  unassigned_family_handles_.insert(unassigned_family_handles_.end(), shared_families_.begin(),
+                                    shared_families_.end());
   for (const auto& [id, group] : list_group_families())
-    unassigned_handles_.insert(unassigned_handles_.end(), {group.log, group.rows});
-  for (rocksdb::ColumnFamilyHandle* family : unassigned_handles_) {
+    unassigned_family_handles_.insert(unassigned_family_handles_.end(),
+                                      {group.log_family, group.data_family});
+  for (rocksdb::ColumnFamilyHandle* family : unassigned_family_handles_) {
     if (family != nullptr) db_->DestroyColumnFamilyHandle(family).PermitUncheckedError();
   }
-  unassigned_handles_.clear();
+  unassigned_family_handles_.clear();
   db_->Close().PermitUncheckedError();
   db_.reset();
   db_options_ = {};  // destroys the SstFileManager, which stops deleting files
@@ -462,7 +466,7 @@ StoreDatabase::list_family_descriptors() {
   descriptors.reserve(std::max(existing.size(), store_detail::kColumnFamilyNames.size()));
   for (const store_detail::ColumnFamilyIndex family : kSharedColumnFamilies) {
     descriptors.emplace_back(store_detail::kColumnFamilyNames[family],
-                             store_detail::family_options(family, options_, block_cache_));
+                             store_detail::make_family_options(family, options_, block_cache_));
   }
   for (GroupId id = kSystemGroup; id.value < kMaxGroups; ++id.value) {
     const std::string log = store_detail::log_family_name(id);
@@ -473,16 +477,17 @@ StoreDatabase::list_family_descriptors() {
     if (!store_detail::uses_builtin_families(id) && !has_rows &&
         std::ranges::count(existing, log) == 0)
       continue;
-    const GroupColumnFamilies& group = add_group(id);
+    const GroupColumnFamilies& group = find_or_add_group_families(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
     descriptors.emplace_back(log, group.log_options);
     if (!has_rows)
-      descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.rows_options);
+      descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.data_options);
     for (const std::string& name : existing) {
       const auto generation = store_detail::parse_generation_number(name, id);
       if (!generation) continue;
-      descriptors.emplace_back(name, group.rows_options);
-      if (*generation >= next_generation_number_) next_generation_number_ = *generation + 1;
+      descriptors.emplace_back(name, group.data_options);
+      if (*generation >= next_data_generation_number_)
+        next_data_generation_number_ = *generation + 1;
     }
   }
   if (descriptors.size() < existing.size()) {
@@ -495,27 +500,27 @@ StoreDatabase::list_family_descriptors() {
 // Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its
 // own compaction filters, because a Redis database number may be abandoned in one group and still
 // in use in another.
-inline StoreDatabase::GroupColumnFamilies& StoreDatabase::add_group(GroupId id) {
+inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_families(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
   if (entry) return *entry;
   GroupColumnFamilies& group = *(entry = std::make_unique<GroupColumnFamilies>());
   const auto options_for = [&](store_detail::ColumnFamilyIndex system_family,
                                store_detail::ColumnFamilyIndex data_family) {
     if (store_detail::uses_builtin_families(id)) {
-      return store_detail::family_options(id == kSystemGroup ? system_family : data_family,
-                                          options_, block_cache_);
+      return store_detail::make_family_options(id == kSystemGroup ? system_family : data_family,
+                                               options_, block_cache_);
     }
-    return store_detail::shard_family_options(data_family, options_, block_cache_);
+    return store_detail::extra_shard_family_options(data_family, options_, block_cache_);
   };
   group.log_options = options_for(store_detail::kSystemLog, store_detail::kDataLog);
-  group.rows_options = options_for(store_detail::kSystemData, store_detail::kDataKv);
+  group.data_options = options_for(store_detail::kSystemData, store_detail::kDataKv);
   group.log_options.compaction_filter_factory =
       store_detail::obsolete_log_filter_factory(group.log_low_watermark);
   if (id == kSystemGroup) return group;
-  group.rows_options.compaction_filter_factory =
-      store_detail::dead_rows_filter_factory(group.dead_databases);
-  group.rows_options.sst_partitioner_factory = partitioner_factory_;
-  group.rows_options.table_properties_collector_factories = {
+  group.data_options.compaction_filter_factory =
+      store_detail::emptied_database_filter_factory(group.emptied_database_tracker);
+  group.data_options.sst_partitioner_factory = partitioner_factory_;
+  group.data_options.table_properties_collector_factories = {
       std::make_shared<store_detail::RowSamplerFactory>()};
   return group;
 }
@@ -531,20 +536,22 @@ inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& mis
                                      node_rebuild_instructions(path()));
     }
     created.Put(key, store_detail::generation_family_name(id, 0)).PermitUncheckedError();
-    const GroupColumnFamilies& group = add_group(id);
+    const GroupColumnFamilies& group = find_or_add_group_families(id);
     descriptors.emplace_back(store_detail::log_family_name(id), group.log_options);
-    descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.rows_options);
+    descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.data_options);
   }
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   const std::unique_lock lock(column_families_mutex_);
   rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
   if (status.ok()) status = db_->Write(rocksdb::WriteOptions(), &created);
-  unassigned_handles_.insert(unassigned_handles_.end(), handles.begin(), handles.end());
+  unassigned_family_handles_.insert(unassigned_family_handles_.end(), handles.begin(),
+                                    handles.end());
   if (!status.ok())
     return unusable_data_dir_error("its Raft groups can't be created: " + status.ToString());
   for (const GroupId id : missing) {
-    families_by_group_.at(id.value)->log = take_family_handle(store_detail::log_family_name(id));
-    families_by_group_.at(id.value)->rows =
+    families_by_group_.at(id.value)->log_family =
+        take_family_handle(store_detail::log_family_name(id));
+    families_by_group_.at(id.value)->data_family =
         take_family_handle(store_detail::generation_family_name(id, 0));
     present_groups_mask_ |= std::uint64_t{1} << id.value;
   }
@@ -559,18 +566,18 @@ inline Result<void> StoreDatabase::open_rocksdb() {
   with_filter.create_if_missing = true;
   with_filter.create_missing_column_families = true;
   const std::string path = data_dir_->rocksdb_path();
-  const rocksdb::Status status = store_detail::open_into_unique_ptr(db_, [&](auto* db) {
-    return options_.read_only
-               ? rocksdb::DB::OpenForReadOnly(with_filter, path, *descriptors, &unassigned_handles_,
-                                              db)
-               : rocksdb::DB::Open(with_filter, path, *descriptors, &unassigned_handles_, db);
+  const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db_, [&](auto* db) {
+    return options_.read_only ? rocksdb::DB::OpenForReadOnly(with_filter, path, *descriptors,
+                                                             &unassigned_family_handles_, db)
+                              : rocksdb::DB::Open(with_filter, path, *descriptors,
+                                                  &unassigned_family_handles_, db);
   });
   if (!status.ok()) return unusable_data_dir_error(status.ToString());
   if (Result<void> sorted = assign_family_handles(); !sorted) return sorted;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t found = db_->GetLatestSequenceNumber();
   if (found < synced_sequence_file_->sequence())
-    return missing_data_error(found, wal_gap_detector_.last_good_file());
+    return synced_data_lost_error(found, wal_gap_detector_.last_good_file());
   return {};
 }
 
@@ -579,14 +586,14 @@ inline Result<void> StoreDatabase::assign_family_handles() {
     shared_families_[family] = take_family_handle(store_detail::kColumnFamilyNames[family]);
   }
   for (auto& [id, group] : list_group_families()) {
-    group.log = take_family_handle(store_detail::log_family_name(id));
+    group.log_family = take_family_handle(store_detail::log_family_name(id));
     std::string name;
     const rocksdb::Status status =
         db_->Get(rocksdb::ReadOptions(), store_detail::current_generation_key(id), &name);
     if (!status.ok() && !status.IsNotFound()) return unusable_data_dir_error(status.ToString());
     if (status.IsNotFound()) name = store_detail::generation_family_name(id, 0);
-    group.rows = take_family_handle(name);
-    if (group.rows == nullptr) {
+    group.data_family = take_family_handle(name);
+    if (group.data_family == nullptr) {
       return unusable_data_dir_error("the state in " + name + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
@@ -596,24 +603,24 @@ inline Result<void> StoreDatabase::assign_family_handles() {
 
 inline Result<rocksdb::ColumnFamilyHandle*> StoreDatabase::create_data_family(GroupId group) {
   const std::string name =
-      store_detail::generation_family_name(group, next_generation_number_.fetch_add(1));
+      store_detail::generation_family_name(group, next_data_generation_number_.fetch_add(1));
   rocksdb::ColumnFamilyHandle* handle = nullptr;
   const std::unique_lock lock(column_families_mutex_);
   const rocksdb::Status status =
-      db_->CreateColumnFamily(families_of(group).rows_options, name, &handle);
+      db_->CreateColumnFamily(column_families_of(group).data_options, name, &handle);
   if (!status.ok()) return Error{name + " can't be created: " + status.ToString()};
   return handle;
 }
 
 inline Result<void> StoreDatabase::load_or_create_identity() {
   std::string bytes;
-  const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), kIdentityKey, &bytes);
+  const rocksdb::Status status = db_->Get(rocksdb::ReadOptions(), kNodeIdentityKey, &bytes);
   if (status.IsNotFound() && options_.read_only)
     return unusable_data_dir_error("it contains no node id");
   if (status.IsNotFound()) return create_identity();
   if (!status.ok())
     return unusable_data_dir_error("its identity can't be read: " + status.ToString());
-  Result<NodeIdentity> found = codec::decode_identity(bytes);
+  Result<NodeIdentity> found = codec::decode_node_identity(bytes);
   if (!found) return unusable_data_dir_error(found.error().text);
   if (found->id != options_.node_id && !options_.read_only) {
     const std::string stored_id = std::to_string(found->id.value);
@@ -650,8 +657,8 @@ inline void StoreDatabase::collect_measurements(
   for (rocksdb::ColumnFamilyHandle* family : families)
     measured.size_bytes += family_size_bytes(*family);
   measured.block_cache_bytes = block_cache_->GetUsage();
-  measured.write_buffers_bytes = db_options_.write_buffer_manager->memory_usage();
-  measured.compactions = listener_->compaction_count() + compaction_step_count_;
+  measured.memtable_bytes = db_options_.write_buffer_manager->memory_usage();
+  measured.compactions = background_event_listener_->compaction_count() + compaction_step_count_;
   measured.write_stall_us = ticker_count(rocksdb::STALL_MICROS);
   measured.skipped_rows = ticker_count(rocksdb::NUMBER_ITER_SKIP);
   measured.block_cache_hits = ticker_count(rocksdb::BLOCK_CACHE_HIT);
@@ -662,10 +669,10 @@ inline void StoreDatabase::collect_measurements(
 // Checks that all column families except the default one are empty, including those of groups that
 // the caller has not opened. Logs come last, because skipping their deleted entries may be slow.
 inline bool StoreDatabase::has_no_group_data() const {
-  std::vector families = {shared_families_[store_detail::kSystemState],
-                          shared_families_[store_detail::kDataState]};
-  for (const auto& [id, group] : list_group_families()) families.push_back(group.rows);
-  for (const auto& [id, group] : list_group_families()) families.push_back(group.log);
+  std::vector families = {shared_families_[store_detail::kSystemRaftState],
+                          shared_families_[store_detail::kDataRaftState]};
+  for (const auto& [id, group] : list_group_families()) families.push_back(group.data_family);
+  for (const auto& [id, group] : list_group_families()) families.push_back(group.log_family);
   for (rocksdb::ColumnFamilyHandle* family : families) {
     const std::unique_ptr<rocksdb::Iterator> at(db_->NewIterator(rocksdb::ReadOptions(), family));
     at->SeekToFirst();

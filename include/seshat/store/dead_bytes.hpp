@@ -60,17 +60,18 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   rocksdb::Status AddUserKey(const rocksdb::Slice& key, const rocksdb::Slice& value,
                              rocksdb::EntryType type, rocksdb::SequenceNumber,
                              std::uint64_t file_bytes) override {
-    if (file_bytes != block_offset_) end_block(file_bytes);
+    if (file_bytes != block_offset_) sample_finished_block(file_bytes);
     const std::uint64_t row_bytes = 1 + key.size() + value.size();
     block_bytes_ += row_bytes;
     if (splitmix64(random_state_) % block_bytes_ >= row_bytes) return {};
     candidate_row_.clear();
-    append_row(key.ToStringView(), type == rocksdb::kEntryPut ? hash_sampled_value(value) : "",
-               candidate_row_);
+    append_snapshot_row(key.ToStringView(),
+                        type == rocksdb::kEntryPut ? hash_sampled_value(value) : "",
+                        candidate_row_);
     return {};
   }
   rocksdb::Status Finish(rocksdb::UserCollectedProperties* properties) override {
-    end_block(block_offset_ + block_bytes_);
+    sample_finished_block(block_offset_ + block_bytes_);
     std::string& all = (*properties)[kRowSamplesProperty];
     for (const std::string& sample : samples_) all += sample;
     return {};
@@ -83,7 +84,7 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
   // Ends a table block at the offset `file_bytes`, and samples its chosen row once for each
   // multiple of sample_distance_bytes_ in the block. At kMaxSamples, drops every second sample and
   // doubles the distance.
-  void end_block(std::uint64_t file_bytes) {
+  void sample_finished_block(std::uint64_t file_bytes) {
     block_offset_ = file_bytes;
     block_bytes_ = 0;
     while ((samples_.size() + 1) * sample_distance_bytes_ <= file_bytes) {
@@ -116,15 +117,17 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 
 // Returns whether a sampled row is dead (deleted or overwritten). `position`, in [0, 1), selects
 // one of the samples in the table property `property`. An unreadable row counts as live.
-[[nodiscard]] inline bool is_sample_dead(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-                                         const DeadDatabaseTracker::DatabaseNumbers& numbers,
-                                         std::string_view property, double position) {
+[[nodiscard]] inline bool is_sampled_row_dead(
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
+    const EmptiedDatabaseTracker::DatabaseStorageNumbers& numbers, std::string_view property,
+    double position) {
   std::vector<std::pair<std::string_view, std::string_view>> samples;
-  for (std::string_view key, hash; take_row(property, key, hash);) samples.emplace_back(key, hash);
+  for (std::string_view key, hash; take_snapshot_row(property, key, hash);)
+    samples.emplace_back(key, hash);
   if (samples.empty()) return false;
   const auto [key, hash] =
       samples[static_cast<std::size_t>(position * static_cast<double>(samples.size()))];
-  if (const auto number = database_number_of_row(key); number && numbers.is_dead(*number))
+  if (const auto number = storage_number_of_row(key); number && numbers.is_dead(*number))
     return true;
   rocksdb::ReadOptions options;
   options.fill_cache = false;
@@ -147,7 +150,7 @@ struct DeadBytesEstimate {
 // sampled rows. Returns zeros if the tables can't be read.
 [[nodiscard]] inline DeadBytesEstimate estimate_dead_bytes(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-    const DeadDatabaseTracker::DatabaseNumbers& numbers) {
+    const EmptiedDatabaseTracker::DatabaseStorageNumbers& numbers) {
   constexpr std::uint64_t kMaxLookups = 128;
   constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
   DeadBytesEstimate found;
@@ -175,7 +178,7 @@ struct DeadBytesEstimate {
     }
     for (; offset < size_bytes; offset += distance_bytes) {
       const double position = static_cast<double>(offset) / static_cast<double>(size_bytes);
-      if (store_detail::is_sample_dead(db, family, numbers, samples->second, position))
+      if (store_detail::is_sampled_row_dead(db, family, numbers, samples->second, position))
         found.dead_bytes += distance_bytes;
     }
     offset -= size_bytes;

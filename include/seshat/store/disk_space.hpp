@@ -44,8 +44,8 @@ class DiskSpace {
   // Counts written bytes, and measures the free space after every 4 MB. Measuring once a second is
   // not enough, because a fast disk can use up the reserved free space in that time.
   void record_bytes_written(std::uint64_t size_bytes) {
-    constexpr std::uint64_t kMeasureIntervalBytes = 4 << 20;
-    if ((bytes_since_measurement_ += size_bytes) < kMeasureIntervalBytes) return;
+    constexpr std::uint64_t kBytesBetweenMeasurements = 4 << 20;
+    if ((bytes_since_measurement_ += size_bytes) < kBytesBetweenMeasurements) return;
     bytes_since_measurement_ = 0;
     measure_free_space();
   }

@@ -38,8 +38,8 @@ namespace seshat {
 class NonblockingReadScope {
  public:
   explicit NonblockingReadScope(bool applies = true)
-      : was_active_(std::exchange(is_active_, applies)) {}
-  ~NonblockingReadScope() { is_active_ = was_active_; }
+      : was_previously_active_(std::exchange(is_active_, applies)) {}
+  ~NonblockingReadScope() { is_active_ = was_previously_active_; }
   NonblockingReadScope(const NonblockingReadScope&) = delete;
   NonblockingReadScope& operator=(const NonblockingReadScope&) = delete;
 
@@ -48,7 +48,7 @@ class NonblockingReadScope {
 
  private:
   static inline thread_local bool is_active_ = false;
-  bool was_active_;
+  bool was_previously_active_;
 };
 
 namespace file_cache_detail {
@@ -59,12 +59,12 @@ namespace file_cache_detail {
 
 // A table file whose reads obey NonblockingReadScope. It replaces RocksDB's own class, which hides
 // the file descriptor that preadv2() needs.
-class TableFile final : public rocksdb::FSRandomAccessFile {
+class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
  public:
-  TableFile(int file, std::string path) : fd_(file), path_(std::move(path)) {}
-  ~TableFile() override { ::close(fd_); }
-  TableFile(const TableFile&) = delete;
-  TableFile& operator=(const TableFile&) = delete;
+  NonblockingSstFile(int file, std::string path) : fd_(file), path_(std::move(path)) {}
+  ~NonblockingSstFile() override { ::close(fd_); }
+  NonblockingSstFile(const NonblockingSstFile&) = delete;
+  NonblockingSstFile& operator=(const NonblockingSstFile&) = delete;
 
   rocksdb::IOStatus Read(std::uint64_t offset, std::size_t size_bytes, const rocksdb::IOOptions&,
                          rocksdb::Slice* result, char* to,
@@ -120,9 +120,9 @@ class TableFile final : public rocksdb::FSRandomAccessFile {
 
 // A RocksDB file system whose table reads can fail instead of waiting for the disk
 // (NonblockingReadScope).
-class TableFileSystem final : public rocksdb::FileSystemWrapper {
+class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
  public:
-  TableFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
+  NonblockingReadFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
 
   static constexpr const char* kName = "seshat.TableFiles";
   const char* Name() const override { return kName; }
@@ -135,7 +135,7 @@ class TableFileSystem final : public rocksdb::FileSystemWrapper {
     const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
     // On failure, let RocksDB try to open the file, so that the caller gets its usual error.
     if (file < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
-    *result = std::make_unique<TableFile>(file, path);
+    *result = std::make_unique<NonblockingSstFile>(file, path);
     return {};
   }
 };
@@ -144,13 +144,14 @@ class TableFileSystem final : public rocksdb::FileSystemWrapper {
 
 // Returns an Env like RocksDB's default one, except that table reads obey NonblockingReadScope.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_nonblocking_reads() {
-  return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::TableFileSystem>());
+  return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::NonblockingReadFileSystem>());
 }
 
 // Returns true if `env` uses the real file system, and false if it simulates a disk.
 [[nodiscard]] inline bool is_real_disk(const rocksdb::Env& env) {
   const std::string_view name = env.GetFileSystem()->Name();
-  return &env == rocksdb::Env::Default() || name == file_cache_detail::TableFileSystem::kName;
+  return &env == rocksdb::Env::Default() ||
+         name == file_cache_detail::NonblockingReadFileSystem::kName;
 }
 
 }  // namespace seshat

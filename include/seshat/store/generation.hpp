@@ -11,7 +11,7 @@
 // After a crash, either the old or the new state is complete and current.
 //
 // Threads: any thread may read a DataGeneration or a CurrentGenerationView, even during
-//          switch_to(). A dropped generation stays readable while a shared_ptr to it exists.
+//          switch_to_generation(). A dropped generation stays readable while a shared_ptr to it exists.
 #ifndef SESHAT_STORE_GENERATION_HPP
 #define SESHAT_STORE_GENERATION_HPP
 
@@ -49,37 +49,40 @@ class DataGeneration {
         column_family_(family),
         // The expiry index is not cached, because only scans read it.
         row_cache_(row_cache_size_bytes, kMachineStateRowKey,
-                   {kExpiryPrefix, kExpiryWithDatabasePrefix}),
-        memory_view_(write_buffer_, row_cache_, ColumnFamilyMap(db, family, ReadTier::kMemory)),
-        file_cache_view_(write_buffer_, row_cache_,
-                         ColumnFamilyMap(db, family, nonblocking_read_mode, on_damage)),
-        disk_view_(write_buffer_, row_cache_,
-                   ColumnFamilyMap(db, family, ReadTier::kDisk, std::move(on_damage))) {}
+                   {kExpiryRowPrefix, kDatabaseExpiryRowPrefix}),
+        memory_only_view_(write_behind_buffer_, row_cache_,
+                          ColumnFamilyMap(db, family, ReadTier::kMemory)),
+        nonblocking_view_(write_behind_buffer_, row_cache_,
+                          ColumnFamilyMap(db, family, nonblocking_read_mode, on_damage)),
+        blocking_disk_view_(write_behind_buffer_, row_cache_,
+                            ColumnFamilyMap(db, family, ReadTier::kDisk, std::move(on_damage))) {}
   DataGeneration(const DataGeneration&) = delete;
   DataGeneration& operator=(const DataGeneration&) = delete;
   ~DataGeneration() { db_.DestroyColumnFamilyHandle(&column_family_).PermitUncheckedError(); }
 
   [[nodiscard]] rocksdb::ColumnFamilyHandle& column_family() const { return column_family_; }
   // Returns the buffer of applied changes that are not in RocksDB yet.
-  [[nodiscard]] WriteBehindBuffer& write_buffer() const { return write_buffer_; }
+  [[nodiscard]] WriteBehindBuffer& write_behind_buffer() const { return write_behind_buffer_; }
   [[nodiscard]] RowCache& row_cache() const { return row_cache_; }
-  // These return views of the data. memory_view() reads only process memory, file_cache_view() also
-  // reads the OS file cache, and disk_view() also reads the disk. Every view includes the
+  // These return views of the data. memory_only_view() reads only process memory, nonblocking_view() also
+  // reads the OS file cache, and blocking_disk_view() also reads the disk. Every view includes the
   // write-behind buffer and the row cache.
-  [[nodiscard]] const BufferedMap& memory_view() const { return memory_view_; }
-  [[nodiscard]] const BufferedMap& file_cache_view() const { return file_cache_view_; }
-  [[nodiscard]] const BufferedMap& disk_view() const { return disk_view_; }
+  [[nodiscard]] const CachedColumnFamilyMap& memory_only_view() const { return memory_only_view_; }
+  [[nodiscard]] const CachedColumnFamilyMap& nonblocking_view() const { return nonblocking_view_; }
+  [[nodiscard]] const CachedColumnFamilyMap& blocking_disk_view() const {
+    return blocking_disk_view_;
+  }
 
  private:
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& column_family_;
-  mutable WriteBehindBuffer write_buffer_;
+  mutable WriteBehindBuffer write_behind_buffer_;
   mutable RowCache row_cache_;
   // Three views of the same data. They differ in where they may read: only memory, also the OS file
   // cache, or also the disk.
-  BufferedMap memory_view_;
-  BufferedMap file_cache_view_;
-  BufferedMap disk_view_;
+  CachedColumnFamilyMap memory_only_view_;
+  CachedColumnFamilyMap nonblocking_view_;
+  CachedColumnFamilyMap blocking_disk_view_;
 };
 
 // A map that reads a group's current data and never waits for the disk. A snapshot may replace the
@@ -87,36 +90,37 @@ class DataGeneration {
 class CurrentGenerationView final : public OrderedMap {
  public:
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    return current()->file_cache_view().get(key, value);
+    return current_generation()->nonblocking_view().get(key, value);
   }
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
                                 const VisitRow& visit) const override {
-    constexpr std::size_t kMaxFileCacheKeys = 128;  // this many reads take about a millisecond
-    const std::shared_ptr<const DataGeneration> generation = current();
-    const bool has_few_keys = keys.size() <= kMaxFileCacheKeys;
-    return (has_few_keys ? generation->file_cache_view() : generation->memory_view())
+    constexpr std::size_t kMaxFileCacheLookups = 128;  // this many reads take about a millisecond
+    const std::shared_ptr<const DataGeneration> generation = current_generation();
+    const bool has_few_keys = keys.size() <= kMaxFileCacheLookups;
+    return (has_few_keys ? generation->nonblocking_view() : generation->memory_only_view())
         .get_many(keys, visit);
   }
   // Returns the current generation (version) of the group's data.
-  [[nodiscard]] std::shared_ptr<const DataGeneration> current() const {
+  [[nodiscard]] std::shared_ptr<const DataGeneration> current_generation() const {
     const std::lock_guard lock(mutex_);
-    return current_;
+    return current_generation_;
   }
   // Replaces the group's current data by `next`, and returns the previous data.
-  std::shared_ptr<const DataGeneration> switch_to(std::shared_ptr<const DataGeneration> next) {
+  std::shared_ptr<const DataGeneration> switch_to_generation(
+      std::shared_ptr<const DataGeneration> next) {
     const std::lock_guard lock(mutex_);
-    return std::exchange(current_, std::move(next));
+    return std::exchange(current_generation_, std::move(next));
   }
 
  private:
   mutable std::mutex mutex_;
-  std::shared_ptr<const DataGeneration> current_;
+  std::shared_ptr<const DataGeneration> current_generation_;
 };
 
 // Returns a point-in-time view of the data in `generation`, without the changes that are not in
 // RocksDB yet; see Store::freeze(). RocksDB keeps overwritten rows while the view exists.
 // Destroying the view may delete files, so do that on a thread that may block. `hold` is a token
-// from DeadDatabaseTracker::pause_cleanup(); it keeps the rows of Redis databases that are emptied
+// from EmptiedDatabaseTracker::pause_row_cleanup(); it keeps the rows of Redis databases that are emptied
 // later.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
@@ -129,17 +133,17 @@ class CurrentGenerationView final : public OrderedMap {
     ColumnFamilyMap map;
   };
   const ColumnFamilyMap now(db, generation->column_family(), ReadTier::kDisk);
-  auto snapshot = now.snapshot();
+  auto snapshot = now.take_rocksdb_snapshot();
   const auto frozen = std::make_shared<const PointInTimeView>(PointInTimeView{
-      std::move(hold), std::move(generation), snapshot, now.at_snapshot(*snapshot)});
+      std::move(hold), std::move(generation), snapshot, now.view_at_snapshot(*snapshot)});
   return {frozen, &frozen->map};
 }
 
 namespace store_detail {
 
 // Returns the key of the row that stores the group's MachineState.
-[[nodiscard]] inline std::string_view machine_state_key(GroupId group) {
-  return group == kSystemGroup ? kSystemStateKey : kMachineStateRowKey;
+[[nodiscard]] inline std::string_view machine_state_row_key(GroupId group) {
+  return group == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey;
 }
 // Returns the key of the row that names the group's current data column family.
 [[nodiscard]] inline std::string current_generation_key(GroupId group) {

@@ -4,7 +4,7 @@
 // Threads: any thread may read the following members, but only these threads change them:
 //            log, data               the storage thread (see also store/log.hpp)
 //            applied_index           the thread that applies entries or installs a snapshot
-//            written_index           the writer thread and the storage thread
+//            flushed_applied_index           the writer thread and the storage thread
 //            durable_applied_index   the thread that syncs
 //          Any thread may use is_log_reclaim_queued and apply_thread.post(). Unless a comment says
 //          otherwise, only the owner uses the rest, before the threads start.
@@ -54,12 +54,13 @@ class StoreGroup {
   // Restores `state_machine` from disk, and returns the state and log with which Raft starts.
   [[nodiscard]] Result<raft::Restored> restore(StateMachine& state_machine,
                                                std::size_t tail_size_bytes) {
-    const Result<MachineState> state = state_machine.restore(data.current()->disk_view());
+    const Result<MachineState> state =
+        state_machine.restore(data.current_generation()->blocking_disk_view());
     if (!state) return unusable_data_dir_error(state.error().text);
     machine = &state_machine;
     machine->on_batch_visible();
     // Read from disk, so durable.
-    applied_index = written_index = durable_applied_index = state->applied_index.value;
+    applied_index = flushed_applied_index = durable_applied_index = state->applied_index.value;
     return restore_log(*state, tail_size_bytes);
   }
   // Reads the Raft log, term and vote from disk, and checks that they are consistent with `state`.
@@ -74,13 +75,13 @@ class StoreGroup {
   // may apply at a time.
   //
   // Returns nullopt and changes nothing if the work would take too long, a key is not in memory, or
-  // the state machine fails. The caller then uses apply_from_disk(), which reports errors.
-  [[nodiscard]] std::optional<std::vector<Outcome>> apply_in_memory(
+  // the state machine fails. The caller then uses apply_with_disk_reads(), which reports errors.
+  [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
   // Applies committed entries on the applier thread, reading from disk as needed. It applies only a
   // prefix of `entries` if their output would be too large. After an error, the store can't
   // continue. Scans call `write_out` to wait until all earlier changes are in RocksDB.
-  [[nodiscard]] Result<std::vector<Outcome>> apply_from_disk(
+  [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
       std::function<bool()> write_out);
 
@@ -92,8 +93,8 @@ class StoreGroup {
 
   // Resizes the group's row cache to its share of the memory. Call it when the shards change.
   void resize_row_cache(const GroupInfo& info) {
-    owns_redis_keys_ = info.has_keys();
-    const std::shared_ptr<const DataGeneration> generation = data.current();
+    owns_redis_keys_ = info.owns_keys();
+    const std::shared_ptr<const DataGeneration> generation = data.current_generation();
     generation->row_cache().set_limit_bytes(row_cache_limit_bytes());
   }
 
@@ -122,28 +123,29 @@ class StoreGroup {
   CurrentGenerationView data;
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
-  RowTable batch_changes;           // changes of the batch being applied; empty between batches
-  std::uint64_t changed_bytes = 0;  // bytes that the last apply_from_disk() changed
+  RowTable batch_changes;  // changes of the batch being applied; empty between batches
+  std::uint64_t last_batch_changed_bytes =
+      0;  // bytes that the last apply_with_disk_reads() changed
 
-  std::atomic<std::uint64_t> applied_index{0};  // index of the last applied entry
-  std::atomic<std::uint64_t> written_index{0};  // last entry whose changes are in RocksDB
+  std::atomic<std::uint64_t> applied_index{0};          // index of the last applied entry
+  std::atomic<std::uint64_t> flushed_applied_index{0};  // last entry whose changes are in RocksDB
   // The index of the last entry whose changes are in RocksDB and synced to disk.
   std::atomic<std::uint64_t> durable_applied_index{0};
   std::atomic<bool> is_log_reclaim_queued{false};  // a call of reclaim_log_space() is queued
   // The latest measurements of the group's state machine data.
-  std::atomic<std::uint64_t> size_bytes{0};
+  std::atomic<std::uint64_t> data_size_bytes{0};
   // The estimated size of the deleted or overwritten data that is still on disk.
   std::atomic<std::uint64_t> dead_bytes{0};
   std::atomic<std::uint64_t> level_0_table_count{0};
 
   // The steady-clock time of the oldest applied change that is not written to RocksDB yet, or 0 if
-  // there is none. StoreWriter uses this member and the next four.
-  std::atomic<std::int64_t> oldest_unwritten_change_ns{0};
-  std::atomic<bool> is_write_requested{false};
-  // Whether StoreWriter is writing a batch of this group's changes to RocksDB.
-  bool is_writing_batch = false;
+  // there is none. WriteBehindFlusher uses this member and the next four.
+  std::atomic<std::int64_t> oldest_unflushed_change_at_ns{0};
+  std::atomic<bool> is_flush_requested{false};
+  // Whether WriteBehindFlusher is writing a batch of this group's changes to RocksDB.
+  bool is_flushing = false;
   bool is_sweeping_pages = false;  // whether `page_sweeper` is running
-  // Removes the pages of deleted collections. Only StoreWriter's thread uses it.
+  // Removes the pages of deleted collections. Only WriteBehindFlusher's thread uses it.
   PageSweeper page_sweeper;
 
   // A single thread that applies the entries that would block the event loop.
@@ -152,34 +154,34 @@ class StoreGroup {
  private:
   // Returns the shared column family that holds the group's Raft state.
   [[nodiscard]] static store_detail::ColumnFamilyIndex raft_state_family(GroupId group) {
-    return group == kSystemGroup ? store_detail::kSystemState : store_detail::kDataState;
+    return group == kSystemGroup ? store_detail::kSystemRaftState : store_detail::kDataRaftState;
   }
   // Creates a DataGeneration (the group's data with its caches) for the column family `family`.
   [[nodiscard]] std::shared_ptr<const DataGeneration> generation_from_family(
       rocksdb::ColumnFamilyHandle& family) const {
     return std::make_shared<const DataGeneration>(database_.db(), family, row_cache_limit_bytes(),
-                                                  database_.nonblocking_read_mode(),
+                                                  database_.nonblocking_read_tier(),
                                                   on_corruption_);
   }
   // Returns the size limit of the group's row cache. It is small for a group without keys, and for
   // the SQL group, whose rows are read only once.
   [[nodiscard]] std::size_t row_cache_limit_bytes() const {
-    constexpr std::size_t kSmallCacheBytes = 1 << 20;
+    constexpr std::size_t kSmallRowCacheBytes = 1 << 20;
     const std::size_t share_bytes =
         database_.options().row_cache_size_bytes / database_.shard_count();
-    return kind == GroupKind::kSql || !owns_redis_keys_ ? std::min(kSmallCacheBytes, share_bytes)
+    return kind == GroupKind::kSql || !owns_redis_keys_ ? std::min(kSmallRowCacheBytes, share_bytes)
                                                         : share_bytes;
   }
   // The state shared by the threads that prefetch rows for a batch of log entries.
-  struct RowPrefetch {
+  struct RowPrefetchState {
     std::vector<std::string> keys;
     std::atomic<std::size_t> next_key_index{0};
     std::atomic<std::size_t> size_bytes{0};  // total size of the values read so far
   };
-  [[nodiscard]] std::shared_ptr<RowPrefetch> prefetch_rows(const std::vector<raft::Entry>& entries,
-                                                           ThreadPool& readers) const;
+  [[nodiscard]] std::shared_ptr<RowPrefetchState> prefetch_rows(
+      const std::vector<raft::Entry>& entries, ThreadPool& readers) const;
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
-  void commit_batch(StoreBatch& batch, Index last) {
+  void publish_applied_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
     // Set `applied_index` first. After on_batch_visible(), a scan must see the batch's rows, and it
     // waits only until RocksDB has the changes up to `applied_index`.
@@ -208,12 +210,13 @@ inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
                               ColumnFamilyMap::OnCorruption on_damage)
     : id(group.id),
       kind(group.kind),
-      log(database.db(), *database.families_of(id).log,
-          database.shared_family(raft_state_family(id)), database.families_of(id).log_low_watermark,
+      log(database.db(), *database.column_families_of(id).log_family,
+          database.shared_family(raft_state_family(id)),
+          database.column_families_of(id).log_low_watermark,
           store_detail::uses_builtin_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
       on_corruption_(std::move(on_damage)) {
-  data.switch_to(generation_from_family(*database.release_data_family(id)));
+  data.switch_to_generation(generation_from_family(*database.take_data_family(id)));
 }
 
 inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
@@ -238,34 +241,35 @@ inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
 
 // ---- Applying -----------------------------------------------------------------------------------
 
-inline std::optional<std::vector<Outcome>> StoreGroup::apply_in_memory(
+inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited) {
-  constexpr std::size_t kMaxEntriesInMemory = 512;
+  constexpr std::size_t kMaxInlineApplyEntries = 512;
   // The limit on the total size of `entries`.
-  constexpr std::size_t kMaxEntryBytesInMemory = 256 << 10;
-  constexpr std::size_t kMaxOutputBytesInMemory = 1 << 20;  // total size of replies and rows
-  constexpr std::size_t kMaxReadBytesInMemory = 4 << 20;    // reading this much takes a few ms
-  if (entries.size() > kMaxEntriesInMemory) return std::nullopt;
+  constexpr std::size_t kMaxInlineApplyEntryBytes = 256 << 10;
+  constexpr std::size_t kMaxInlineApplyOutputBytes = 1 << 20;  // total size of replies and rows
+  constexpr std::size_t kMaxInlineApplyReadBytes = 4 << 20;    // reading this much takes a few ms
+  if (entries.size() > kMaxInlineApplyEntries) return std::nullopt;
   std::size_t size_bytes = 0;
   for (const raft::Entry& entry : entries) size_bytes += entry.size_bytes();
-  if (size_bytes > kMaxEntryBytesInMemory) return std::nullopt;
-  const std::shared_ptr<const DataGeneration> generation = data.current();
-  StoreBatch batch(generation->write_buffer(), generation->memory_view(), batch_changes,
-                   kMaxReadBytesInMemory);
+  if (size_bytes > kMaxInlineApplyEntryBytes) return std::nullopt;
+  const std::shared_ptr<const DataGeneration> generation = data.current_generation();
+  StoreBatch batch(generation->write_behind_buffer(), generation->memory_only_view(), batch_changes,
+                   kMaxInlineApplyReadBytes);
   Result<std::vector<Outcome>> outcomes =
-      machine->apply(batch, entries, {awaited, kMaxOutputBytesInMemory, true});
-  if (batch.has_incomplete_read() || !outcomes) return std::nullopt;
-  commit_batch(batch, entries.back().index);
+      machine->apply(batch, entries, {awaited, kMaxInlineApplyOutputBytes, true});
+  if (batch.has_unanswered_lookup() || !outcomes) return std::nullopt;
+  publish_applied_batch(batch, entries.back().index);
   return std::move(*outcomes);
 }
 
-inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
+inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
     std::function<bool()> write_out) {
-  const std::shared_ptr<const DataGeneration> generation = data.current();
-  StoreBatch batch(generation->write_buffer(), generation->file_cache_view(), batch_changes);
-  std::shared_ptr<RowPrefetch> prefetch;
-  batch.enable_disk_fallback(generation->disk_view(),
+  const std::shared_ptr<const DataGeneration> generation = data.current_generation();
+  StoreBatch batch(generation->write_behind_buffer(), generation->nonblocking_view(),
+                   batch_changes);
+  std::shared_ptr<RowPrefetchState> prefetch;
+  batch.enable_disk_fallback(generation->blocking_disk_view(),
                              [&] { prefetch = prefetch_rows(entries, readers); });
   batch.enable_scans(std::move(write_out));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
@@ -276,27 +280,27 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_from_disk(
     return Error{name + " could not be read: " + batch.last_read_error().ToString()};
   }
   if (!outcomes) return Error{name + ": " + outcomes.error().text};
-  changed_bytes = 0;
-  for (const RowTable::Row& row : batch_changes) changed_bytes += row.size_bytes();
-  commit_batch(batch, entries[outcomes->size() - 1].index);
+  last_batch_changed_bytes = 0;
+  for (const RowTable::Row& row : batch_changes) last_batch_changed_bytes += row.size_bytes();
+  publish_applied_batch(batch, entries[outcomes->size() - 1].index);
   return outcomes;
 }
 
 // Prefetches the rows that `entries` will read, in parallel on `readers`. Otherwise the entries
 // would wait for the disk one after the other. Prefetching only fills the caches, so it can't
 // change a result. Half of the readers stay free for clients.
-inline std::shared_ptr<StoreGroup::RowPrefetch> StoreGroup::prefetch_rows(
+inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
     const std::vector<raft::Entry>& entries, ThreadPool& readers) const {
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;
-  auto rows = std::make_shared<RowPrefetch>();
+  auto rows = std::make_shared<RowPrefetchState>();
   rows->keys = machine->rows_to_prefetch(entries);
   const std::size_t others = rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
   for (std::size_t i = 0; i < std::min(others, readers.thread_count() / 2); ++i) {
-    readers.post([rows, generation = data.current()] {
+    readers.post([rows, generation = data.current_generation()] {
       for (std::size_t at = rows->next_key_index++; at < rows->keys.size();
            at = rows->next_key_index++) {
         std::string value;
-        (void)generation->disk_view().get(rows->keys[at], value);
+        (void)generation->blocking_disk_view().get(rows->keys[at], value);
         rows->size_bytes += value.size();
         if (rows->size_bytes > kMaxPrefetchBytes) return;
       }
@@ -314,13 +318,14 @@ class StoreGroups {
     void operator++() { ++at; }
     bool operator!=(std::nullptr_t) const { return *at != nullptr; }
   };
-  [[nodiscard]] Iterator begin() const { return {groups_in_order_.data()}; }
+  [[nodiscard]] Iterator begin() const { return {groups_in_insertion_order_.data()}; }
   [[nodiscard]] static std::nullptr_t end() { return nullptr; }
   // Returns the group `id`, or null if it is not open.
   [[nodiscard]] StoreGroup* find(GroupId id) const { return groups_by_id_.at(id.value); }
 
   void add(std::unique_ptr<StoreGroup> group) {
-    groups_in_order_[owned_groups_.size()] = groups_by_id_.at(group->id.value) = group.get();
+    groups_in_insertion_order_[owned_groups_.size()] = groups_by_id_.at(group->id.value) =
+        group.get();
     owned_groups_.push_back(std::move(group));
   }
   // Destroys all groups. No other function may be called afterwards.
@@ -328,7 +333,7 @@ class StoreGroups {
 
  private:
   std::vector<std::unique_ptr<StoreGroup>> owned_groups_;
-  std::array<std::atomic<StoreGroup*>, kMaxGroups + 1> groups_in_order_{};
+  std::array<std::atomic<StoreGroup*>, kMaxGroups + 1> groups_in_insertion_order_{};
   std::array<std::atomic<StoreGroup*>, kMaxGroups> groups_by_id_{};
 };
 
@@ -337,9 +342,9 @@ class StoreGroups {
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_column_families(
     const StoreDatabase& database, const StoreGroups& groups,
     std::vector<std::shared_ptr<const DataGeneration>>& generations) {
-  std::vector<rocksdb::ColumnFamilyHandle*> families = database.permanent_families();
+  std::vector<rocksdb::ColumnFamilyHandle*> families = database.non_data_column_families();
   for (const StoreGroup& group : groups) {
-    generations.push_back(group.data.current());
+    generations.push_back(group.data.current_generation());
     families.push_back(&generations.back()->column_family());
   }
   return families;

@@ -39,16 +39,17 @@ class StoreHousekeeping {
       : database_(database), groups_(groups), post_background_work_(std::move(post)) {}
 
   // Lets compactions remove the rows of emptied databases, once the FLUSHDB or FLUSHALL is durable.
-  void update_dead_databases() {
+  void record_emptied_databases() {
     for (const StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
-      const std::shared_ptr<const DataGeneration> generation = group.data.current();
+      const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
       std::string storage;
       MachineState state;
       const ColumnFamilyMap written(db(), generation->column_family(), ReadTier::kDisk);
       if (read_machine_state(written, storage, state) != Lookup::kFound) continue;
       if (state.applied_index > Index{group.durable_applied_index}) continue;  // not durable yet
-      database_.families_of(group.id).dead_databases->update_from_durable_state(state);
+      database_.column_families_of(group.id).emptied_database_tracker->update_from_durable_state(
+          state);
     }
   }
 
@@ -64,16 +65,18 @@ class StoreHousekeeping {
   // Frees memory and disk space once five consecutive calls of this function have seen no log
   // write. Otherwise memtables and malloc would keep their memory forever after a burst of writes.
   void reclaim_space_if_idle(const StoreStats& stats) {
-    constexpr int kIdleCallsBeforeFreeing = 5;
-    constexpr std::uint64_t kMinBytesToFree = 8 << 20;
+    constexpr int kIdleChecksBeforeReclaim = 5;
+    constexpr std::uint64_t kMinMemtableBytesToFlush = 8 << 20;
     const bool is_idle =
         std::exchange(last_log_batch_count_, stats.log_write_batches) == stats.log_write_batches;
-    idle_call_count_ = is_idle ? std::min(idle_call_count_, kIdleCallsBeforeFreeing) + 1 : 0;
-    if (idle_call_count_ != kIdleCallsBeforeFreeing) return;
-    post_background_work_([this, is_worth_flushing = stats.write_buffers_bytes >= kMinBytesToFree] {
-      if (is_worth_flushing) return flush_and_reclaim_space();
-      for (StoreGroup& group : groups_) group.reclaim_log_space();
-    });
+    consecutive_idle_checks_ =
+        is_idle ? std::min(consecutive_idle_checks_, kIdleChecksBeforeReclaim) + 1 : 0;
+    if (consecutive_idle_checks_ != kIdleChecksBeforeReclaim) return;
+    post_background_work_(
+        [this, is_worth_flushing = stats.memtable_bytes >= kMinMemtableBytesToFlush] {
+          if (is_worth_flushing) return flush_and_reclaim_space();
+          for (StoreGroup& group : groups_) group.reclaim_log_space();
+        });
   }
 
  private:
@@ -83,7 +86,7 @@ class StoreHousekeeping {
   const StoreGroups& groups_;
   const PostWork post_background_work_;
   std::uint64_t last_log_batch_count_ = 0;
-  int idle_call_count_ = 0;  // consecutive idle calls of reclaim_space_if_idle()
+  int consecutive_idle_checks_ = 0;  // consecutive idle calls of reclaim_space_if_idle()
 };
 
 }  // namespace seshat

@@ -72,7 +72,7 @@ struct LogKey {
 [[nodiscard]] std::optional<Index> parse_log_key(rocksdb::Slice key);
 
 // Returns how many entries at the front of `entries` go into one row. `entries` must not be empty.
-[[nodiscard]] std::size_t entries_fitting_in_row(std::span<const raft::Entry> entries);
+[[nodiscard]] std::size_t count_entries_fitting_in_row(std::span<const raft::Entry> entries);
 
 // Returns an iterator over the rows of `log` that does not fill the block cache.
 [[nodiscard]] std::unique_ptr<rocksdb::Iterator> log_row_iterator(rocksdb::DB& db,
@@ -105,15 +105,15 @@ class LogReader {
   // row has overwritten: those from its first index on.
   [[nodiscard]] Result<void> drop_overwritten_entries() {
     row_iterator_->Next();
-    if (!row_iterator_->status().ok()) return read_error();
-    has_dropped_overwritten_ = true;
+    if (!row_iterator_->status().ok()) return make_read_error();
+    has_checked_next_row_ = true;
     const std::optional<Index> next_row_start =
         row_iterator_->Valid() ? parse_log_key(row_iterator_->key()) : std::nullopt;
     if (next_row_start && *next_row_start - next_index_ < row_entries_.size() - position_in_row_)
       row_entries_.resize(position_in_row_ + (*next_row_start - next_index_));
     return {};
   }
-  [[nodiscard]] Error read_error() const {
+  [[nodiscard]] Error make_read_error() const {
     return Error{describe_entry(next_index_) +
                  " can't be read: " + row_iterator_->status().ToString()};
   }
@@ -125,7 +125,7 @@ class LogReader {
   std::vector<raft::Entry> row_entries_;
   std::size_t position_in_row_ = 0;  // position of the next entry in `row_entries_`
   // Whether drop_overwritten_entries() has run for the current row.
-  bool has_dropped_overwritten_ = true;
+  bool has_checked_next_row_ = true;
 };
 
 // Returns the key of the row that starts with the entry `first`. The index is padded with zeros to
@@ -153,7 +153,7 @@ inline std::optional<Index> parse_log_key(rocksdb::Slice key) {
   return index;
 }
 
-inline std::size_t entries_fitting_in_row(std::span<const raft::Entry> entries) {
+inline std::size_t count_entries_fitting_in_row(std::span<const raft::Entry> entries) {
   constexpr std::size_t kMaxLogRowBytes = 64 << 10;
   std::size_t size_bytes = entries.front().size_bytes();
   std::size_t length = 1;
@@ -197,7 +197,7 @@ inline Result<Index> last_stored_index(rocksdb::DB& db, rocksdb::ColumnFamilyHan
 }
 
 inline Result<raft::Entry> LogReader::next() {
-  if (!has_dropped_overwritten_) {
+  if (!has_checked_next_row_) {
     if (Result<void> found = drop_overwritten_entries(); !found) return found.error();
   }
   if (position_in_row_ == row_entries_.size()) {
@@ -208,7 +208,7 @@ inline Result<raft::Entry> LogReader::next() {
 }
 
 inline Result<void> LogReader::read_row() {
-  if (!row_iterator_->status().ok()) return read_error();
+  if (!row_iterator_->status().ok()) return make_read_error();
   if (!row_iterator_->Valid()) return Error{describe_entry(next_index_) + " is missing"};
   auto entries = decode_current_row(*row_iterator_);
   if (!entries) return entries.error();
@@ -217,7 +217,7 @@ inline Result<void> LogReader::read_row() {
   if (first > next_index_ || next_index_ - first >= row_entries_.size())
     return Error{describe_entry(next_index_) + " is missing"};
   position_in_row_ = next_index_ - first;
-  has_dropped_overwritten_ = false;
+  has_checked_next_row_ = false;
   return {};
 }
 
@@ -229,7 +229,7 @@ namespace seshat {
 // log into segments of about 256 KB, and takes 16 bytes of memory for each.
 //
 //   │ segment │ segment │ ... │
-//   ^ start_offset_           ^ end_offset()
+//   ^ start_offset_bytes_           ^ end_offset_bytes()
 //
 // Each segment records the offset at which it ends. Its entries count as equally large.
 class LogSizeEstimator {
@@ -238,29 +238,32 @@ class LogSizeEstimator {
   // Starts with an empty log whose first entry will follow `base`.
   explicit LogSizeEstimator(Index base) : last_compacted_index_(base) {}
 
-  [[nodiscard]] std::uint64_t size_bytes() const { return end_offset() - start_offset_; }
+  [[nodiscard]] std::uint64_t size_bytes() const {
+    return end_offset_bytes() - start_offset_bytes_;
+  }
   // Returns the last entry to delete so that `keep_size_bytes` or slightly more remain. If the log
   // is already that small, returns the index before its first entry.
   [[nodiscard]] Index last_index_to_compact(std::uint64_t keep_size_bytes) const {
     if (size_bytes() <= keep_size_bytes) return last_compacted_index_;
-    const std::uint64_t until_bytes = end_offset() - keep_size_bytes;
+    const std::uint64_t until_bytes = end_offset_bytes() - keep_size_bytes;
     const auto beyond = std::partition_point(
         segments_.begin(), segments_.end(),
-        [=](const Segment& segment) { return segment.end_offset <= until_bytes; });
+        [=](const Segment& segment) { return segment.end_offset_bytes <= until_bytes; });
     return segment_before(static_cast<std::size_t>(beyond - segments_.begin())).last;
   }
   // Returns the size of the entries up to and including `last`.
   [[nodiscard]] std::uint64_t bytes_through_index(Index last) const {
-    return last <= last_compacted_index_ ? 0 : end_offset_of(last) - start_offset_;
+    return last <= last_compacted_index_ ? 0
+                                         : estimate_entry_end_offset(last) - start_offset_bytes_;
   }
 
   // Records that `size_bytes` of entries were appended, up to and including `last`.
   void record_append(Index last, std::uint64_t size_bytes) {
     const std::size_t count = segments_.size();
-    const bool full =
-        count == 0 ||
-        segments_.back().end_offset - segment_before(count - 1).end_offset >= kSegmentSizeBytes;
-    const std::uint64_t end = end_offset() + size_bytes;
+    const bool full = count == 0 || segments_.back().end_offset_bytes -
+                                            segment_before(count - 1).end_offset_bytes >=
+                                        kSegmentSizeBytes;
+    const std::uint64_t end = end_offset_bytes() + size_bytes;
     if (full) {
       segments_.push_back({last, end});
     } else {
@@ -269,14 +272,14 @@ class LogSizeEstimator {
   }
   // Records that the entries after `last` were removed.
   void truncate_suffix(Index last) {
-    const std::uint64_t end = end_offset_of(last);
+    const std::uint64_t end = estimate_entry_end_offset(last);
     while (!segments_.empty() && segment_before(segments_.size() - 1).last >= last)
       segments_.pop_back();
     if (!segments_.empty() && segments_.back().last > last) segments_.back() = {last, end};
   }
   // Records that the entries up to and including `base` were removed.
   void truncate_prefix(Index base) {
-    start_offset_ = end_offset_of(base);
+    start_offset_bytes_ = estimate_entry_end_offset(base);
     while (!segments_.empty() && segments_.front().last <= base) segments_.pop_front();
     last_compacted_index_ = base;
   }
@@ -288,35 +291,36 @@ class LogSizeEstimator {
   // A run of consecutive log entries, and the byte offset at which it ends.
   struct Segment {
     Index last;  // last entry of the segment
-    std::uint64_t end_offset;
+    std::uint64_t end_offset_bytes;
   };
 
   // Returns the byte offset at which the last log entry ends.
-  [[nodiscard]] std::uint64_t end_offset() const {
-    return segments_.empty() ? start_offset_ : segments_.back().end_offset;
+  [[nodiscard]] std::uint64_t end_offset_bytes() const {
+    return segments_.empty() ? start_offset_bytes_ : segments_.back().end_offset_bytes;
   }
   // Returns the segment before segment `i`. For i == 0, returns an empty one at the log's start.
   [[nodiscard]] Segment segment_before(std::size_t i) const {
-    return i == 0 ? Segment{last_compacted_index_, start_offset_} : segments_[i - 1];
+    return i == 0 ? Segment{last_compacted_index_, start_offset_bytes_} : segments_[i - 1];
   }
   // Estimates the byte offset at which entry `index` ends, by interpolating within its segment.
-  [[nodiscard]] std::uint64_t end_offset_of(Index index) const {
+  [[nodiscard]] std::uint64_t estimate_entry_end_offset(Index index) const {
     const auto found =
         std::partition_point(segments_.begin(), segments_.end(),
                              [=](const Segment& segment) { return segment.last < index; });
-    if (found == segments_.end()) return end_offset();
+    if (found == segments_.end()) return end_offset_bytes();
     const Segment from = segment_before(static_cast<std::size_t>(found - segments_.begin()));
-    if (index <= from.last) return from.end_offset;
+    if (index <= from.last) return from.end_offset_bytes;
     const double part =
         static_cast<double>(index - from.last) / static_cast<double>(found->last - from.last);
-    return from.end_offset + static_cast<std::uint64_t>(
-                                 part * static_cast<double>(found->end_offset - from.end_offset));
+    return from.end_offset_bytes +
+           static_cast<std::uint64_t>(
+               part * static_cast<double>(found->end_offset_bytes - from.end_offset_bytes));
   }
 
   // The index before the first entry of the log.
   Index last_compacted_index_;
   // The byte offset at which the log begins. It grows when the log is compacted.
-  std::uint64_t start_offset_ = 0;
+  std::uint64_t start_offset_bytes_ = 0;
   std::deque<Segment> segments_;
 };
 
@@ -338,14 +342,14 @@ class StoreLog {
            std::shared_ptr<LogLowWatermark> floor, const std::string& key_suffix)
       : db_(db),
         log_family_(log),
-        state_family_(state),
+        raft_state_family_(state),
         hard_state_key_("state" + key_suffix),
-        last_compacted_key_("base" + key_suffix),
+        last_compacted_entry_key_("base" + key_suffix),
         low_watermark_(std::move(floor)) {}
 
   // Reads the log's first and last index from disk. Call it before any other function.
   [[nodiscard]] Result<void> load();
-  [[nodiscard]] Index first_index() const { return last_compacted().index + 1; }
+  [[nodiscard]] Index first_index() const { return last_compacted_entry().index + 1; }
   // Returns the index of the last entry, or first_index() - 1 if the log is empty.
   [[nodiscard]] Index last_index() const {
     const std::lock_guard lock(mutex_);
@@ -381,15 +385,16 @@ class StoreLog {
   void on_compaction_durable(Index first) { durable_compacted_index_ = first.value - 1; }
   // Allows the log rows before index `first` to be removed from disk. Call it once the writes of
   // reset_to_snapshot() are durable.
-  void on_reset_durable(Index first) {
+  void on_snapshot_reset_durable(Index first) {
     low_watermark_->advance_to(store_detail::log_key(first).slice().ToString());
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
   void reclaim_disk_space(std::uint64_t min_compaction_bytes) {
     // Drop only the RocksDB rows before the row with the last deleted entry. Dropping everything
     // before the first live entry would be unsafe, because that entry's row may not be durable yet.
-    advance_watermark_to_row(Index{durable_compacted_index_});
-    store_detail::reclaim_log_space(db_, log_family_, low_watermark_->key(), min_compaction_bytes);
+    advance_low_watermark(Index{durable_compacted_index_});
+    store_detail::reclaim_log_space(db_, log_family_, low_watermark_->first_needed_key(),
+                                    min_compaction_bytes);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
@@ -410,58 +415,62 @@ class StoreLog {
   static constexpr std::size_t kSizeEstimateRangeCount = 64;  // see estimate_initial_size()
 
   // Returns the index and term of the last entry that log compaction has deleted.
-  [[nodiscard]] IndexAndTerm last_compacted() const {
+  [[nodiscard]] IndexAndTerm last_compacted_entry() const {
     const std::lock_guard lock(mutex_);
-    return last_compacted_;
+    return last_compacted_entry_;
   }
   // Loads the log's base: the index and term of the entry that precedes the log.
-  [[nodiscard]] Result<void> load_last_compacted() {
+  [[nodiscard]] Result<void> load_last_compacted_entry() {
     std::string bytes;
     const rocksdb::Status status =
-        db_.Get(rocksdb::ReadOptions(), &state_family_, last_compacted_key_, &bytes);
+        db_.Get(rocksdb::ReadOptions(), &raft_state_family_, last_compacted_entry_key_, &bytes);
     if (status.IsNotFound()) return {};
     if (!status.ok()) return Error{"the log's base can't be read: " + status.ToString()};
     Result<raft::Entry> base = codec::decode_entry(bytes);
     if (!base) return Error{"the log's base: " + base.error().text};
-    last_compacted_ = {base->index, base->term};
+    last_compacted_entry_ = {base->index, base->term};
     return {};
   }
   // Initializes `size_estimator_` with an estimate of the log's size on disk.
   void estimate_initial_size();
-  void advance_watermark_to_row(Index index);
+  void advance_low_watermark(Index index);
   // Records the first index of each new term in `entries`, and forgets the terms that they
   // overwrite.
   void record_term_starts(std::span<const raft::Entry> entries) {
-    std::erase_if(term_starts_,
+    std::erase_if(first_entry_of_each_term_,
                   [&](IndexAndTerm start) { return start.index >= entries.front().index; });
     for (const raft::Entry& entry : entries) {
-      const bool is_new = term_starts_.empty() || term_starts_.back().term != entry.term;
-      if (is_new) term_starts_.push_back({entry.index, entry.term});
+      const bool is_new =
+          first_entry_of_each_term_.empty() || first_entry_of_each_term_.back().term != entry.term;
+      if (is_new) first_entry_of_each_term_.push_back({entry.index, entry.term});
     }
   }
   // Returns the term of entry `index`, from memory if possible: reading a large entry would delay
   // the next log write. Only the writing thread may call it.
   [[nodiscard]] Result<Term> term_at_compaction_point(Index index) {
-    while (term_starts_.size() > 1 && term_starts_[1].index <= index) term_starts_.pop_front();
-    const bool is_known = !term_starts_.empty() && term_starts_.front().index <= index;
-    return is_known ? term_starts_.front().term : term_of(index);
+    while (first_entry_of_each_term_.size() > 1 && first_entry_of_each_term_[1].index <= index)
+      first_entry_of_each_term_.pop_front();
+    const bool is_known =
+        !first_entry_of_each_term_.empty() && first_entry_of_each_term_.front().index <= index;
+    return is_known ? first_entry_of_each_term_.front().term : term_of(index);
   }
   [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
                                        rocksdb::WriteBatch& batch);
   // Adds the record of `base`, the last deleted entry, to `batch`. `base` may be in the middle of a
   // row, which older releases would misreport as missing entries. So the record has a format
   // version that those releases refuse.
-  [[nodiscard]] rocksdb::Status put_last_compacted(IndexAndTerm base, rocksdb::WriteBatch& batch) {
+  [[nodiscard]] rocksdb::Status stage_last_compacted_entry(IndexAndTerm base,
+                                                           rocksdb::WriteBatch& batch) {
     std::string bytes;
     codec::encode(raft::Entry{base.term, base.index, raft::EntryType::kNoOp, nullptr}, bytes,
-                  kBaselineRecordVersion);
-    return batch.Put(&state_family_, last_compacted_key_, bytes);
+                  kFirstReleaseRecordVersion);
+    return batch.Put(&raft_state_family_, last_compacted_entry_key_, bytes);
   }
   [[nodiscard]] store_detail::LogReader reader_starting_at(Index from) const {
     return {db_, log_family_, from};
   }
   [[nodiscard]] Result<Term> term_of(Index index) const {
-    if (const IndexAndTerm at = last_compacted(); index == at.index) return at.term;
+    if (const IndexAndTerm at = last_compacted_entry(); index == at.index) return at.term;
     const Result<raft::Entry> entry = reader_starting_at(index).next();
     if (!entry) return entry.error();
     return entry->term;
@@ -469,21 +478,21 @@ class StoreLog {
   // Reads the entries that `fetch` asks for. Stops at its size limit, but not before the first
   // entry.
   [[nodiscard]] Result<FetchedEntries> read_entries_unchecked(const raft::Fetch& fetch) const;
-  [[nodiscard]] Result<Index> tail_start_index(Index applied, std::size_t size_bytes) const;
+  [[nodiscard]] Result<Index> first_index_to_preload(Index applied, std::size_t size_bytes) const;
 
   rocksdb::DB& db_;
   rocksdb::ColumnFamilyHandle& log_family_;
-  rocksdb::ColumnFamilyHandle& state_family_;
+  rocksdb::ColumnFamilyHandle& raft_state_family_;
   const std::string hard_state_key_;
-  const std::string last_compacted_key_;
+  const std::string last_compacted_entry_key_;
   // The lowest RocksDB key of this log that is still needed.
   std::shared_ptr<LogLowWatermark> low_watermark_;
   // The index of the last entry that a durable log compaction has removed.
   std::atomic<std::uint64_t> durable_compacted_index_{0};
   // The first entry of each term that append() has seen. Only the writing thread uses it.
-  std::deque<IndexAndTerm> term_starts_;
+  std::deque<IndexAndTerm> first_entry_of_each_term_;
   mutable std::mutex mutex_;  // guards the members below; only the writing thread changes them
-  IndexAndTerm last_compacted_;
+  IndexAndTerm last_compacted_entry_;
   Index last_index_;
   LogSizeEstimator size_estimator_;
   // A reusable buffer for encoding log entries.
@@ -495,29 +504,31 @@ class StoreLog {
 // =================================================================================================
 
 inline Result<void> StoreLog::load() {
-  if (Result<void> found = load_last_compacted(); !found) return found;
+  if (Result<void> found = load_last_compacted_entry(); !found) return found;
   const Result<Index> last = store_detail::last_stored_index(db_, log_family_);
   if (!last) return last.error();
-  last_index_ = std::max(*last, last_compacted_.index);
-  if (last_index_ > last_compacted_.index) {
-    if (Result<raft::Entry> first = reader_starting_at(last_compacted_.index + 1).next(); !first)
+  last_index_ = std::max(*last, last_compacted_entry_.index);
+  if (last_index_ > last_compacted_entry_.index) {
+    if (Result<raft::Entry> first = reader_starting_at(last_compacted_entry_.index + 1).next();
+        !first)
       return first.error();
   }
   estimate_initial_size();
-  advance_watermark_to_row(last_compacted_.index + 1);  // read from disk, so durable
+  advance_low_watermark(last_compacted_entry_.index + 1);  // read from disk, so durable
   return {};
 }
 
 // Estimates the size of the log from table metadata, without reading entries.
 inline void StoreLog::estimate_initial_size() {
-  size_estimator_ = LogSizeEstimator(last_compacted_.index);
-  const std::uint64_t count = last_index_ - last_compacted_.index;
+  size_estimator_ = LogSizeEstimator(last_compacted_entry_.index);
+  const std::uint64_t count = last_index_ - last_compacted_entry_.index;
   const std::uint64_t parts = std::min<std::uint64_t>(count, kSizeEstimateRangeCount);
   rocksdb::SizeApproximationOptions options;
   options.include_files = options.include_memtables = true;
-  Index from = last_compacted_.index;
+  Index from = last_compacted_entry_.index;
   for (std::uint64_t part = 1; part <= parts; ++part) {
-    const Index to = last_compacted_.index + count / parts * part + count % parts * part / parts;
+    const Index to =
+        last_compacted_entry_.index + count / parts * part + count % parts * part / parts;
     const store_detail::LogKey begin = store_detail::log_key(from + 1);
     const store_detail::LogKey end = store_detail::log_key(to + 1);
     const rocksdb::Range range{begin.slice(), end.slice()};
@@ -532,7 +543,7 @@ inline rocksdb::Status StoreLog::append(const raft::Write& write, rocksdb::Write
   rocksdb::Status status;
   if (!write.entries.empty()) status = append(write.entries, batch);
   if (status.ok() && write.hard_state) {
-    status = batch.Put(&state_family_, hard_state_key_, codec::encode(*write.hard_state));
+    status = batch.Put(&raft_state_family_, hard_state_key_, codec::encode(*write.hard_state));
   }
   return status;
 }
@@ -540,7 +551,7 @@ inline rocksdb::Status StoreLog::append(const raft::Write& write, rocksdb::Write
 inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
                                         rocksdb::WriteBatch& batch) {
   const Index from = entries.front().index;
-  raft::require(from > last_compacted_.index && from <= last_index_ + 1,
+  raft::require(from > last_compacted_entry_.index && from <= last_index_ + 1,
                 "a write would leave a gap in the log");
   // Delete the rows that may hold conflicting entries with single-key deletes, because a range
   // tombstone would slow down all later reads of the log. Conflicts are rare and involve few
@@ -556,7 +567,7 @@ inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
   }
   record_term_starts(entries);
   while (!entries.empty()) {
-    const auto row = entries.first(store_detail::entries_fitting_in_row(entries));
+    const auto row = entries.first(store_detail::count_entries_fitting_in_row(entries));
     const store_detail::LogKey key = store_detail::log_key(row.front().index);
     encode_buffer_.clear();
     codec::encode(row, encode_buffer_);
@@ -573,22 +584,22 @@ inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
 
 inline Result<bool> StoreLog::compact_through(Index to, rocksdb::WriteBatch& batch) {
   to = std::min(to, last_index_);
-  if (to <= last_compacted_.index) return false;
+  if (to <= last_compacted_entry_.index) return false;
   const Result<Term> term = term_at_compaction_point(to);
   if (!term) return term.error();
   const IndexAndTerm base{to, *term};
-  if (const rocksdb::Status status = put_last_compacted(base, batch); !status.ok()) {
+  if (const rocksdb::Status status = stage_last_compacted_entry(base, batch); !status.ok()) {
     return Error{"the log's base can't be written: " + status.ToString()};
   }
   const std::lock_guard lock(mutex_);
-  last_compacted_ = base;
+  last_compacted_entry_ = base;
   size_estimator_.truncate_prefix(to);
   return true;
 }
 
 // Allows the removal of all rows before the row that contains entry `index`. Finding that row reads
 // it from disk, which is slow if the row is large.
-inline void StoreLog::advance_watermark_to_row(Index index) {
+inline void StoreLog::advance_low_watermark(Index index) {
   const auto at = store_detail::log_row_iterator(db_, log_family_);
   at->SeekForPrev(store_detail::log_key(index).slice());
   if (at->Valid()) low_watermark_->advance_to(at->key().ToString());
@@ -598,14 +609,14 @@ inline void StoreLog::advance_watermark_to_row(Index index) {
 // a range tombstone does no harm. The tombstone covers all rows, because a row that starts before
 // `base` may contain later entries.
 inline rocksdb::Status StoreLog::reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch) {
-  rocksdb::Status status = put_last_compacted(base, batch);
+  rocksdb::Status status = stage_last_compacted_entry(base, batch);
   if (status.ok() && last_index_ > base.index) {
     status = batch.DeleteRange(&log_family_, store_detail::log_key(Index{0}).slice(),
                                store_detail::log_key(last_index_ + 1).slice());
   }
-  term_starts_.clear();
+  first_entry_of_each_term_.clear();
   const std::lock_guard lock(mutex_);
-  last_compacted_ = base;
+  last_compacted_entry_ = base;
   last_index_ = base.index;
   size_estimator_ = LogSizeEstimator(base.index);
   return status;
@@ -614,7 +625,7 @@ inline rocksdb::Status StoreLog::reset_to_snapshot(IndexAndTerm base, rocksdb::W
 inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   std::string bytes;
   const rocksdb::Status status =
-      db_.Get(rocksdb::ReadOptions(), &state_family_, hard_state_key_, &bytes);
+      db_.Get(rocksdb::ReadOptions(), &raft_state_family_, hard_state_key_, &bytes);
   if (status.IsNotFound()) return std::optional<raft::HardState>{};
   if (!status.ok()) return Error{"term and vote can't be read: " + status.ToString()};
   Result<raft::HardState> state = codec::decode_hard_state(bytes);
@@ -624,17 +635,17 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
 
 // Walks back from the entry `applied` over about `size_bytes` of entries, and returns the index
 // reached.
-inline Result<Index> StoreLog::tail_start_index(Index applied, std::size_t size_bytes) const {
+inline Result<Index> StoreLog::first_index_to_preload(Index applied, std::size_t size_bytes) const {
   Index from = applied + 1;
   std::size_t gathered_bytes = 0;
   const auto at = store_detail::log_row_iterator(db_, log_family_);
   at->SeekForPrev(store_detail::log_key(applied).slice());
-  for (; from > last_compacted_.index + 1 && at->Valid(); at->Prev()) {
+  for (; from > last_compacted_entry_.index + 1 && at->Valid(); at->Prev()) {
     gathered_bytes += at->value().size();
     if (gathered_bytes > size_bytes) break;
     const std::optional<Index> first = store_detail::parse_log_key(at->key());
     if (!first) break;
-    from = std::max(*first, last_compacted_.index + 1);
+    from = std::max(*first, last_compacted_entry_.index + 1);
   }
   if (!at->status().ok()) return Error{"the log can't be read: " + at->status().ToString()};
   return from;
@@ -647,13 +658,14 @@ inline Result<raft::Restored> StoreLog::restore(Index applied, std::size_t tail_
     return Error{"the state machine has applied entry " + std::to_string(applied.value) +
                  ", but the log ends at " + std::to_string(last_index_.value)};
   }
-  if (applied < last_compacted_.index) {
-    return Error{"the log begins at entry " + std::to_string(last_compacted_.index.value + 1) +
+  if (applied < last_compacted_entry_.index) {
+    return Error{"the log begins at entry " +
+                 std::to_string(last_compacted_entry_.index.value + 1) +
                  ", but the state machine has applied only entry " + std::to_string(applied.value)};
   }
-  const Result<Index> from = tail_start_index(applied, tail_size_bytes);
+  const Result<Index> from = first_index_to_preload(applied, tail_size_bytes);
   if (!from) return from.error();
-  restored.first_index = last_compacted_.index + 1;
+  restored.first_index = last_compacted_entry_.index + 1;
   restored.base_index = *from - 1;
   const Result<Term> base_term = term_of(restored.base_index);
   if (!base_term) return base_term.error();

@@ -54,8 +54,8 @@ class ColumnFamilyMap final : public OrderedMap {
                   OnCorruption on_damage = nullptr)
       : db_(&db), family_(&family), read_tier_(from), on_corruption_(std::move(on_damage)) {
     // State machine data has no range deletions. Ignoring them saves a check in every table.
-    options_.ignore_range_deletions = true;
-    if (from == ReadTier::kMemory) options_.read_tier = rocksdb::kBlockCacheTier;
+    read_options_.ignore_range_deletions = true;
+    if (from == ReadTier::kMemory) read_options_.read_tier = rocksdb::kBlockCacheTier;
   }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
@@ -69,7 +69,7 @@ class ColumnFamilyMap final : public OrderedMap {
     // returns OK and leaves `value` unchanged. So an empty value is treated as not in memory.
     value.clear();
     const NonblockingReadScope scope(read_tier_ == ReadTier::kFileCache);
-    status = db_->Get(options_, family_, to_slice(key), &value);
+    status = db_->Get(read_options_, family_, to_slice(key), &value);
     if (status.IsCorruption() && on_corruption_) on_corruption_(status);
     if (read_tier_ == ReadTier::kMemory && status.ok() && value.empty())
       return Lookup::kNotInMemory;
@@ -77,7 +77,7 @@ class ColumnFamilyMap final : public OrderedMap {
   }
 
   // Returns a RocksDB snapshot of the current state. Destroying the last pointer releases it.
-  [[nodiscard]] std::shared_ptr<const rocksdb::Snapshot> snapshot() const {
+  [[nodiscard]] std::shared_ptr<const rocksdb::Snapshot> take_rocksdb_snapshot() const {
     return {db_->GetSnapshot(),
             [db = db_](const rocksdb::Snapshot* taken) { db->ReleaseSnapshot(taken); }};
   }
@@ -89,7 +89,7 @@ class ColumnFamilyMap final : public OrderedMap {
     std::array<rocksdb::Slice, kMaxMultiGetKeys> slices;
     std::array<rocksdb::Status, kMaxMultiGetKeys> statuses;
     std::transform(keys.begin(), keys.end(), slices.begin(), to_slice);
-    rocksdb::ReadOptions options = options_;
+    rocksdb::ReadOptions options = read_options_;
     options.snapshot = &snapshot;
     options.value_size_soft_limit = 4 << 20;
     db_->MultiGet(options, family_, keys.size(), slices.data(), values, statuses.data());
@@ -100,9 +100,9 @@ class ColumnFamilyMap final : public OrderedMap {
   }
 
   // Returns a view of this map as of `snapshot`, which must outlive the view.
-  [[nodiscard]] ColumnFamilyMap at_snapshot(const rocksdb::Snapshot& snapshot) const {
+  [[nodiscard]] ColumnFamilyMap view_at_snapshot(const rocksdb::Snapshot& snapshot) const {
     ColumnFamilyMap map = *this;
-    map.options_.snapshot = &snapshot;
+    map.read_options_.snapshot = &snapshot;
     return map;
   }
 
@@ -120,7 +120,7 @@ class ColumnFamilyMap final : public OrderedMap {
     if (is_nonblocking()) return Lookup::kNotInMemory;
     rocksdb::ReadOptions options;
     options.fill_cache = false;
-    options.snapshot = options_.snapshot;
+    options.snapshot = read_options_.snapshot;
     if (on_tombstone_run) options.max_skippable_internal_keys = 1024;
     const rocksdb::Slice end = to_slice(to);
     options.iterate_upper_bound = &end;
@@ -156,16 +156,16 @@ class ColumnFamilyMap final : public OrderedMap {
   rocksdb::DB* db_ = nullptr;
   rocksdb::ColumnFamilyHandle* family_ = nullptr;
   ReadTier read_tier_ = ReadTier::kDisk;
-  rocksdb::ReadOptions options_;
+  rocksdb::ReadOptions read_options_;
   // An optional callback for when RocksDB reports corruption.
   OnCorruption on_corruption_;
 };
 
 // A column family with the write-behind buffer and the row cache in front of it.
-class BufferedMap final : public OrderedMap {
+class CachedColumnFamilyMap final : public OrderedMap {
  public:
-  BufferedMap(const WriteBehindBuffer& buffer, RowCache& cache, ColumnFamilyMap below)
-      : write_buffer_(buffer), row_cache_(cache), rocksdb_map_(std::move(below)) {}
+  CachedColumnFamilyMap(const WriteBehindBuffer& buffer, RowCache& cache, ColumnFamilyMap below)
+      : write_behind_buffer_(buffer), row_cache_(cache), rocksdb_map_(std::move(below)) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     rocksdb::Status status;
@@ -175,19 +175,19 @@ class BufferedMap final : public OrderedMap {
   // RocksDB.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
-    if (const std::optional<Lookup> found = write_buffer_.get(key, value)) return *found;
+    if (const std::optional<Lookup> found = write_behind_buffer_.get(key, value)) return *found;
     if (row_cache_.get(key, value)) return Lookup::kFound;
     const std::uint64_t version = row_cache_.write_version();
     const Lookup lookup = rocksdb_map_.get(key, value, status);
     if (lookup == Lookup::kFound &&
-        (!rocksdb_map_.is_nonblocking() || row_cache_.should_cache_memory_hit()))
+        (!rocksdb_map_.is_nonblocking() || row_cache_.should_cache_nonblocking_read()))
       row_cache_.put_unless_stale(key, value, version);
     return lookup;
   }
   [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
                                 const VisitRow& visit) const override {
-    return rocksdb_map_.is_nonblocking() ? get_all_in_memory(keys, visit)
-                                         : get_all_from_disk(keys, visit);
+    return rocksdb_map_.is_nonblocking() ? get_many_in_memory(keys, visit)
+                                         : get_many_from_disk(keys, visit);
   }
   // Visits the rows in [from, to) in RocksDB, ignoring buffered changes; see DiskReadKind::kScan.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
@@ -201,27 +201,27 @@ class BufferedMap final : public OrderedMap {
   }
 
  private:
-  // Limits of get_all_in_memory(). Beyond them, the read is left to a thread that may block.
+  // Limits of get_many_in_memory(). Beyond them, the read is left to a thread that may block.
   static constexpr std::size_t kMaxInMemoryReadBytes = 1 << 20;
   static constexpr int kMaxReadAttempts = 3;
 
-  [[nodiscard]] Lookup get_all_in_memory(std::span<const std::string> keys,
-                                         const VisitRow& visit) const;
-  [[nodiscard]] Lookup get_all_from_disk(std::span<const std::string> keys,
-                                         const VisitRow& visit) const;
+  [[nodiscard]] Lookup get_many_in_memory(std::span<const std::string> keys,
+                                          const VisitRow& visit) const;
+  [[nodiscard]] Lookup get_many_from_disk(std::span<const std::string> keys,
+                                          const VisitRow& visit) const;
 
-  const WriteBehindBuffer& write_buffer_;
+  const WriteBehindBuffer& write_behind_buffer_;
   RowCache& row_cache_;
   ColumnFamilyMap rocksdb_map_;
 };
 
 // Reads the keys one by one, and retries if changes were applied in between, so that the result is
 // consistent.
-inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
-                                             const VisitRow& visit) const {
+inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::string> keys,
+                                                        const VisitRow& visit) const {
   std::vector<std::pair<Lookup, std::string>> rows(keys.size());
   for (int tries = 0; tries < kMaxReadAttempts; ++tries) {
-    const std::uint64_t merged = write_buffer_.merged_batch_count();
+    const std::uint64_t merged = write_behind_buffer_.added_batch_count();
     std::size_t size_bytes = 0;
     for (std::size_t i = 0; i < keys.size(); ++i) {
       auto& [lookup, value] = rows[i];
@@ -231,7 +231,7 @@ inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
       size_bytes += value.size();
       if (size_bytes > kMaxInMemoryReadBytes) return Lookup::kNotInMemory;
     }
-    if (write_buffer_.merged_batch_count() != merged) continue;
+    if (write_behind_buffer_.added_batch_count() != merged) continue;
     for (const auto& [lookup, value] : rows) {
       if (!visit(lookup, value)) break;
     }
@@ -242,8 +242,8 @@ inline Lookup BufferedMap::get_all_in_memory(std::span<const std::string> keys,
 
 // Reads `keys` at one point in time: from the write-behind buffer, or else from a RocksDB snapshot
 // of the same moment. A key that occurs several times is copied from the buffer only once.
-inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
-                                             const VisitRow& visit) const {
+inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::string> keys,
+                                                        const VisitRow& visit) const {
   std::vector<std::string_view> unique_keys(keys.begin(), keys.end());
   std::sort(unique_keys.begin(), unique_keys.end());
   unique_keys.erase(std::unique(unique_keys.begin(), unique_keys.end()), unique_keys.end());
@@ -252,10 +252,10 @@ inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
   std::shared_ptr<const rocksdb::Snapshot> snapshot;
   std::uint64_t write_count_before = 0;
   do {
-    write_count_before = write_buffer_.written_batch_count();
+    write_count_before = write_behind_buffer_.flushed_batch_count();
     version = row_cache_.write_version();
-    snapshot = rocksdb_map_.snapshot();
-  } while (!write_buffer_.get_all(unique_keys, write_count_before, buffered));
+    snapshot = rocksdb_map_.take_rocksdb_snapshot();
+  } while (!write_behind_buffer_.try_get_many(unique_keys, write_count_before, buffered));
   const auto buffered_at = [&](std::string_view key) -> const WriteBehindBuffer::LookupResult& {
     const auto at = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
     return buffered[static_cast<std::size_t>(at - unique_keys.begin())];
@@ -281,7 +281,7 @@ inline Lookup BufferedMap::get_all_from_disk(std::span<const std::string> keys,
       std::string_view value = found.lookup ? found.value : values[at].ToStringView();
       std::string skipped_value;  // holds a value that multi_get() skipped at its size limit
       if (lookup == Lookup::kNotInMemory) {
-        lookup = rocksdb_map_.at_snapshot(*snapshot).get(key, skipped_value);
+        lookup = rocksdb_map_.view_at_snapshot(*snapshot).get(key, skipped_value);
         value = skipped_value;
       }
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -302,20 +302,21 @@ class StoreBatch final : public Batch {
   // Starts a batch that reads from `base_state` and commits to `buffer`, the write-behind buffer of
   // that state. It collects its changes in `changes`, which must be empty. After `max_read_bytes`
   // were read, further lookups fail with Lookup::kNotInMemory.
-  StoreBatch(WriteBehindBuffer& buffer, const BufferedMap& base_state, RowTable& changes,
+  StoreBatch(WriteBehindBuffer& buffer, const CachedColumnFamilyMap& base_state, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
-      : write_buffer_(buffer),
-        base_state_(base_state),
+      : write_behind_buffer_(buffer),
+        base_map_(base_state),
         changes_(changes),
-        read_budget_bytes_(max_read_bytes) {}
+        remaining_read_budget_bytes_(max_read_bytes) {}
   StoreBatch(const StoreBatch&) = delete;
   StoreBatch& operator=(const StoreBatch&) = delete;
   ~StoreBatch() override { changes_.clear(); }
 
   // Makes lookups read from `disk` if a row is not in memory. `on_first_disk_read` is called before
   // the first read from `disk`.
-  void enable_disk_fallback(const BufferedMap& disk, std::function<void()> on_first_disk_read) {
-    disk_map_ = &disk;
+  void enable_disk_fallback(const CachedColumnFamilyMap& disk,
+                            std::function<void()> on_first_disk_read) {
+    disk_fallback_map_ = &disk;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
   // Enables range scans; call enable_disk_fallback() first. Each scan calls `write_out`, which must
@@ -329,27 +330,28 @@ class StoreBatch final : public Batch {
   [[nodiscard]] const rocksdb::Status& last_read_error() const { return last_read_error_; }
   // Returns whether a lookup was not answered because it needed the disk or exceeded the read
   // limit. The caller must then discard the batch.
-  [[nodiscard]] bool has_incomplete_read() const { return has_incomplete_read_; }
+  [[nodiscard]] bool has_unanswered_lookup() const { return has_unanswered_lookup_; }
   // Makes the changes visible as the state after entry `last`.
-  void commit(Index last) { write_buffer_.merge_changes(changes_, last); }
+  void commit(Index last) { write_behind_buffer_.add_batch(changes_, last); }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    const Lookup lookup =
-        read_budget_bytes_ == 0 ? Lookup::kNotInMemory : get_without_budget(key, value);
-    if (lookup == Lookup::kNotInMemory) has_incomplete_read_ = true;
+    const Lookup lookup = remaining_read_budget_bytes_ == 0 ? Lookup::kNotInMemory
+                                                            : get_ignoring_read_budget(key, value);
+    if (lookup == Lookup::kNotInMemory) has_unanswered_lookup_ = true;
     const std::size_t found_bytes = lookup == Lookup::kFound ? value.size() : 0;
-    read_budget_bytes_ -= std::min<std::uint64_t>(read_budget_bytes_, kWorkPerLookup + found_bytes);
+    remaining_read_budget_bytes_ -=
+        std::min<std::uint64_t>(remaining_read_budget_bytes_, kWorkPerLookup + found_bytes);
     return lookup;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
     if (!wait_for_earlier_batches_ || !wait_for_earlier_batches_()) return Lookup::kFailed;
-    if (!scanner_) scanner_ = std::make_unique<BatchScanner>(*disk_map_, changes_);
+    if (!scanner_) scanner_ = std::make_unique<BatchScanner>(*disk_fallback_map_, changes_);
     return scanner_->scan(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     const RowTable::Row& row = changes_.put(key, value);
-    if (scanner_) scanner_->index_written_row(row);
+    if (scanner_) scanner_->add_to_written_row_index(row);
   }
   void erase(std::string_view key) override { changes_.find_or_add_tombstone(key).mark_deleted(); }
   void roll_back() override {
@@ -359,31 +361,31 @@ class StoreBatch final : public Batch {
 
  private:
   // Looks up `key` in this batch's changes, and then in the stored data.
-  [[nodiscard]] Lookup get_without_budget(std::string_view key, std::string& value) const {
+  [[nodiscard]] Lookup get_ignoring_read_budget(std::string_view key, std::string& value) const {
     const std::optional<bool> changed = changes_.get(RowTable::hash_of(key), key, value);
     if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;
-    Lookup lookup = base_state_.get(key, value, status);
-    if (disk_map_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
+    Lookup lookup = base_map_.get(key, value, status);
+    if (disk_fallback_map_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
       if (on_first_disk_read_) std::exchange(on_first_disk_read_, nullptr)();
-      lookup = disk_map_->get(key, value, status);
+      lookup = disk_fallback_map_->get(key, value, status);
     }
     if (lookup == Lookup::kFailed) last_read_error_ = status;
     return lookup;
   }
 
-  WriteBehindBuffer& write_buffer_;
-  const BufferedMap& base_state_;
-  const BufferedMap* disk_map_ = nullptr;
+  WriteBehindBuffer& write_behind_buffer_;
+  const CachedColumnFamilyMap& base_map_;
+  const CachedColumnFamilyMap* disk_fallback_map_ = nullptr;
   mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
   std::function<bool()> wait_for_earlier_batches_;
   mutable std::unique_ptr<BatchScanner> scanner_;  // created by the first scan
   // How many more bytes may be read. At 0, lookups return kNotInMemory.
-  mutable std::uint64_t read_budget_bytes_;
+  mutable std::uint64_t remaining_read_budget_bytes_;
   mutable rocksdb::Status last_read_error_;
   // Whether any read has returned Lookup::kNotInMemory.
-  mutable bool has_incomplete_read_ = false;
+  mutable bool has_unanswered_lookup_ = false;
 };
 
 }  // namespace seshat

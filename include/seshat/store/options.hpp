@@ -53,7 +53,7 @@ struct StoreOptions {
   // Whether to open an existing directory without changing any file. `node_id` is then not checked.
   bool read_only = false;
   std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
-  Origin origin;                // how the node entered its cluster; stored in a new directory
+  NodeOrigin origin;            // how the node entered its cluster; stored in a new directory
   std::uint32_t shards = 0;     // initial number of shards; stored in a new directory
   // The memory limit of the whole process, above which the caches shrink. 0: no limit.
   std::size_t memory_size_bytes = 0;
@@ -94,10 +94,10 @@ namespace store_detail {
 enum ColumnFamilyIndex : std::size_t {
   kDefault,
   kSystemLog,
-  kSystemState,
+  kSystemRaftState,
   kSystemData,
   kDataLog,
-  kDataState,
+  kDataRaftState,
   kDataKv,
 };
 
@@ -135,7 +135,7 @@ inline constexpr std::uint32_t kTableFormatVersion = 5;
 // Calls `open` with the output parameter that DB::Open expects: a unique_ptr<DB>* since RocksDB 10,
 // a DB** before. Stores the opened database in `db`.
 template <class Open>
-[[nodiscard]] rocksdb::Status open_into_unique_ptr(std::unique_ptr<rocksdb::DB>& db, Open open) {
+[[nodiscard]] rocksdb::Status open_db_into_unique_ptr(std::unique_ptr<rocksdb::DB>& db, Open open) {
 #if ROCKSDB_MAJOR >= 10
   return open(&db);
 #else
@@ -158,7 +158,7 @@ template <class Open>
 // The free disk space that is required to enable fallocate. RocksDB preallocates slightly more than
 // a write buffer for each new WAL, which could fill a nearly full disk. This is checked once at
 // startup; min_free_disk_mb covers disks that fill up later.
-inline constexpr std::uint64_t kMinFreeForFallocateBytes = 512u << 20;
+inline constexpr std::uint64_t kFallocateMinFreeDiskBytes = 512u << 20;
 
 inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 
@@ -166,13 +166,13 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 // blocks all writes while it frees space: deleting 40 MB at once delayed every sync by 30 ms.
 [[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> make_throttled_file_manager(
     rocksdb::Env& env) {
-  constexpr std::uint64_t kDeleteChunkBytes = 1 << 20;
+  constexpr std::uint64_t kFileDeletionChunkBytes = 1 << 20;
   // RocksDB stops throttling when the files awaiting deletion exceed this multiple of the
   // database's size.
   constexpr double kUnlimitedTrashRatio = 1e9;
   return std::shared_ptr<rocksdb::SstFileManager>(rocksdb::NewSstFileManager(
       &env, std::make_shared<NullLogger>(), "", kFileDeletionBytesPerSecond, true, nullptr,
-      kUnlimitedTrashRatio, kDeleteChunkBytes));
+      kUnlimitedTrashRatio, kFileDeletionChunkBytes));
 }
 
 // Sets the rate of file deletion: unlimited while disk space is short or many files wait for
@@ -184,12 +184,12 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   files.SetDeleteRateBytesPerSecond(is_urgent ? 0 : kFileDeletionBytesPerSecond);
 }
 
-[[nodiscard]] inline rocksdb::DBOptions database_options(const StoreOptions& options) {
+[[nodiscard]] inline rocksdb::DBOptions make_db_options(const StoreOptions& options) {
   rocksdb::DBOptions db;
   if (options.env != nullptr) db.env = options.env;
   std::uint64_t free_bytes = 0;
   const bool known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
-  db.allow_fallocate = !known || free_bytes >= kMinFreeForFallocateBytes;
+  db.allow_fallocate = !known || free_bytes >= kFallocateMinFreeDiskBytes;
   // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects
   // whether that loses synced data.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
@@ -207,7 +207,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   db.max_total_wal_size = options.write_buffer_size_bytes / 4 * 3 -
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
-  // With unordered_write, StoreWriter's batches do not block log writes, unless a memtable or the
+  // With unordered_write, WriteBehindFlusher's batches do not block log writes, unless a memtable or the
   // WAL is full. The cost is that a RocksDB snapshot may contain part of a batch that is being
   // written. Checkpoints are not affected, because they flush and wait for running batches.
   db.unordered_write = true;
@@ -247,7 +247,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   return rocksdb::NewLRUCache(cache);
 }
 
-[[nodiscard]] inline rocksdb::ColumnFamilyOptions family_options(
+[[nodiscard]] inline rocksdb::ColumnFamilyOptions make_family_options(
     ColumnFamilyIndex family, const StoreOptions& options,
     const std::shared_ptr<rocksdb::Cache>& cache) {
   rocksdb::ColumnFamilyOptions cf;
@@ -290,22 +290,22 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
 // Returns the options for the log or data column family of any shard except the first. These
 // memtables allocate small arena blocks, because RocksDB counts whole blocks against the memory
 // limit that all families share.
-[[nodiscard]] inline rocksdb::ColumnFamilyOptions shard_family_options(
+[[nodiscard]] inline rocksdb::ColumnFamilyOptions extra_shard_family_options(
     ColumnFamilyIndex family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
   options.write_buffer_size_bytes /= 4;
-  rocksdb::ColumnFamilyOptions cf = family_options(family, options, cache);
+  rocksdb::ColumnFamilyOptions cf = make_family_options(family, options, cache);
   cf.arena_block_size = 64 << 10;
   return cf;
 }
 
 // Returns the store options for a server that runs with `config`.
-inline StoreOptions store_options(const Config& config) {
+inline StoreOptions store_options_from_config(const Config& config) {
   StoreOptions options;
   options.data_dir = config.node.data_dir;
   options.node_id = NodeId{config.node.id};
   options.groups = {kSystemGroup, kFirstDataGroup};
-  options.origin = origin_from_settings(founding_settings(config));
-  options.shards = founding_settings(config).shards;
+  options.origin = origin_from_settings(make_founding_settings(config));
+  options.shards = make_founding_settings(config).shards;
   options.memory_size_bytes = config.storage.memory_mb << 20;
   options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
@@ -320,7 +320,7 @@ inline StoreOptions store_options(const Config& config) {
   return options;
 }
 
-// A file system wrapper that refuses to create RocksDB's OPTIONS files; see omit_options_file().
+// A file system wrapper that refuses to create RocksDB's OPTIONS files; see install_options_file_blocker().
 class OptionsFileBlocker final : public rocksdb::FileSystemWrapper {
  public:
   using FileSystemWrapper::FileSystemWrapper;
@@ -338,7 +338,7 @@ class OptionsFileBlocker final : public rocksdb::FileSystemWrapper {
 // that Env, which must outlive the database. Seshat never reads the file. RocksDB would rewrite it
 // whenever a column family is created or dropped, and block all writes during that time. Does
 // nothing with RocksDB 10 and later, which need the file.
-[[nodiscard]] inline std::unique_ptr<rocksdb::Env> omit_options_file(
+[[nodiscard]] inline std::unique_ptr<rocksdb::Env> install_options_file_blocker(
     [[maybe_unused]] rocksdb::DBOptions& options) {
   std::unique_ptr<rocksdb::Env> env;
 #if ROCKSDB_MAJOR < 10

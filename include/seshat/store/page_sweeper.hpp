@@ -2,7 +2,7 @@
 // seshat/store/page_sweeper.hpp - removes the pages of deleted collections from the disk.
 //
 // Deleting a large collection only writes a deletion marker: a garbage row that names the
-// collection (collections/page_rows.hpp). The pages are removed after StoreWriter has written the
+// collection (collections/page_rows.hpp). The pages are removed after WriteBehindFlusher has written the
 // marker to RocksDB. The same write records the applied index, so no entry that needs the pages
 // will be replayed after a crash.
 //
@@ -41,20 +41,20 @@ class PageSweeper {
   // `rows` to `generation` before the next sweep_one_batch().
   void track_deletion_markers(const DataGeneration& generation, const RowTable& rows) {
     const std::uint32_t family = generation.column_family().GetID();
-    if (std::exchange(family_id_, family) != family) {
+    if (std::exchange(column_family_id_, family) != family) {
       sweep_position_by_marker_.clear();
-      search_resume_key_ = collections::kGarbagePrefix;
+      marker_scan_resume_key_ = collections::kGarbageMarkerPrefix;
     }
     for (const RowTable::Row& row : rows) {
-      if (!row.key().starts_with(collections::kGarbagePrefix)) continue;
+      if (!row.key().starts_with(collections::kGarbageMarkerPrefix)) continue;
       sweep_position_by_marker_[std::string(row.key())].clear();
-      if (sweep_position_by_marker_.size() <= kMaxDeletionMarkers) continue;
+      if (sweep_position_by_marker_.size() <= kMaxTrackedDeletionMarkers) continue;
       sweep_position_by_marker_.clear();
-      search_resume_key_ = collections::kGarbagePrefix;
+      marker_scan_resume_key_ = collections::kGarbageMarkerPrefix;
     }
   }
   [[nodiscard]] bool has_work() const {
-    return !sweep_position_by_marker_.empty() || !search_resume_key_.empty();
+    return !sweep_position_by_marker_.empty() || !marker_scan_resume_key_.empty();
   }
 
   // Removes one batch of pages of deleted collections. It reads RocksDB directly and ignores the
@@ -68,7 +68,7 @@ class PageSweeper {
     collections::GarbageRows found{{}, true};
     while (ok && found.is_complete && !sweep_position_by_marker_.empty() &&
            batch.Count() < kMaxRowsPerSweep) {
-      ok = next_rows_to_delete(map, kMaxRowsPerSweep - batch.Count(), found);
+      ok = find_next_rows_to_delete(map, kMaxRowsPerSweep - batch.Count(), found);
       for (const std::string& row : found.rows)
         ok = ok && batch.Delete(&generation.column_family(), row).ok();
     }
@@ -82,25 +82,25 @@ class PageSweeper {
  private:
   // The maximum number of deletion markers in `sweep_position_by_marker_`. Beyond it, the sweeper
   // forgets them and searches the store for them instead.
-  static constexpr std::size_t kMaxDeletionMarkers = 20'000;
+  static constexpr std::size_t kMaxTrackedDeletionMarkers = 20'000;
 
   // Continues the search for deletion markers, and adds them to
   // `sweep_position_by_marker_`. Returns false on a read error.
   [[nodiscard]] bool find_deletion_markers(const ColumnFamilyMap& map) {
-    if (search_resume_key_.empty()) return true;
-    const std::string end(1, collections::kGarbagePrefix + 1);
+    if (marker_scan_resume_key_.empty()) return true;
+    const std::string end(1, collections::kGarbageMarkerPrefix + 1);
     const auto visit = [&](std::string_view row, std::string_view) {
       if (sweep_position_by_marker_.size() < kMaxRowsPerSweep)
         return sweep_position_by_marker_.emplace(row, "").second;
-      search_resume_key_ = row;
+      marker_scan_resume_key_ = row;
       return false;
     };
-    return map.scan(std::exchange(search_resume_key_, {}), end, visit) == Lookup::kFound;
+    return map.scan(std::exchange(marker_scan_resume_key_, {}), end, visit) == Lookup::kFound;
   }
   // Finds up to `max_rows` rows to delete for the first collection in `sweep_position_by_marker_`,
   // and stores them in `found`. Returns false on a read error.
-  [[nodiscard]] bool next_rows_to_delete(const ColumnFamilyMap& map, std::size_t max_rows,
-                                         collections::GarbageRows& found) {
+  [[nodiscard]] bool find_next_rows_to_delete(const ColumnFamilyMap& map, std::size_t max_rows,
+                                              collections::GarbageRows& found) {
     auto& [row, swept_until] = *sweep_position_by_marker_.begin();
     std::string unused;
     found = {{}, true};
@@ -114,11 +114,11 @@ class PageSweeper {
   }
 
   // The id of the column family that `sweep_position_by_marker_` belongs to.
-  std::optional<std::uint32_t> family_id_;
+  std::optional<std::uint32_t> column_family_id_;
   // Maps each deletion marker to the last page removed so far.
   std::map<std::string, std::string> sweep_position_by_marker_;
   // The key at which find_deletion_markers() continues its scan; empty if it has found all rows.
-  std::string search_resume_key_;
+  std::string marker_scan_resume_key_;
 };
 
 }  // namespace seshat

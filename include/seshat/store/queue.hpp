@@ -33,7 +33,7 @@
 namespace seshat {
 
 // The work queue of the storage thread. It holds log writes, log compactions and snapshots.
-class StoreQueue {
+class StorageWorkQueue {
  public:
   using Clock = std::chrono::steady_clock;
 
@@ -53,14 +53,14 @@ class StoreQueue {
   };
   // The work that the storage thread takes from the queue at once.
   struct WorkBatch {
-    std::vector<LogWrite> writes;
+    std::vector<LogWrite> log_writes;
     std::vector<LogCompaction> log_compactions;
-    std::optional<NodeIdentity> identity;
+    std::optional<NodeIdentity> identity_to_write;
     std::optional<SnapshotInstall> snapshot_install;
 
     [[nodiscard]] std::size_t largest_entry_bytes() const {
       std::size_t largest = 0;
-      for (const LogWrite& work : writes) {
+      for (const LogWrite& work : log_writes) {
         for (const raft::Entry& entry : work.write.entries)
           largest = std::max(largest, entry.size_bytes());
       }
@@ -69,21 +69,21 @@ class StoreQueue {
     // Estimates the size of the RocksDB batch for `writes`, including keys and hard states.
     [[nodiscard]] std::size_t size_bytes() const {
       std::size_t total = 256;
-      for (const LogWrite& work : writes) total += work.write.size_bytes();
+      for (const LogWrite& work : log_writes) total += work.write.size_bytes();
       return total;
     }
     // Returns the id of each group's last write in `writes`. Acknowledging that id also
     // acknowledges the group's earlier writes.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_write_ids() const {
       std::map<GroupId, std::uint64_t> last;
-      for (const LogWrite& work : writes) last[work.group->id] = work.write.id;
+      for (const LogWrite& work : log_writes) last[work.group->id] = work.write.id;
       return last;
     }
   };
 
   void add(LogWrite write) {
     std::unique_lock lock(mutex_);
-    writes_.push_back(std::move(write));
+    log_writes_.push_back(std::move(write));
     wake_if_writes_ready(lock);
   }
   // Sets whether log writes are held back: queued without waking the storage thread.
@@ -93,22 +93,22 @@ class StoreQueue {
     wake_if_writes_ready(lock);
   }
   void add(SnapshotInstall install) {
-    update_and_wake([&] { snapshot_installs_.push_back(std::move(install)); });
+    update_and_wake_consumer([&] { snapshot_installs_.push_back(std::move(install)); });
   }
   void add(LogCompaction cut) {
-    update_and_wake([&] { log_compactions_.push_back(cut); });
+    update_and_wake_consumer([&] { log_compactions_.push_back(cut); });
   }
   void add(NodeIdentity identity) {
-    update_and_wake([&] { pending_identity_ = std::move(identity); });
+    update_and_wake_consumer([&] { pending_identity_ = std::move(identity); });
   }
   // Wakes the storage thread from its wait in wait_and_take_batch(), even if the queue has no work.
   void wake_storage_thread() {
-    update_and_wake([&] { is_wake_requested_ = true; });
+    update_and_wake_consumer([&] { is_wake_requested_ = true; });
   }
   // Stops the queue. wait_and_take_batch() still returns the work that was added before, and then
   // returns false.
   void stop() {
-    update_and_wake([&] { is_stopping_ = true; });
+    update_and_wake_consumer([&] { is_stopping_ = true; });
   }
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
   void drop_pending_snapshots() { snapshot_installs_.clear(); }
@@ -125,14 +125,14 @@ class StoreQueue {
     }
     is_wake_requested_ = false;
     if (is_stopping_ && is_empty()) return false;
-    take_writes(round);
-    round.identity = std::exchange(pending_identity_, std::nullopt);
+    take_log_writes(round);
+    round.identity_to_write = std::exchange(pending_identity_, std::nullopt);
     round.log_compactions.swap(log_compactions_);
     // Install a snapshot only after all queued log writes of its group have been taken.
     const auto is_earlier = [this](const LogWrite& write) {
       return write.group == snapshot_installs_.front().group;
     };
-    if (!snapshot_installs_.empty() && std::ranges::none_of(writes_, is_earlier)) {
+    if (!snapshot_installs_.empty() && std::ranges::none_of(log_writes_, is_earlier)) {
       round.snapshot_install = std::move(snapshot_installs_.front());
       snapshot_installs_.pop_front();
     }
@@ -150,7 +150,7 @@ class StoreQueue {
 
   // Calls change() under the lock, then wakes the storage thread.
   template <class Change>
-  void update_and_wake(const Change& change) {
+  void update_and_wake_consumer(const Change& change) {
     {
       const std::lock_guard lock(mutex_);
       change();
@@ -159,28 +159,28 @@ class StoreQueue {
   }
   // Releases `lock` and wakes the storage thread, if log writes are queued and not held back.
   void wake_if_writes_ready(std::unique_lock<std::mutex>& lock) {
-    if (are_writes_deferred_ || writes_.empty()) return;
+    if (are_writes_deferred_ || log_writes_.empty()) return;
     lock.unlock();
     wakeup_.wake();
   }
   // Returns whether no work is queued. The caller holds mutex_.
   [[nodiscard]] bool is_empty() const {
-    return writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() &&
+    return log_writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() &&
            !pending_identity_;
   }
   // Moves queued log writes into `round` until their size reaches kMaxBatchWriteBytes.
-  void take_writes(WorkBatch& round) {
+  void take_log_writes(WorkBatch& round) {
     std::size_t taken_bytes = 0;
-    while (!writes_.empty() && taken_bytes < kMaxBatchWriteBytes) {
-      taken_bytes += writes_.front().write.size_bytes();
-      round.writes.push_back(std::move(writes_.front()));
-      writes_.pop_front();
+    while (!log_writes_.empty() && taken_bytes < kMaxBatchWriteBytes) {
+      taken_bytes += log_writes_.front().write.size_bytes();
+      round.log_writes.push_back(std::move(log_writes_.front()));
+      log_writes_.pop_front();
     }
   }
 
   std::mutex mutex_;
   Wakeup wakeup_;
-  std::deque<LogWrite> writes_;
+  std::deque<LogWrite> log_writes_;
   std::deque<SnapshotInstall> snapshot_installs_;
   std::vector<LogCompaction> log_compactions_;
   // The changed node identity that waits to be written, if any.

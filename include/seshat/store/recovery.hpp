@@ -41,7 +41,7 @@ class OfflineRecovery {
  public:
   // Describes a stopped node's data directory without changing it. Only `options.data_dir` must be
   // set; tests also set `options.env`.
-  [[nodiscard]] static Result<StoppedNodeSummary> examine(StoreOptions options);
+  [[nodiscard]] static Result<StoppedNodeSummary> examine_data_dir(StoreOptions options);
   // Describes a stopped node's data directory, including what a recovery would lose
   // (StoppedNodeSummary::losses). With several shards, it applies their logs in memory to find that
   // out.
@@ -55,8 +55,8 @@ class OfflineRecovery {
 
  private:
   explicit OfflineRecovery(StoreOptions options)
-      : database_(with_small_cache(std::move(options))) {}
-  [[nodiscard]] static StoreOptions with_small_cache(StoreOptions options) {
+      : database_(with_small_block_cache(std::move(options))) {}
+  [[nodiscard]] static StoreOptions with_small_block_cache(StoreOptions options) {
     options.block_cache_size_bytes = 8 << 20;
     return options;
   }
@@ -68,8 +68,8 @@ class OfflineRecovery {
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
     identity_ = database_.identity();
     if (Result<void> loaded = load_group(kSystemGroup, 0); !loaded) return loaded;
-    const auto membership = read_membership(*surviving_data_.groups[kSystemGroup].rows);
-    const Result<ShardMap> map = newest_shard_map(surviving_data_);
+    const auto membership = read_membership(*surviving_node_.groups[kSystemGroup].rows);
+    const Result<ShardMap> map = newest_shard_map(surviving_node_);
     if (!membership || !map)
       return database_.unusable_data_dir_error((map ? membership.error() : map.error()).text);
     membership_ = *membership;
@@ -89,12 +89,12 @@ class OfflineRecovery {
   [[nodiscard]] Result<void> load_group(GroupId id, std::size_t tail_bytes) {
     StoreGroup& group = groups_.emplace_back(GroupInfo{id}, database_, nullptr);
     if (Result<void> loaded = group.load_log(); !loaded) return loaded;
-    const OrderedMap& rows = group.data.current()->disk_view();
-    const auto state = detail::read_machine_state(rows, store_detail::machine_state_key(id));
+    const OrderedMap& rows = group.data.current_generation()->blocking_disk_view();
+    const auto state = detail::read_machine_state(rows, store_detail::machine_state_row_key(id));
     if (!state) return database_.unusable_data_dir_error(state.error().text);
     Result<raft::Restored> log = group.restore_log(*state, tail_bytes);
     if (!log) return log.error();
-    surviving_data_.groups[id] = {&rows, *state, *std::move(log)};
+    surviving_node_.groups[id] = {&rows, *state, *std::move(log)};
     return {};
   }
 
@@ -102,7 +102,7 @@ class OfflineRecovery {
   [[nodiscard]] StoppedNodeSummary describe_node() const;
   [[nodiscard]] bool is_only_voter() const;
   // Returns the newest leader timestamp in the group's log or applied state.
-  [[nodiscard]] static std::uint64_t last_write_ms(const SurvivingNode::Group& data) {
+  [[nodiscard]] static std::uint64_t last_write_at_ms(const SurvivingNode::Group& data) {
     std::uint64_t last_ms = data.state.time_ms;
     for (const raft::Entry& entry : data.log.entries) {
       if (entry.type != raft::EntryType::kNormal || !entry.data) continue;
@@ -114,23 +114,23 @@ class OfflineRecovery {
 
   // Returns whether this node is a voter and all other `members`, including at least one voter,
   // were asked to leave.
-  [[nodiscard]] bool is_sole_survivor(const raft::Configuration& members) const;
+  [[nodiscard]] bool is_only_surviving_member(const raft::Configuration& members) const;
 
-  [[nodiscard]] Result<void> bootstrap_cluster();
+  [[nodiscard]] Result<void> bootstrap_single_node_cluster();
   // Writes `batch` durably. `status` is the result of building the batch; if it is an error,
   // nothing is written.
   [[nodiscard]] Result<void> write_batch_durably(rocksdb::WriteBatch& batch,
                                                  rocksdb::Status status);
   // Adds to `batch` the log and data changes that `plan` specifies for `group`.
-  [[nodiscard]] static rocksdb::Status add_planned_changes(const RecoveryPlan& plan,
-                                                           StoreGroup& group,
-                                                           rocksdb::WriteBatch& batch);
+  [[nodiscard]] static rocksdb::Status stage_planned_changes(const RecoveryPlan& plan,
+                                                             StoreGroup& group,
+                                                             rocksdb::WriteBatch& batch);
 
   StoreDatabase database_;
   std::deque<StoreGroup> groups_;  // must be destroyed before database_
   // The data that was found on this node's disk.
-  SurvivingNode surviving_data_;
-  NodeIdentity& identity_ = surviving_data_.identity;
+  SurvivingNode surviving_node_;
+  NodeIdentity& identity_ = surviving_node_.identity;
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
   // The subdirectory `sql`, and two names in it: the file with Seshat's metadata about PostgreSQL's
@@ -158,7 +158,7 @@ namespace recovery_detail {
 
 }  // namespace recovery_detail
 
-inline Result<StoppedNodeSummary> OfflineRecovery::examine(StoreOptions options) {
+inline Result<StoppedNodeSummary> OfflineRecovery::examine_data_dir(StoreOptions options) {
   options.read_only = true;
   OfflineRecovery recovery(std::move(options));
   if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded.error();
@@ -170,7 +170,7 @@ inline Result<StoppedNodeSummary> OfflineRecovery::dry_run(StoreOptions options)
   OfflineRecovery recovery(std::move(options));
   if (Result<void> loaded = recovery.open_and_load_groups(true); !loaded) return loaded.error();
   StoppedNodeSummary node = recovery.describe_node();
-  if (node.is_only_voter || !node.has_data()) return node;
+  if (node.is_only_voter || !node.has_received_shard_data()) return node;
   const Result<RecoveryPlan> plan = recovery.make_recovery_plan();
   if (!plan) return plan.error();
   node.losses = plan->losses;
@@ -181,22 +181,24 @@ inline Result<StoppedNodeSummary> OfflineRecovery::dry_run(StoreOptions options)
 
 inline Result<StoppedNodeSummary> OfflineRecovery::recover_as_only_voter(
     const StoreOptions& options) {
-  Result<StoppedNodeSummary> before = examine(options);
+  Result<StoppedNodeSummary> before = examine_data_dir(options);
   if (!before || before->is_only_voter) return before;
-  if (!before->has_data()) return Error{before->data_dir + std::string(kNothingToRecoverMessage)};
+  if (!before->has_received_shard_data())
+    return Error{before->data_dir + std::string(kNothingToRecoverMessage)};
   StoreOptions writable = options;
   writable.node_id = before->identity.id;
   {
     OfflineRecovery recovery(std::move(writable));
     if (Result<void> loaded = recovery.open_and_load_groups(true); !loaded) return loaded.error();
-    recovery.database_.data_dir().delete_removed_marker();
-    if (Result<void> founded = recovery.bootstrap_cluster(); !founded) return founded.error();
+    recovery.database_.data_dir().delete_node_removed_marker();
+    if (Result<void> founded = recovery.bootstrap_single_node_cluster(); !founded)
+      return founded.error();
   }
-  return examine(options);
+  return examine_data_dir(options);
 }
 
 inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOptions options) {
-  Result<StoppedNodeSummary> before = examine(options);
+  Result<StoppedNodeSummary> before = examine_data_dir(options);
   if (!before || !before->has_lost_nodes) return before;
   options.node_id = before->identity.id;
   OfflineRecovery recovery(std::move(options));
@@ -207,7 +209,7 @@ inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOpt
     if (shard.is_placed) recovery.identity_.recovers.push_back(shard.id);
   }
   const rocksdb::Status status =
-      batch.Put(StoreDatabase::kIdentityKey, codec::encode(recovery.identity_));
+      batch.Put(StoreDatabase::kNodeIdentityKey, codec::encode(recovery.identity_));
   if (Result<void> written = recovery.write_batch_durably(batch, status); !written)
     return written.error();
   return recovery.describe_node();
@@ -222,12 +224,13 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
   if (membership_) node.membership = *membership_;
   node.is_only_voter = is_only_voter();
   node.has_lost_nodes = !shard_map_->leaving.empty();
-  for (const GroupInfo& info : groups_of(*shard_map_)) {
-    if (info.id == kSystemGroup || !surviving_data_.groups.contains(info.id)) continue;
-    const SurvivingNode::Group& data = surviving_data_.groups.at(info.id);
-    const std::uint64_t written_ms = info.kind == GroupKind::kData ? last_write_ms(data) : 0;
-    if (data.has_replica() && (info.has_keys() || info.kind == GroupKind::kSql))
-      node.groups.push_back({info.id, info.kind, data.last_term(), data.last_index(), written_ms});
+  for (const GroupInfo& info : all_groups_of(*shard_map_)) {
+    if (info.id == kSystemGroup || !surviving_node_.groups.contains(info.id)) continue;
+    const SurvivingNode::Group& data = surviving_node_.groups.at(info.id);
+    const std::uint64_t written_ms = info.kind == GroupKind::kData ? last_write_at_ms(data) : 0;
+    if (data.has_replica() && (info.owns_keys() || info.kind == GroupKind::kSql))
+      node.group_log_ends.push_back(
+          {info.id, info.kind, data.last_term(), data.last_index(), written_ms});
     node.last_term = std::max(node.last_term, data.last_term());
     // The SQL group has no keys, but add its log length too: the sums are used to find the most
     // up-to-date surviving node.
@@ -241,14 +244,14 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
     node.was_learner =
         node.was_learner || (!members.voters.empty() && !members.is_voter(identity_.id));
     const Index last = data.last_index();
-    if (info.is_placed && data.has_replica() && is_sole_survivor(members))
+    if (info.is_placed && data.has_replica() && is_only_surviving_member(members))
       node.shards_without_quorum.push_back(info.id);
     node.last_index.value += last.value;
     node.applied_index.value += log.applied_index.value;
     node.commit_index.value +=
         std::max(log.applied_index, std::min(log.hard_state.commit, last)).value;
     node.key_count += data.state.key_count;
-    node.last_write_ms = std::max(node.last_write_ms, written_ms);
+    node.last_write_at_ms = std::max(node.last_write_at_ms, written_ms);
   }
   return node;
 }
@@ -256,7 +259,7 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
 // Returns whether this node is the only survivor of a group with these `members`. That requires
 // that this node is a voter, that another voter exists, and that all other members were asked to
 // leave. Learners must be gone too, because they may have applied entries that this node lacks.
-inline bool OfflineRecovery::is_sole_survivor(const raft::Configuration& members) const {
+inline bool OfflineRecovery::is_only_surviving_member(const raft::Configuration& members) const {
   if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {
     const auto member = membership_->members.find(node);
@@ -281,10 +284,10 @@ inline bool OfflineRecovery::is_only_voter() const {
   }
   const bool is_sole_founder =
       identity_.origin.founders.size() == 1 && identity_.origin.founders.contains(identity_.id);
-  return std::ranges::all_of(groups_of(*shard_map_), [&](const GroupInfo& info) {
-    if (!surviving_data_.groups.contains(info.id)) return true;
+  return std::ranges::all_of(all_groups_of(*shard_map_), [&](const GroupInfo& info) {
+    if (!surviving_node_.groups.contains(info.id)) return true;
     const raft::Configuration members =
-        recovery_detail::newest_configuration(surviving_data_.groups.at(info.id).log);
+        recovery_detail::newest_configuration(surviving_node_.groups.at(info.id).log);
     if (members.voters.empty()) return is_sole_founder || info.kind == GroupKind::kSql;
     return members.voters == self && !members.is_joint();
   });
@@ -302,10 +305,10 @@ inline Result<RecoveryPlan> OfflineRecovery::make_recovery_plan() {
     if (sql_directory_->contains("next-copy") && sql_directory_->contains("next"))
       sql_data_dir_name_ = "next";
     if (sql_directory_->contains(sql_data_dir_name_ + "/PG_VERSION"))
-      surviving_data_.sql_metadata = sql_directory_->read_file(sql_metadata_file_name_);
+      surviving_node_.sql_metadata = sql_directory_->read_file_or_empty(sql_metadata_file_name_);
   }
   Result<RecoveryPlan> plan =
-      plan_recovery(surviving_data_, random_hex(32), wall_clock_us() / 1000);
+      plan_recovery(surviving_node_, random_hex(32), wall_clock_us() / 1000);
   return plan ? std::move(plan) : database_.unusable_data_dir_error(plan.error().text);
 }
 
@@ -313,7 +316,7 @@ inline Result<RecoveryPlan> OfflineRecovery::make_recovery_plan() {
 
 // Makes this node the only member of a new cluster. It first deletes all snapshots, because they
 // list the old members. Snapshots can be built again, so a crash after deleting them does no harm.
-inline Result<void> OfflineRecovery::bootstrap_cluster() {
+inline Result<void> OfflineRecovery::bootstrap_single_node_cluster() {
   const Result<RecoveryPlan> plan = make_recovery_plan();
   if (!plan) return plan.error();
   // Update the metadata of PostgreSQL's files. After a crash, the next recovery safely repeats
@@ -323,7 +326,7 @@ inline Result<void> OfflineRecovery::bootstrap_cluster() {
             sql_metadata_file_name_, plan->sql_metadata, postgres::Directory::Sync::kYes);
         !saved)
       return saved;
-    sql_directory_->remove(sql_data_dir_name_ + "/standby.signal");
+    sql_directory_->remove_all(sql_data_dir_name_ + "/standby.signal");
     if (Result<void> synced =
             backup::sync_directory(sql_directory_->absolute_path(sql_data_dir_name_));
         !synced)
@@ -332,13 +335,14 @@ inline Result<void> OfflineRecovery::bootstrap_cluster() {
   rocksdb::Env& env = *database_.options().env;
   const std::string snapshots = database_.data_dir().snapshots_path();
   if (env.FileExists(snapshots).ok()) {
-    const rocksdb::Status removed = store_detail::remove_tree(env, snapshots);
+    const rocksdb::Status removed = store_detail::remove_recursively(env, snapshots);
     if (!removed.ok()) return Error{snapshots + " can't be deleted: " + removed.ToString()};
   }
   rocksdb::WriteBatch batch;
-  rocksdb::Status status = batch.Put(StoreDatabase::kIdentityKey, codec::encode(plan->identity));
+  rocksdb::Status status =
+      batch.Put(StoreDatabase::kNodeIdentityKey, codec::encode(plan->identity));
   for (StoreGroup& group : groups_) {
-    if (status.ok()) status = add_planned_changes(*plan, group, batch);
+    if (status.ok()) status = stage_planned_changes(*plan, group, batch);
   }
   return write_batch_durably(batch, status);
 }
@@ -351,14 +355,14 @@ inline Result<void> OfflineRecovery::write_batch_durably(rocksdb::WriteBatch& ba
   if (!status.ok())
     return database_.unusable_data_dir_error("it can't be written: " + status.ToString());
   Result<void> marked =
-      database_.synced_sequence_file().advance(database_.db().GetLatestSequenceNumber());
+      database_.synced_sequence_file().advance_to(database_.db().GetLatestSequenceNumber());
   if (marked) marked = database_.synced_sequence_file().sync();
   return marked;
 }
 
-inline rocksdb::Status OfflineRecovery::add_planned_changes(const RecoveryPlan& plan,
-                                                            StoreGroup& group,
-                                                            rocksdb::WriteBatch& batch) {
+inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan& plan,
+                                                              StoreGroup& group,
+                                                              rocksdb::WriteBatch& batch) {
   if (const auto last = plan.entries_to_append.find(group.id);
       last != plan.entries_to_append.end()) {
     const raft::Entry& entry = last->second;
@@ -371,7 +375,7 @@ inline rocksdb::Status OfflineRecovery::add_planned_changes(const RecoveryPlan& 
   if (status.ok())
     status = group.log.append({0, raft::HardState{state.applied_term, {}, state.applied_index}, {}},
                               batch);
-  rocksdb::ColumnFamilyHandle* family = &group.data.current()->column_family();
+  rocksdb::ColumnFamilyHandle* family = &group.data.current_generation()->column_family();
   for (const auto& [key, value] : rows) {
     if (status.ok()) status = value ? batch.Put(family, key, *value) : batch.Delete(family, key);
   }
@@ -385,7 +389,7 @@ Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {
   StoreOptions options;
   options.data_dir = data_dir;
   options.max_open_files = open_file_budget(Config()).store;
-  return OfflineRecovery::examine(std::move(options));
+  return OfflineRecovery::examine_data_dir(std::move(options));
 }
 
 template <class>

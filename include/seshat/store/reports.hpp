@@ -107,20 +107,21 @@ class StoreUsageMeter {
     measured.row_cache_bytes = measured.write_behind_bytes = 0;
     for (const auto& generation : generations) {
       measured.row_cache_bytes += generation->row_cache().size_bytes();
-      measured.write_behind_bytes += generation->write_buffer().total_memory_bytes();
+      measured.write_behind_bytes += generation->write_behind_buffer().total_memory_bytes();
     }
     measured.live_bytes = measured.dead_bytes = 0;
-    for (StoreGroup& group : groups_) measure_group_data(group, measured);
+    for (StoreGroup& group : groups_) measure_group_disk_usage(group, measured);
     counters_.update([&](StoreMeasurements& stats) { stats = measured; });
   }
 
  private:
-  void measure_group_data(StoreGroup& group, StoreMeasurements& measured) const {
-    const std::shared_ptr<const DataGeneration> generation = group.data.current();
-    group.size_bytes = database_.family_size_bytes(generation->column_family());
-    const std::uint64_t dead_bytes = std::min<std::uint64_t>(group.dead_bytes, group.size_bytes);
+  void measure_group_disk_usage(StoreGroup& group, StoreMeasurements& measured) const {
+    const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+    group.data_size_bytes = database_.family_size_bytes(generation->column_family());
+    const std::uint64_t dead_bytes =
+        std::min<std::uint64_t>(group.dead_bytes, group.data_size_bytes);
     measured.dead_bytes += dead_bytes;
-    measured.live_bytes += group.size_bytes - dead_bytes;
+    measured.live_bytes += group.data_size_bytes - dead_bytes;
     std::string tables;
     database_.db().GetProperty(&generation->column_family(), "rocksdb.num-files-at-level0",
                                &tables);

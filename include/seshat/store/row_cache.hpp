@@ -45,21 +45,21 @@ class CompactRowTable {
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
   [[nodiscard]] bool contains(std::uint64_t hash, std::string_view key) const {
-    return !rows_.empty() && rows_[find_slot(hash, key)] != nullptr;
+    return !rows_.empty() && rows_[find_bucket(hash, key)] != nullptr;
   }
 
   [[nodiscard]] bool get(std::uint64_t hash, std::string_view key, std::string& value) const {
-    const char* row = rows_.empty() ? nullptr : rows_[find_slot(hash, key)].get();
+    const char* row = rows_.empty() ? nullptr : rows_[find_bucket(hash, key)].get();
     if (row == nullptr) return false;
     value.assign(value_of(row));
     return true;
   }
   void put(std::uint64_t hash, std::string_view key, std::string_view value) {
     if (4 * (row_count_ + 1) > 3 * rows_.size()) grow();
-    const std::size_t slot = find_slot(hash, key);
+    const std::size_t slot = find_bucket(hash, key);
     Row& row = rows_[slot];
-    const std::size_t row_bytes = allocated_bytes(key, value);
-    if (row == nullptr || allocated_bytes(key, value_of(row.get())) != row_bytes) {
+    const std::size_t row_bytes = row_allocation_bytes(key, value);
+    if (row == nullptr || row_allocation_bytes(key, value_of(row.get())) != row_bytes) {
       if (row != nullptr) free_row(row);
       row.reset(new char[sizeof(RowHeader) + row_bytes]);
       ++row_count_;
@@ -72,11 +72,11 @@ class CompactRowTable {
     hash_tags_[slot] = hash_tag_of(hash);
   }
   void erase(std::uint64_t hash, std::string_view key) {
-    const std::size_t slot = rows_.empty() ? 0 : find_slot(hash, key);
+    const std::size_t slot = rows_.empty() ? 0 : find_bucket(hash, key);
     if (rows_.empty() || rows_[slot] == nullptr) return;
     free_row(rows_[slot]);
     // Linear probing stops at an empty slot, so reinsert the rows that follow the erased one.
-    for (std::size_t at = next_slot(slot); rows_[at] != nullptr; at = next_slot(at)) {
+    for (std::size_t at = next_bucket(slot); rows_[at] != nullptr; at = next_bucket(at)) {
       reinsert_row(std::move(rows_[at]));
     }
   }
@@ -90,7 +90,8 @@ class CompactRowTable {
   // The memory overhead of each row: its RowHeader, two hash table slots, and malloc's header.
   static constexpr std::size_t kRowOverheadBytes = 44;
 
-  [[nodiscard]] static std::size_t allocated_bytes(std::string_view key, std::string_view value) {
+  [[nodiscard]] static std::size_t row_allocation_bytes(std::string_view key,
+                                                        std::string_view value) {
     return RowTable::rounded_allocation_size(key.size() + value.size());
   }
   [[nodiscard]] static RowHeader header_of(const char* row) {
@@ -108,28 +109,28 @@ class CompactRowTable {
   [[nodiscard]] static std::uint8_t hash_tag_of(std::uint64_t hash) {
     return static_cast<std::uint8_t>(hash >> 56);
   }
-  [[nodiscard]] std::size_t next_slot(std::size_t slot) const {
+  [[nodiscard]] std::size_t next_bucket(std::size_t slot) const {
     return (slot + 1) & (rows_.size() - 1);
   }
   // Returns the hash table slot that holds `key`, or the empty slot where `key` belongs.
-  [[nodiscard]] std::size_t find_slot(std::uint64_t hash, std::string_view key) const {
+  [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
     std::size_t at = hash & (rows_.size() - 1);
     while (rows_[at] != nullptr &&
            (hash_tags_[at] != hash_tag_of(hash) || key_of(rows_[at].get()) != key)) {
-      at = next_slot(at);
+      at = next_bucket(at);
     }
     return at;
   }
   void reinsert_row(Row row) {
     const std::uint64_t hash = RowTable::hash_of(key_of(row.get()));
-    const std::size_t slot = find_slot(hash, key_of(row.get()));
+    const std::size_t slot = find_bucket(hash, key_of(row.get()));
     rows_[slot] = std::move(row);
     hash_tags_[slot] = hash_tag_of(hash);
   }
   // Frees `row`, and subtracts it from the row count and the memory use.
   void free_row(Row& row) {
     --row_count_;
-    size_bytes_ -= kRowOverheadBytes + allocated_bytes(key_of(row.get()), value_of(row.get()));
+    size_bytes_ -= kRowOverheadBytes + row_allocation_bytes(key_of(row.get()), value_of(row.get()));
     row.reset();
   }
   // Doubles the size of the hash table, and reinserts all rows.
@@ -157,13 +158,13 @@ class RowCache {
                     std::string skipped_prefixes = {})
       : pinned_key_(pinned_key),
         uncached_prefixes_(std::move(skipped_prefixes)),
-        shard_limit_bytes_(limit_bytes / kShardCount) {}
+        partition_limit_bytes_(limit_bytes / kPartitionCount) {}
 
   // Copies the cached value of `key` into `value`. Returns false if the row is not cached.
   [[nodiscard]] bool get(std::string_view key, std::string& value) {
-    if (shard_limit_bytes_ == 0) return false;
+    if (partition_limit_bytes_ == 0) return false;
     const std::uint64_t hash = RowTable::hash_of(key);
-    Shard& shard = shard_of(hash);
+    Partition& shard = partition_of(hash);
     CompactRowTable evicted;
     const std::lock_guard lock(shard.mutex);
     if (shard.young_rows.get(hash, key, value)) return true;
@@ -174,9 +175,9 @@ class RowCache {
 
   // Returns whether to cache a row that RocksDB has read without disk access. A full cache admits
   // one in eight of these rows at random: a hot row still gets in, and random reads evict less.
-  [[nodiscard]] bool should_cache_memory_hit() const {
+  [[nodiscard]] bool should_cache_nonblocking_read() const {
     thread_local std::minstd_rand random;
-    return !is_full_.load(std::memory_order_relaxed) || random() % 8 == 0;
+    return !has_filled_up_.load(std::memory_order_relaxed) || random() % 8 == 0;
   }
   // Returns the version to pass to put_unless_stale(). Call it before reading the row from RocksDB.
   [[nodiscard]] std::uint64_t write_version() const { return write_version_; }
@@ -184,7 +185,7 @@ class RowCache {
   void put_unless_stale(std::string_view key, std::string_view value, std::uint64_t version) {
     if (!is_cacheable_size(key.size() + value.size()) || has_uncached_prefix(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
-    Shard& shard = shard_of(hash);
+    Partition& shard = partition_of(hash);
     CompactRowTable evicted;
     const std::lock_guard lock(shard.mutex);
     // Check the size again under the lock. The cache limit may have dropped to 0, and
@@ -197,14 +198,14 @@ class RowCache {
   // put_unless_stale() sees the new version, or this call replaces the row.
   void on_rows_written(const RowTable& rows) {
     ++write_version_;
-    if (shard_limit_bytes_ == 0) return;
+    if (partition_limit_bytes_ == 0) return;
     for (const RowTable::Row& row : rows) {
       if (has_uncached_prefix(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
-      Shard& shard = shard_of(hash);
+      Partition& shard = partition_of(hash);
       CompactRowTable evicted;
       const std::lock_guard lock(shard.mutex);
-      const bool is_wanted = row.size_bytes() <= kMaxCachedOnWriteBytes ||
+      const bool is_wanted = row.size_bytes() <= kMaxWriteThroughRowBytes ||
                              shard.young_rows.contains(hash, row.key()) ||
                              shard.old_rows.contains(hash, row.key());
       if (row.is_tombstone() || !is_wanted || !is_cacheable_size(row.size_bytes())) {
@@ -221,13 +222,14 @@ class RowCache {
     // Allow only one resize at a time. With a limit of 0, on_rows_written() skips its updates, so
     // all rows must be evicted before the limit rises again.
     const std::lock_guard lock(resize_mutex_);
-    if (shard_limit_bytes_.exchange(limit_bytes / kShardCount) > limit_bytes / kShardCount)
-      evict_to_limit(shard_limit_bytes_);
+    if (partition_limit_bytes_.exchange(limit_bytes / kPartitionCount) >
+        limit_bytes / kPartitionCount)
+      evict_to_limit(partition_limit_bytes_);
   }
   // Returns the approximate memory use.
   [[nodiscard]] std::size_t size_bytes() const {
     std::size_t size_bytes = 0;
-    for (const Shard& shard : shards_) {
+    for (const Partition& shard : partitions_) {
       const std::lock_guard lock(shard.mutex);
       size_bytes += shard.young_rows.size_bytes() + shard.old_rows.size_bytes();
     }
@@ -236,32 +238,34 @@ class RowCache {
 
  private:
   // The number of cache shards. With many small hash tables, growing or dropping one is quick.
-  static constexpr std::size_t kShardCount = 256;
+  static constexpr std::size_t kPartitionCount = 256;
   // Rows above this size are cached when read, but not when written, because they evict many rows.
-  static constexpr std::size_t kMaxCachedOnWriteBytes = 16 << 10;
+  static constexpr std::size_t kMaxWriteThroughRowBytes = 16 << 10;
 
   // A partition of the cache with its own lock. It is unrelated to the cluster's shards.
-  struct Shard {
+  struct Partition {
     mutable std::mutex mutex;    // guards the members below
     CompactRowTable young_rows;  // recently added or used rows
     CompactRowTable old_rows;    // the rows that are evicted next
   };
 
   // Returns the cache shard for `hash`. It uses hash bits that CompactRowTable does not use.
-  [[nodiscard]] Shard& shard_of(std::uint64_t hash) { return shards_[(hash >> 24) % kShardCount]; }
+  [[nodiscard]] Partition& partition_of(std::uint64_t hash) {
+    return partitions_[(hash >> 24) % kPartitionCount];
+  }
   [[nodiscard]] bool is_cacheable_size(std::size_t size_bytes) const {
-    return size_bytes <= shard_limit_bytes_ / 8;
+    return size_bytes <= partition_limit_bytes_ / 8;
   }
   [[nodiscard]] bool has_uncached_prefix(std::string_view key) const {
     return !key.empty() && uncached_prefixes_.find(key.front()) != std::string::npos;
   }
   // Adds a row to `shard`, whose lock the caller holds. Evicted rows are moved to `evicted`, so
   // that the caller can free them after unlocking.
-  void put(Shard& shard, std::uint64_t hash, std::string_view key, std::string_view value,
+  void put(Partition& shard, std::uint64_t hash, std::string_view key, std::string_view value,
            CompactRowTable& evicted) {
-    if (2 * shard.young_rows.size_bytes() >= shard_limit_bytes_) {
+    if (2 * shard.young_rows.size_bytes() >= partition_limit_bytes_) {
       std::swap(evicted, shard.old_rows);
-      if (evicted.size_bytes() != 0) is_full_.store(true, std::memory_order_relaxed);
+      if (evicted.size_bytes() != 0) has_filled_up_.store(true, std::memory_order_relaxed);
       std::swap(shard.old_rows, shard.young_rows);
       const std::uint64_t pinned_hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
@@ -272,7 +276,7 @@ class RowCache {
   }
   // Evicts rows, a whole hash table at a time, until no cache shard exceeds `shard_limit_bytes`.
   void evict_to_limit(std::size_t shard_limit_bytes) {
-    for (Shard& shard : shards_) {
+    for (Partition& shard : partitions_) {
       // Declared before the lock, so that the evicted rows are freed after unlocking.
       CompactRowTable young_rows, old_rows;
       const std::lock_guard lock(shard.mutex);
@@ -293,12 +297,12 @@ class RowCache {
   const std::string pinned_key_;
   const std::string uncached_prefixes_;
   std::mutex resize_mutex_;
-  std::atomic<std::size_t> shard_limit_bytes_;  // memory limit of one cache shard
+  std::atomic<std::size_t> partition_limit_bytes_;  // memory limit of one cache shard
   // A counter of writes. If it changes during a read from RocksDB, the row may be stale and is not
   // cached.
   std::atomic<std::uint64_t> write_version_{0};
-  std::atomic<bool> is_full_{false};  // set once rows were evicted to make room
-  std::array<Shard, kShardCount> shards_;
+  std::atomic<bool> has_filled_up_{false};  // set once rows were evicted to make room
+  std::array<Partition, kPartitionCount> partitions_;
 };
 
 }  // namespace seshat

@@ -78,7 +78,7 @@ class RowTable {
   [[nodiscard]] const Row* find(std::string_view key) const { return find(hash_of(key), key); }
   [[nodiscard]] const Row* find(std::uint64_t hash, std::string_view key) const {
     if (size_ == 0) return nullptr;
-    const std::uint64_t slot = slots_[find_slot(hash, key)];
+    const std::uint64_t slot = buckets_[find_bucket(hash, key)];
     return slot == 0 ? nullptr : &rows_[(slot & kRowPositionMask) - 1];
   }
   // Looks up `key`. Returns true and sets `value` if the key has a value, false if it is marked as
@@ -123,7 +123,7 @@ class RowTable {
   // Swaps `row` into the table without copying, and returns the stored row. `row` receives the old
   // row with that key, if any, so its memory can be reused. Sets `*was_inserted` to whether the
   // key is new.
-  Row& swap_in_row(Row& row, bool* was_inserted = nullptr) {
+  Row& put_by_swapping(Row& row, bool* was_inserted = nullptr) {
     bool is_new = false;
     Row& stored = find_or_add_row(hash_of(row.key()), row.key(), is_new);
     if (was_inserted != nullptr) *was_inserted = is_new;
@@ -136,32 +136,32 @@ class RowTable {
   // Returns the number of rows that fit without allocation.
   [[nodiscard]] std::size_t capacity() const { return rows_.size(); }
   // Removes all rows. Keeps the memory of small rows, unless the capacity exceeds `kept_rows`.
-  void clear(std::size_t kept_rows = kMaxKeptRows) {
+  void clear(std::size_t kept_rows = kMaxRowsKeptForReuse) {
     if (size_ == 0) return;
     if (capacity() > kept_rows) {
       std::vector<Row>().swap(rows_);  // an assignment would keep the memory
-      std::vector<std::uint64_t>().swap(slots_);
+      std::vector<std::uint64_t>().swap(buckets_);
       size_ = 0;
     }
     for (Row& row : *this) {
-      if (row.bytes_.capacity() > kMaxKeptRowBytes) std::string().swap(row.bytes_);
+      if (row.bytes_.capacity() > kMaxReusableRowBytes) std::string().swap(row.bytes_);
     }
-    std::fill(slots_.begin(), slots_.end(), 0);
+    std::fill(buckets_.begin(), buckets_.end(), 0);
     size_ = 0;
   }
 
  private:
-  static constexpr std::size_t kMinSlots = 16;
+  static constexpr std::size_t kMinBuckets = 16;
   // Limits of the memory that clear() keeps: the number of rows, and the bytes of each row.
-  static constexpr std::size_t kMaxKeptRows = 512;
-  static constexpr std::size_t kMaxKeptRowBytes = 1024;
+  static constexpr std::size_t kMaxRowsKeptForReuse = 512;
+  static constexpr std::size_t kMaxReusableRowBytes = 1024;
   static constexpr std::uint64_t kRowPositionMask = 0xffff'ffff;
 
   // Returns the row for `key`, and adds one if needed. For a new row it sets `was_inserted`; the
   // caller must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
-    if (2 * (size_ + 1) > slots_.size()) grow();
-    std::uint64_t& slot = slots_[find_slot(hash, key)];
+    if (2 * (size_ + 1) > buckets_.size()) grow();
+    std::uint64_t& slot = buckets_[find_bucket(hash, key)];
     was_inserted = slot == 0;
     if (!was_inserted) return rows_[(slot & kRowPositionMask) - 1];
     if (size_ == rows_.size()) rows_.emplace_back();
@@ -171,29 +171,29 @@ class RowTable {
   }
   // Returns the slot that holds `key`, or the empty slot where `key` belongs. The probing ends
   // because the table is never full.
-  [[nodiscard]] std::size_t find_slot(std::uint64_t hash, std::string_view key) const {
-    const std::size_t mask = slots_.size() - 1;
+  [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
+    const std::size_t mask = buckets_.size() - 1;
     for (std::size_t at = hash & mask;; at = (at + 1) & mask) {
-      const std::uint64_t slot = slots_[at];
+      const std::uint64_t slot = buckets_[at];
       if (slot == 0) return at;
       if ((slot & ~kRowPositionMask) != (hash & ~kRowPositionMask)) continue;
       if (rows_[(slot & kRowPositionMask) - 1].key() == key) return at;
     }
   }
   void grow() {
-    slots_.assign(std::max(kMinSlots, 2 * slots_.size()), 0);
-    const std::size_t mask = slots_.size() - 1;
+    buckets_.assign(std::max(kMinBuckets, 2 * buckets_.size()), 0);
+    const std::size_t mask = buckets_.size() - 1;
     for (std::size_t row = 0; row < size_; ++row) {
       const std::uint64_t hash = hash_of(rows_[row].key());
       std::size_t at = hash & mask;
-      while (slots_[at] != 0) at = (at + 1) & mask;
-      slots_[at] = (hash & ~kRowPositionMask) | (row + 1);
+      while (buckets_[at] != 0) at = (at + 1) & mask;
+      buckets_[at] = (hash & ~kRowPositionMask) | (row + 1);
     }
   }
 
   std::vector<Row> rows_;  // only the first `size_` rows are in use
   // Each slot holds the upper 32 bits of the hash, then the row's position + 1. An empty slot is 0.
-  std::vector<std::uint64_t> slots_;
+  std::vector<std::uint64_t> buckets_;
   std::size_t size_ = 0;
 };
 

@@ -16,7 +16,7 @@
 // gets its final name after everything in it was synced. A newer snapshot replaces the older ones
 // of its group; their files are deleted when nobody reads them any more.
 //
-// Threads: any, but only one thread may call build(). newest_metadata() never blocks. Other calls,
+// Threads: any, but only one thread may call build_snapshot(). newest_snapshot_metadata() never blocks. Other calls,
 //          including destroying a reader, may block on the disk.
 // Limits:  a checkpoint also links the table files of the Raft logs, so their space is not freed.
 #ifndef SESHAT_STORE_SNAPSHOT_HPP
@@ -63,11 +63,11 @@ namespace seshat {
 namespace store_detail {
 
 // Computes row_count, size_bytes and checksum of SnapshotMetadata.
-class RowChecksum {
+class SnapshotChecksum {
  public:
   void add(std::string_view key, std::string_view value) {
     encode_buffer_.clear();
-    append_row(key, value, encode_buffer_);
+    append_snapshot_row(key, value, encode_buffer_);
     ++row_count_;
     size_bytes_ += encode_buffer_.size();
     checksum_ = fnv1a(encode_buffer_, checksum_);
@@ -100,7 +100,7 @@ class RowChecksum {
 }
 
 // Deletes a file, or a directory with its contents.
-rocksdb::Status remove_tree(rocksdb::Env& env, const std::string& path);
+rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& path);
 
 // A RocksDB checkpoint, opened read-only to read one of its column families.
 class ReadOnlyCheckpoint {
@@ -150,8 +150,8 @@ struct SnapshotOnDisk {
     if (!should_delete_files) return;
     const std::size_t slash = path.rfind('/');
     const std::string out = path.substr(0, slash) + "/removing-" + path.substr(slash + 1);
-    if (env.FileExists(out).ok()) remove_tree(env, out).PermitUncheckedError();
-    if (env.RenameFile(path, out).ok()) remove_tree(env, out).PermitUncheckedError();
+    if (env.FileExists(out).ok()) remove_recursively(env, out).PermitUncheckedError();
+    if (env.RenameFile(path, out).ok()) remove_recursively(env, out).PermitUncheckedError();
   }
 
   [[nodiscard]] std::string checkpoint_path() const { return path + "/checkpoint"; }
@@ -177,9 +177,10 @@ class CheckpointReader final : public SnapshotReader {
   // Adds a row to the checksum, unless it was added before: after a broken connection, some rows
   // are read again.
   void add_to_checksum(std::string_view key, std::string_view value) {
-    if (!can_verify_checksum_ || (row_checksum_.row_count() > 0 && key <= last_checksummed_key_))
+    if (!can_verify_checksum_ ||
+        (snapshot_checksum_.row_count() > 0 && key <= last_checksummed_key_))
       return;
-    row_checksum_.add(key, value);
+    snapshot_checksum_.add(key, value);
     last_checksummed_key_ = key;
   }
   [[nodiscard]] Error make_error(const std::string& why) const {
@@ -189,9 +190,9 @@ class CheckpointReader final : public SnapshotReader {
   std::shared_ptr<const SnapshotOnDisk> snapshot_;
   std::unique_ptr<ReadOnlyCheckpoint> checkpoint_;
   std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_key_
-  std::string last_key_;
+  std::string last_read_key_;
   // The checksum of all rows up to last_checksummed_key_; valid only if no rows were skipped.
-  RowChecksum row_checksum_;
+  SnapshotChecksum snapshot_checksum_;
   std::string last_checksummed_key_;
   bool can_verify_checksum_ = true;
 };
@@ -210,12 +211,13 @@ class SnapshotDirectory {
   using SyncWal = std::function<bool()>;
   // Builds a snapshot of `generation`, the current data of `group` in `db`. Reuses the newest
   // snapshot if no entry was applied since. Ends early with an Error when `stop` becomes true.
-  [[nodiscard]] Result<SnapshotMetadata> build(rocksdb::DB& db, GroupId group,
-                                               const DataGeneration& generation,
-                                               const ClusterMembership& membership,
-                                               const SyncWal& sync, const std::atomic<bool>& stop);
+  [[nodiscard]] Result<SnapshotMetadata> build_snapshot(rocksdb::DB& db, GroupId group,
+                                                        const DataGeneration& generation,
+                                                        const ClusterMembership& membership,
+                                                        const SyncWal& sync,
+                                                        const std::atomic<bool>& stop);
   // Returns the metadata of the group's newest snapshot, or nullopt if it has none.
-  [[nodiscard]] std::optional<SnapshotMetadata> newest_metadata(GroupId group) const {
+  [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot_metadata(GroupId group) const {
     const std::lock_guard lock(mutex_);
     const auto next_group = snapshots_.lower_bound({group + 1, Index{}});
     if (next_group == snapshots_.begin() || std::prev(next_group)->first.first != group)
@@ -235,25 +237,25 @@ class SnapshotDirectory {
       DiskSpace& space);
   // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
   // table files, which keep their disk space from being freed.
-  [[nodiscard]] bool has_checkpoint() const {
+  [[nodiscard]] bool has_snapshot_checkpoint() const {
     const std::lock_guard lock(mutex_);
-    return is_building_ || !snapshots_.empty();
+    return is_building_snapshot_ || !snapshots_.empty();
   }
   // Creates an empty temporary directory and returns its path. The next open() deletes it.
   [[nodiscard]] Result<std::string> make_temp_directory(const char* purpose);
 
  private:
   using SnapshotPtr = std::shared_ptr<store_detail::SnapshotOnDisk>;
-  using Id = std::pair<GroupId, Index>;
+  using SnapshotId = std::pair<GroupId, Index>;
 
   // Returns the directory name of a snapshot, such as "1-00000000000000012345" (group and index).
-  [[nodiscard]] static std::string directory_name_of(Id id) {
+  [[nodiscard]] static std::string directory_name_of(SnapshotId id) {
     const std::string index = std::to_string(id.second.value);
     return std::to_string(id.first.value) + "-" + std::string(20 - index.size(), '0') + index;
   }
   // Returns whether `name` is the directory name of snapshot `id`, with or without a suffix like
   // "-2".
-  [[nodiscard]] static bool is_directory_name_of(Id id, std::string_view name) {
+  [[nodiscard]] static bool is_directory_name_of(SnapshotId id, std::string_view name) {
     const std::string plain = directory_name_of(id);
     if (!name.starts_with(plain)) return false;
     name.remove_prefix(plain.size());
@@ -262,7 +264,7 @@ class SnapshotDirectory {
            name.find_first_not_of("0123456789", 1) == std::string_view::npos;
   }
   // Returns a directory path for snapshot `id` that does not exist yet.
-  [[nodiscard]] std::string unused_path(Id id) const {
+  [[nodiscard]] std::string find_unused_snapshot_path(SnapshotId id) const {
     const std::string plain = path_ + "/" + directory_name_of(id);
     std::string path = plain;
     for (int number = 2; env_.FileExists(path).ok(); ++number) {
@@ -302,20 +304,20 @@ class SnapshotDirectory {
       at = snapshots_.erase(at);
     }
   }
-  [[nodiscard]] Error io_error(const char* doing, const rocksdb::Status& status) const {
+  [[nodiscard]] Error make_io_error(const char* doing, const rocksdb::Status& status) const {
     return Error{std::string("a snapshot could not be ") + doing + " in " + path_ + ": " +
                  status.ToString()};
   }
 
   rocksdb::Env& env_;
   const std::string path_;
-  std::atomic<std::uint64_t> next_directory_number_{1};
-  std::atomic<bool> is_building_{false};
+  std::atomic<std::uint64_t> next_temp_directory_number_{1};
+  std::atomic<bool> is_building_snapshot_{false};
   // For each group, how many bytes of disk 1 KB of snapshot rows needs. The ratio is measured when
   // an incoming snapshot runs out of disk space, and is 0 until then.
-  std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_row_kb_{};
+  std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_snapshot_kb_{};
   mutable std::mutex mutex_;  // guards the members below
-  std::map<Id, SnapshotPtr> snapshots_;
+  std::map<SnapshotId, SnapshotPtr> snapshots_;
 };
 
 // ---- Receiving a snapshot -----------------------------------------------------------------------
@@ -348,7 +350,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   IncomingSnapshot& operator=(const IncomingSnapshot&) = delete;
   ~IncomingSnapshot() override {
     table_writer_.reset();
-    store_detail::remove_tree(env_, directory_).PermitUncheckedError();
+    store_detail::remove_recursively(env_, directory_).PermitUncheckedError();
   }
 
   [[nodiscard]] const SnapshotMetadata& metadata() const override { return metadata_; }
@@ -364,7 +366,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   static constexpr std::uint64_t kTargetTableSizeBytes = 64 << 20;
 
   [[nodiscard]] rocksdb::Status add_row(std::string_view key, std::string_view value) {
-    row_checksum_.add(key, value);
+    snapshot_checksum_.add(key, value);
     rocksdb::Status status;
     if (table_writer_ != nullptr && table_writer_->FileSize() >= kTargetTableSizeBytes)
       status = finish_table_file();
@@ -385,7 +387,7 @@ class IncomingSnapshot final : public SnapshotWriter {
     return status;
   }
   [[nodiscard]] Result<void> check_against_metadata() const {
-    if (!row_checksum_.matches(metadata_))
+    if (!snapshot_checksum_.matches(metadata_))
       return make_error("does not match its metadata: rows are missing or wrong");
     if (encoded_machine_state_.empty()) return make_error("does not contain its log position");
     const Result<MachineState> state = codec::decode_machine_state(encoded_machine_state_);
@@ -409,7 +411,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   rocksdb::Options options_;
   std::unique_ptr<rocksdb::SstFileWriter> table_writer_;  // null: no table has been started
   std::vector<std::string> table_paths_;
-  store_detail::RowChecksum row_checksum_;
+  store_detail::SnapshotChecksum snapshot_checksum_;
   std::string last_key_;
   std::string encoded_machine_state_;  // contains the snapshot's log position
   bool is_finished_ = false;
@@ -421,7 +423,7 @@ class IncomingSnapshot final : public SnapshotWriter {
 
 namespace store_detail {
 
-inline rocksdb::Status remove_tree(rocksdb::Env& env, const std::string& path) {
+inline rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& path) {
   bool is_directory = false;
   if (!env.IsDirectory(path, &is_directory).ok() || !is_directory) return env.DeleteFile(path);
   std::vector<std::string> names;
@@ -430,7 +432,7 @@ inline rocksdb::Status remove_tree(rocksdb::Env& env, const std::string& path) {
     if (!status.ok()) return status;
     if (name == "." || name == "..") continue;
     std::string below = path;
-    status = remove_tree(env, below.append("/").append(name));
+    status = remove_recursively(env, below.append("/").append(name));
   }
   return status.ok() ? env.DeleteDir(path) : status;
 }
@@ -456,35 +458,39 @@ inline Result<std::unique_ptr<ReadOnlyCheckpoint>> ReadOnlyCheckpoint::open(
   if (!wal_check) return Error{path + " can't be read: " + wal_check.error().text};
   checkpoint->wal_gap_detector_.set_flushed_sequence(wal_check->flushed_sequence);
   options.wal_filter = &checkpoint->wal_gap_detector_;
-  const rocksdb::Status status = store_detail::open_into_unique_ptr(checkpoint->db_, [&](auto* db) {
-    return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->family_handles_, db);
-  });
+  const rocksdb::Status status =
+      store_detail::open_db_into_unique_ptr(checkpoint->db_, [&](auto* db) {
+        return rocksdb::DB::OpenForReadOnly(options, path, families, &checkpoint->family_handles_,
+                                            db);
+      });
   if (!status.ok()) return Error{path + " can't be read: " + status.ToString()};
   return checkpoint;
 }
 
 inline Result<SnapshotRows> CheckpointReader::read(std::string_view after_key,
                                                    std::size_t max_size_bytes) {
-  if (iterator_ == nullptr || after_key.empty() || after_key != last_key_) {
+  if (iterator_ == nullptr || after_key.empty() || after_key != last_read_key_) {
     iterator_ = checkpoint_->new_iterator();
     iterator_->Seek(ColumnFamilyMap::to_slice(after_key));
     if (!after_key.empty() && iterator_->Valid() &&
         iterator_->key() == ColumnFamilyMap::to_slice(after_key))
       iterator_->Next();
-    last_key_ = after_key;
+    last_read_key_ = after_key;
     can_verify_checksum_ = can_verify_checksum_ && after_key <= last_checksummed_key_;
   }
   SnapshotRows rows;
   while (iterator_->Valid() && (rows.rows.empty() || rows.rows.size() < max_size_bytes)) {
-    append_row(iterator_->key().ToStringView(), iterator_->value().ToStringView(), rows.rows);
+    append_snapshot_row(iterator_->key().ToStringView(), iterator_->value().ToStringView(),
+                        rows.rows);
     add_to_checksum(iterator_->key().ToStringView(), iterator_->value().ToStringView());
-    last_key_.assign(iterator_->key().data(), iterator_->key().size());
+    last_read_key_.assign(iterator_->key().data(), iterator_->key().size());
     iterator_->Next();
   }
   if (!iterator_->status().ok()) return make_error(iterator_->status().ToString());
-  rows.last_key = last_key_;
+  rows.last_key = last_read_key_;
   rows.is_last_chunk = !iterator_->Valid();
-  if (rows.is_last_chunk && can_verify_checksum_ && !row_checksum_.matches(snapshot_->metadata)) {
+  if (rows.is_last_chunk && can_verify_checksum_ &&
+      !snapshot_checksum_.matches(snapshot_->metadata)) {
     return make_error("its rows have changed since it was built");
   }
   return rows;
@@ -496,7 +502,7 @@ inline Result<void> SnapshotDirectory::open() {
   std::vector<std::string> names;
   const rocksdb::Status listed = env_.GetChildren(path_, &names);
   if (listed.IsNotFound()) return {};
-  if (!listed.ok()) return io_error("looked for", listed);
+  if (!listed.ok()) return make_io_error("looked for", listed);
   for (const std::string& name : names) {
     if (name == "." || name == "..") continue;
     const std::string path = path_ + "/" + name;
@@ -507,32 +513,30 @@ inline Result<void> SnapshotDirectory::open() {
       register_snapshot(stored);
       continue;
     }
-    const rocksdb::Status removed = store_detail::remove_tree(env_, path);
-    if (!removed.ok()) return io_error("removed", removed);
+    const rocksdb::Status removed = store_detail::remove_recursively(env_, path);
+    if (!removed.ok()) return make_io_error("removed", removed);
   }
   return {};
 }
 
 inline Result<std::string> SnapshotDirectory::make_temp_directory(const char* purpose) {
   const std::string path =
-      path_ + "/" + purpose + "-" + std::to_string(next_directory_number_.fetch_add(1));
+      path_ + "/" + purpose + "-" + std::to_string(next_temp_directory_number_.fetch_add(1));
   rocksdb::Status status = env_.CreateDirIfMissing(path_);
   store_detail::restrict_to_owner(env_, path_);
   if (status.ok()) status = store_detail::sync_directory(env_, path_.substr(0, path_.rfind('/')));
   if (status.ok()) status = env_.CreateDir(path);
-  if (!status.ok()) return io_error("begun", status);
+  if (!status.ok()) return make_io_error("begun", status);
   return path;
 }
 
-inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupId group,
-                                                         const DataGeneration& generation,
-                                                         const ClusterMembership& membership,
-                                                         const SyncWal& sync,
-                                                         const std::atomic<bool>& stop) {
-  const Result<MachineState> state =
-      detail::read_machine_state(generation.disk_view(), store_detail::machine_state_key(group));
+inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
+    rocksdb::DB& db, GroupId group, const DataGeneration& generation,
+    const ClusterMembership& membership, const SyncWal& sync, const std::atomic<bool>& stop) {
+  const Result<MachineState> state = detail::read_machine_state(
+      generation.blocking_disk_view(), store_detail::machine_state_row_key(group));
   if (!state) return state.error();
-  std::optional<SnapshotMetadata> before = newest_metadata(group);
+  std::optional<SnapshotMetadata> before = newest_snapshot_metadata(group);
   if (before && before->snapshot.last_included_index == state->applied_index) return *before;
   const Result<std::string> directory = make_temp_directory("building");
   if (!directory) return directory.error();
@@ -540,16 +544,16 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build(rocksdb::DB& db, GroupI
   SnapshotMetadata metadata;
   metadata.group = group;
   metadata.membership = membership;
-  is_building_ = true;
+  is_building_snapshot_ = true;
   Result<void> build_result =
       create_and_scan_checkpoint(*directory, db, group, family, sync, stop, metadata);
-  is_building_ = false;
+  is_building_snapshot_ = false;
   if (!build_result) {
-    store_detail::remove_tree(env_, *directory).PermitUncheckedError();
+    store_detail::remove_recursively(env_, *directory).PermitUncheckedError();
     return build_result.error();
   }
   auto stored = std::make_shared<store_detail::SnapshotOnDisk>(
-      env_, unused_path({group, metadata.snapshot.last_included_index}));
+      env_, find_unused_snapshot_path({group, metadata.snapshot.last_included_index}));
   stored->column_family_name = family;
   stored->metadata = metadata;
   if (Result<void> done = finalize_snapshot(*directory, stored); !done) return done.error();
@@ -565,22 +569,22 @@ inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
   rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &raw_checkpoint);
   const std::unique_ptr<rocksdb::Checkpoint> checkpoint(raw_checkpoint);
   if (status.ok()) status = checkpoint->CreateCheckpoint(directory + "/checkpoint");
-  if (!status.ok()) return io_error("built", status);
+  if (!status.ok()) return make_io_error("built", status);
   if (!sync()) return Error{"no snapshot was built, because the storage has failed"};
   const auto opened =
       store_detail::ReadOnlyCheckpoint::open(env_, directory + "/checkpoint", family);
   if (!opened) return opened.error();
   const ColumnFamilyMap map((*opened)->db(), (*opened)->column_family(), ReadTier::kDisk);
   const Result<MachineState> state =
-      detail::read_machine_state(map, store_detail::machine_state_key(group));
+      detail::read_machine_state(map, store_detail::machine_state_row_key(group));
   if (!state) return state.error();
-  store_detail::RowChecksum sum;
+  store_detail::SnapshotChecksum sum;
   const auto at = (*opened)->new_iterator();
   for (at->SeekToFirst(); at->Valid() && !stop; at->Next()) {
     sum.add(at->key().ToStringView(), at->value().ToStringView());
   }
   if (stop) return Error{"no snapshot was built, because the node is stopping"};
-  if (!at->status().ok()) return io_error("read", at->status());
+  if (!at->status().ok()) return make_io_error("read", at->status());
   sum.copy_totals_to(metadata);
   metadata.snapshot = store_detail::to_raft_snapshot(*state);
   metadata.created_at_ms = wall_clock_us() / 1000;
@@ -600,8 +604,8 @@ inline Result<void> SnapshotDirectory::finalize_snapshot(const std::string& dire
   if (status.ok()) status = env_.RenameFile(directory, stored->path);
   if (status.ok()) status = sync_directory(env_, path_);
   if (status.ok()) return {};
-  store_detail::remove_tree(env_, directory).PermitUncheckedError();
-  return io_error("put away", status);
+  store_detail::remove_recursively(env_, directory).PermitUncheckedError();
+  return make_io_error("put away", status);
 }
 
 inline Result<std::shared_ptr<SnapshotReader>> SnapshotDirectory::open_reader(GroupId group,
@@ -648,7 +652,8 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
       "the disk of " + path_ + " has no room for a snapshot of " +
       std::to_string(metadata.size_bytes >> 20) +
       " MB in addition to the old data: enlarge the disk, or replace this node by an empty one"};
-  std::atomic<std::uint64_t>& disk_bytes_per_kb = disk_bytes_per_row_kb_.at(metadata.group.value);
+  std::atomic<std::uint64_t>& disk_bytes_per_kb =
+      disk_bytes_per_snapshot_kb_.at(metadata.group.value);
   const std::uint64_t needed_bytes = metadata.size_bytes / 1024 * disk_bytes_per_kb;
   if (needed_bytes != 0 && needed_bytes + min_free_bytes > space.free_bytes()) return no_room;
   const Result<std::string> directory = make_temp_directory("incoming");
@@ -667,16 +672,16 @@ inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
 inline Result<void> IncomingSnapshot::write(std::string_view rows) {
   const std::uint64_t disk_bytes =
       finished_table_bytes_ + (table_writer_ != nullptr ? table_writer_->FileSize() : 0);
-  if (Result<void> room = check_disk_space_(row_checksum_.size_bytes(), disk_bytes); !room)
+  if (Result<void> room = check_disk_space_(snapshot_checksum_.size_bytes(), disk_bytes); !room)
     return room;
   std::string_view key;
   std::string_view value;
-  while (take_row(rows, key, value)) {
+  while (take_snapshot_row(rows, key, value)) {
     if (key <= last_key_) return make_error("has rows out of order");
     if (const rocksdb::Status status = add_row(key, value); !status.ok()) {
       return make_error("could not be written to " + directory_ + ": " + status.ToString());
     }
-    if (key == store_detail::machine_state_key(metadata_.group)) encoded_machine_state_ = value;
+    if (key == store_detail::machine_state_row_key(metadata_.group)) encoded_machine_state_ = value;
     last_key_ = key;
   }
   if (!rows.empty()) return make_error("ends with an incomplete row");

@@ -22,7 +22,7 @@ struct StoreMeasurements {
   // The memory that each cache and buffer uses.
   std::uint64_t row_cache_bytes = 0;
   std::uint64_t block_cache_bytes = 0;
-  std::uint64_t write_buffers_bytes = 0;
+  std::uint64_t memtable_bytes = 0;
   // The memory used by applied changes that are not in RocksDB yet.
   std::uint64_t write_behind_bytes = 0;
   // Counters of RocksDB
@@ -35,8 +35,8 @@ struct StoreMeasurements {
 
 // All statistics of a store: the periodic measurements, plus counters and timings.
 struct StoreStats : StoreMeasurements {
-  std::uint64_t unsynced_age_ms = 0;    // age of the oldest write that is not durable
-  std::uint64_t log_write_batches = 0;  // number of RocksDB batches with Raft log writes
+  std::uint64_t oldest_unsynced_write_age_ms = 0;  // age of the oldest write that is not durable
+  std::uint64_t log_write_batches = 0;             // number of RocksDB batches with Raft log writes
   std::uint64_t wal_syncs = 0;
   std::uint64_t written_rows = 0;        // number of changed rows written to RocksDB
   std::uint64_t apply_delay_us = 0;      // total time that applying entries waited for compactions
@@ -45,7 +45,7 @@ struct StoreStats : StoreMeasurements {
   std::uint64_t snapshots_built = 0;
   std::uint64_t snapshots_received = 0;  // counts only complete transfers
   std::uint64_t snapshots_installed = 0;
-  std::uint64_t last_snapshot_build_ms = 0;  // how long the last snapshot took to build
+  std::uint64_t last_snapshot_build_duration_ms = 0;  // how long the last snapshot took to build
   // How long it took to sync the log, to apply a batch of entries, and to build a snapshot.
   Histogram sync_times;
   Histogram apply_times;

@@ -50,17 +50,17 @@ struct StoppedNodeSummary {
   Term last_term;
   std::uint64_t key_count = 0;  // number of keys in the data on disk
   // The time of the last write to a key, in Unix milliseconds by the leader's clock; 0 if unknown.
-  std::uint64_t last_write_ms = 0;
+  std::uint64_t last_write_at_ms = 0;
 
   // The end of one group's log, for comparison with other surviving nodes.
   struct GroupLogEnd {
     GroupId id;
     GroupKind kind = GroupKind::kData;
     Term term;
-    Index last_index;                 // index of the last entry in the group's log
-    std::uint64_t last_write_ms = 0;  // time of the last write to a key; 0: unknown
+    Index last_index;                    // index of the last entry in the group's log
+    std::uint64_t last_write_at_ms = 0;  // time of the last write to a key; 0: unknown
   };
-  std::vector<GroupLogEnd> groups = {};
+  std::vector<GroupLogEnd> group_log_ends = {};
 
   // The data that a recovery would lose. Only a dry run (RecoveryMode::kDryRun) fills `losses` and
   // `lagging_shards`.
@@ -70,9 +70,9 @@ struct StoppedNodeSummary {
   std::vector<GroupId> lagging_shards = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
-  [[nodiscard]] bool has_data() const {
-    const auto sql = std::ranges::find(groups, GroupKind::kSql, &GroupLogEnd::kind);
-    return last_index != (sql == groups.end() ? Index{} : sql->last_index);
+  [[nodiscard]] bool has_received_shard_data() const {
+    const auto sql = std::ranges::find(group_log_ends, GroupKind::kSql, &GroupLogEnd::kind);
+    return last_index != (sql == group_log_ends.end() ? Index{} : sql->last_index);
   }
 };
 

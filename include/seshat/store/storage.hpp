@@ -40,13 +40,13 @@ class StoreEvents {
   virtual void on_applied(GroupId group, Index last, std::vector<Outcome> outcomes) = 0;
   // Delivers the log entries that fetch() has read for `peer`, and the term of the entry before
   // them.
-  virtual void on_fetched(GroupId group, NodeId peer, Term prev_log_term,
-                          std::vector<raft::Entry> entries) = 0;
+  virtual void on_entries_fetched(GroupId group, NodeId peer, Term prev_log_term,
+                                  std::vector<raft::Entry> entries) = 0;
   // Reports that a log compaction (cut_log()) is durable. The log now begins at `first_index`.
   virtual void on_log_cut(GroupId /*group*/, Index /*first_index*/) {}
   // Reports that a snapshot is installed and durable, and the log is empty. Applying continues from
   // `state`.
-  virtual void on_installed(GroupId /*group*/, const MachineState& /*state*/) {}
+  virtual void on_snapshot_installed(GroupId /*group*/, const MachineState& /*state*/) {}
   // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
   virtual void on_storage_failed(std::string what) = 0;
   // Marks the end of a series of on_synced and on_applied calls. It is called on the same thread,
@@ -63,10 +63,10 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
   [[nodiscard]] virtual bool is_new() const = 0;
   // Records durably whether this node founds or joins a cluster. Call it before start().
-  [[nodiscard]] virtual Result<void> record_origin(const Origin& origin) = 0;
+  [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
   // Records the cluster's founding members and initial number of shards in identity(). Call this
   // and the next three setters after start(). Each change is durable by the next log write.
-  virtual void set_founded(Origin origin, std::uint32_t shards) = 0;
+  virtual void set_founded(NodeOrigin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.
   virtual void set_removed() = 0;

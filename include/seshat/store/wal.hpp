@@ -59,7 +59,7 @@ class WalGapDetector final : public rocksdb::WalFilter {
   // Makes the filter also stop if records are missing before the first WAL record.
   // `flushed_sequence` is the last sequence number in the table files.
   void set_flushed_sequence(std::uint64_t flushed_sequence) {
-    max_first_sequence_ = flushed_sequence + 1;
+    max_allowed_first_sequence_ = flushed_sequence + 1;
   }
 
   const char* Name() const override { return "seshat.WalContinuity"; }
@@ -70,7 +70,7 @@ class WalGapDetector final : public rocksdb::WalFilter {
   // These return the first sequence number in the WAL, and the number that follows the last good
   // record. Both return 0 if the filter has seen no record.
   [[nodiscard]] std::uint64_t first_sequence() const { return first_sequence_; }
-  [[nodiscard]] std::uint64_t next_sequence() const { return next_sequence_; }
+  [[nodiscard]] std::uint64_t next_expected_sequence() const { return next_expected_sequence_; }
   // Returns the WAL file that contains the last good record.
   [[nodiscard]] const std::string& last_good_file() const { return last_good_file_; }
   // Returns whether the WAL's sequence numbers have a gap, which means that records are missing.
@@ -79,9 +79,9 @@ class WalGapDetector final : public rocksdb::WalFilter {
  private:
   Mode mode_;
   // The highest sequence number at which the WAL can start without leaving a gap.
-  std::uint64_t max_first_sequence_ = std::numeric_limits<std::uint64_t>::max();
+  std::uint64_t max_allowed_first_sequence_ = std::numeric_limits<std::uint64_t>::max();
   std::uint64_t first_sequence_ = 0;
-  std::uint64_t next_sequence_ = 0;
+  std::uint64_t next_expected_sequence_ = 0;
   // The WAL file that contains the last good record.
   std::string last_good_file_;
   bool has_gap_ = false;
@@ -103,14 +103,14 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   // A batch starts with its sequence number (write_batch.cc in RocksDB).
   const std::uint64_t sequence = read_little_endian(std::string_view(batch.Data()).substr(0, 8));
   const std::uint64_t count = batch.Count();
-  const bool is_contiguous =
-      next_sequence_ == 0 ? sequence <= max_first_sequence_ : sequence == next_sequence_;
+  const bool is_contiguous = next_expected_sequence_ == 0 ? sequence <= max_allowed_first_sequence_
+                                                          : sequence == next_expected_sequence_;
   if (count > 0 && !is_contiguous) has_gap_ = true;
   if (has_gap_) return WalProcessingOption::kStopReplay;
   last_good_file_ = file;
   if (count > 0) {  // RocksDB itself writes empty batches
     if (first_sequence_ == 0) first_sequence_ = sequence;
-    next_sequence_ = sequence + count;
+    next_expected_sequence_ = sequence + count;
   }
   return mode_ == Mode::kCheckOnly ? WalProcessingOption::kIgnoreCurrentRecord
                                    : WalProcessingOption::kContinueProcessing;
@@ -129,7 +129,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   check_options.sst_file_manager.reset();
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   std::unique_ptr<rocksdb::DB> db;
-  const rocksdb::Status status = store_detail::open_into_unique_ptr(db, [&](auto* opened) {
+  const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db, [&](auto* opened) {
     return rocksdb::DB::OpenForReadOnly(check_options, path, families, &handles, opened);
   });
   if (!status.ok()) return Error{status.ToString()};
@@ -140,8 +140,9 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
   const bool is_contiguous = continuity.first_sequence() <= flushed_sequence + 1;
   WalCheckResult finding{flushed_sequence, flushed_sequence, continuity.last_good_file()};
-  if (continuity.next_sequence() != 0 && is_contiguous) {
-    finding.last_intact_sequence = std::max(flushed_sequence, continuity.next_sequence() - 1);
+  if (continuity.next_expected_sequence() != 0 && is_contiguous) {
+    finding.last_intact_sequence =
+        std::max(flushed_sequence, continuity.next_expected_sequence() - 1);
   }
   return finding;
 }
@@ -156,7 +157,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
 // If a file grows with each write, each fdatasync must also commit the new size to the file
 // system's journal. The journal is shared, so that commit waits for others, and for the data of
 // other files such as flushed tables. Reserving space with fallocate does not help, because marking
-// it as written is a journal change too. So this writes kZeroFillBytes of zeros ahead, and records
+// it as written is a journal change too. So this writes kZeroFillAheadBytes of zeros ahead, and records
 // overwrite them.
 //
 // Format:  RocksDB's records are unchanged and in the same places. Its recovery skips the zeros,
@@ -168,9 +169,9 @@ namespace wal_detail {
 
 // The size of the zero-filled area ahead of the WAL's end. The area must be large enough for one
 // WAL record that combines hundreds of Raft log writes.
-inline constexpr std::size_t kZeroFillBytes = 256 * 1024;
+inline constexpr std::size_t kZeroFillAheadBytes = 256 * 1024;
 // A WAL append larger than this does not write zeros ahead.
-inline constexpr std::size_t kMaxZeroFilledAppendBytes = 128 * 1024;
+inline constexpr std::size_t kZeroFillAppendLimitBytes = 128 * 1024;
 // The file is not pre-filled with zeros while the mean size of recent appends exceeds this.
 inline constexpr std::size_t kBulkAppendThresholdBytes = 48 * 1024;
 inline constexpr std::size_t kMaxPreallocationBytes = 4 << 20;
@@ -189,13 +190,13 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   Status Append(const rocksdb::Slice& bytes, const Options& options, Debug* debug) override {
     Status room = zero_fill_ahead(bytes.size(), options, debug);
     if (!room.ok()) return room;
-    return skip_truncation_on_error(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
+    return disable_truncation_if_failed(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
   }
   Status Append(const rocksdb::Slice& bytes, const Options& options,
                 const rocksdb::DataVerificationInfo& verification, Debug* debug) override {
     Status room = zero_fill_ahead(bytes.size(), options, debug);
     if (!room.ok()) return room;
-    return skip_truncation_on_error(
+    return disable_truncation_if_failed(
         FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
   // Limits preallocation to kMaxPreallocationBytes. RocksDB would reserve 70 MB for each WAL file,
@@ -220,11 +221,11 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     std::uint64_t from = std::max(appended_bytes_, zero_fill_end_offset_);
     appended_bytes_ += size_bytes;
     mean_append_bytes_ =
-        (7 * mean_append_bytes_ + std::min(size_bytes, kMaxZeroFilledAppendBytes)) / 8;
+        (7 * mean_append_bytes_ + std::min(size_bytes, kZeroFillAppendLimitBytes)) / 8;
     const bool is_bulk =
-        size_bytes > kMaxZeroFilledAppendBytes || mean_append_bytes_ > kBulkAppendThresholdBytes;
+        size_bytes > kZeroFillAppendLimitBytes || mean_append_bytes_ > kBulkAppendThresholdBytes;
     if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk || is_disk_full_) return Status::OK();
-    const std::uint64_t end = (appended_bytes_ / kZeroFillBytes + 1) * kZeroFillBytes;
+    const std::uint64_t end = (appended_bytes_ / kZeroFillAheadBytes + 1) * kZeroFillAheadBytes;
     while (from < end) {
       // End the zeros at a block boundary: RocksDB reports a truncated record header as damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
@@ -233,14 +234,14 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
       // A full disk is not an error here, because the record itself may still fit.
       is_disk_full_ = made.IsNoSpace();
       if (is_disk_full_) break;
-      if (!made.ok()) return skip_truncation_on_error(made);
+      if (!made.ok()) return disable_truncation_if_failed(made);
       from = zero_fill_end_offset_ = to;
     }
     return Status::OK();
   }
   // Records whether a write has failed, and returns its status `written`. After a failure, Close()
   // does not truncate the file.
-  Status skip_truncation_on_error(Status written) {
+  Status disable_truncation_if_failed(Status written) {
     if (!written.ok()) zero_fill_end_offset_ = 0;
     return written;
   }
@@ -301,12 +302,12 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 //   mark 300: 53 45 53 48 4d 41 52 4b  01 00 00 00  2c 01 00 00 00 00 00 00 3d 12 93 3d 8e 4f e4 c5
 //
 // A slot is valid if its first 8 bytes and its checksum are right; the higher valid one is the
-// mark. advance() overwrites one slot repeatedly. sync() makes it durable and switches to the other
+// mark. advance_to() overwrites one slot repeatedly. sync() makes it durable and switches to the other
 // slot, so a power failure can only damage the newer one. The mark is written after the log was
 // synced, so it may be too low but never too high.
 //
 // Limit:    the mark may not cover the last second before a power failure (since the last sync()),
-//           or the last 20 ms before a kill (since the last advance()).
+//           or the last 20 ms before a kill (since the last advance_to()).
 // Threads:  one owner. All functions except sequence() may block on the disk.
 class SyncedSequenceFile {
  public:
@@ -317,8 +318,8 @@ class SyncedSequenceFile {
     std::unique_ptr<rocksdb::RandomRWFile> file;
     if (status.ok()) status = env.NewRandomRWFile(path, &file, rocksdb::EnvOptions());
     SyncedSequenceFile mark(path, std::move(file));
-    if (!status.ok()) return mark.io_error("open", status);
-    if (Result<void> loaded = mark.load_newest_slot(); !loaded) return loaded.error();
+    if (!status.ok()) return mark.make_io_error("open", status);
+    if (Result<void> loaded = mark.load_newest_record(); !loaded) return loaded.error();
     return mark;
   }
 
@@ -327,35 +328,35 @@ class SyncedSequenceFile {
 
   // Records that all changes up to `sequence` are durable. The record survives a process kill
   // immediately, but survives a power failure only after the next sync(). Lower values are ignored.
-  [[nodiscard]] Result<void> advance(std::uint64_t sequence) {
+  [[nodiscard]] Result<void> advance_to(std::uint64_t sequence) {
     if (sequence <= sequence_) return {};
-    return write_slot(sequence);
+    return write_record(sequence);
   }
   // Raises the file's format version, so that releases without sharding refuse this directory.
   // Every release reads this file first, and reports an unknown version with a clear error.
   [[nodiscard]] Result<void> upgrade_to_sharded_format() {
     format_version_ = kNewestFormatVersion;
-    if (Result<void> written = write_slot(sequence_); !written) return written;
+    if (Result<void> written = write_record(sequence_); !written) return written;
     return sync();
   }
   [[nodiscard]] Result<void> sync() {
     if (!needs_sync_) return {};
     const rocksdb::Status status = file_->Sync();
-    if (!status.ok()) return io_error("sync", status);
-    next_slot_ = 1 - next_slot_;
+    if (!status.ok()) return make_io_error("sync", status);
+    next_record_index_ = 1 - next_record_index_;
     needs_sync_ = false;
     return {};
   }
 
  private:
   // The distance between the file's slots, each of which holds one copy of the record.
-  static constexpr std::size_t kSlotDistanceBytes = 4096;
-  static constexpr std::size_t kSlotSizeBytes = 28;
+  static constexpr std::size_t kRecordSpacingBytes = 4096;
+  static constexpr std::size_t kRecordSizeBytes = 28;
   static constexpr std::string_view kMagic = "SESHMARK";
   static constexpr std::uint32_t kNewestFormatVersion = 2;
 
   // A record of the last durable sequence number. The file holds two such records.
-  struct Slot {
+  struct SequenceRecord {
     bool is_valid = false;
     std::uint32_t version = 0;
     std::uint64_t sequence = 0;
@@ -365,16 +366,17 @@ class SyncedSequenceFile {
       : path_(std::move(path)), file_(std::move(file)) {}
 
   // Writes `sequence` to the next slot, without syncing.
-  [[nodiscard]] Result<void> write_slot(std::uint64_t sequence) {
-    const rocksdb::Status status =
-        file_->Write(next_slot_ * kSlotDistanceBytes, encode_slot(sequence, format_version_));
-    if (!status.ok()) return io_error("write", status);
+  [[nodiscard]] Result<void> write_record(std::uint64_t sequence) {
+    const rocksdb::Status status = file_->Write(next_record_index_ * kRecordSpacingBytes,
+                                                encode_record(sequence, format_version_));
+    if (!status.ok()) return make_io_error("write", status);
     sequence_ = sequence;
     needs_sync_ = true;
     return {};
   }
   // Encodes one slot: magic, version, sequence number and checksum.
-  [[nodiscard]] static std::string encode_slot(std::uint64_t sequence, std::uint32_t version = 1) {
+  [[nodiscard]] static std::string encode_record(std::uint64_t sequence,
+                                                 std::uint32_t version = 1) {
     std::string bytes(kMagic);
     append_little_endian(bytes, version, 4);
     append_little_endian(bytes, sequence, 8);
@@ -385,9 +387,9 @@ class SyncedSequenceFile {
   // `path` is never incomplete.
   [[nodiscard]] static rocksdb::Status create_file(rocksdb::Env& env, const std::string& path) {
     const std::string new_path = path + ".new";
-    std::string content = encode_slot(0);
-    content.resize(kSlotDistanceBytes);
-    content += encode_slot(0);
+    std::string content = encode_record(0);
+    content.resize(kRecordSpacingBytes);
+    content += encode_record(0);
     rocksdb::Status status =
         rocksdb::WriteStringToFile(&env, content, new_path, /*should_sync=*/true);
     if (status.ok()) status = env.RenameFile(new_path, path);
@@ -395,10 +397,10 @@ class SyncedSequenceFile {
     return status.ok() ? store_detail::sync_directory(env, parent) : status;
   }
   // Reads both slots, and takes the sequence number from the newest valid one.
-  [[nodiscard]] Result<void> load_newest_slot() {
-    std::array<Slot, 2> slots;
+  [[nodiscard]] Result<void> load_newest_record() {
+    std::array<SequenceRecord, 2> slots;
     for (std::size_t number = 0; number < slots.size(); ++number) {
-      Result<Slot> slot = read_slot(number);
+      Result<SequenceRecord> slot = read_record(number);
       if (!slot) return slot.error();
       slots[number] = *slot;
       if (slot->is_valid) format_version_ = std::max(format_version_, slot->version);
@@ -417,27 +419,28 @@ class SyncedSequenceFile {
     const bool uses_second_slot =
         !slots[0].is_valid || (slots[1].is_valid && slots[1].sequence > slots[0].sequence);
     sequence_ = slots[uses_second_slot ? 1 : 0].sequence;
-    next_slot_ = uses_second_slot ? 0 : 1;
+    next_record_index_ = uses_second_slot ? 0 : 1;
     // Sync the file: it may be only in the page cache if the last process was killed before sync().
-    if (const rocksdb::Status status = file_->Sync(); !status.ok()) return io_error("sync", status);
+    if (const rocksdb::Status status = file_->Sync(); !status.ok())
+      return make_io_error("sync", status);
     return {};
   }
   // Reads slot 0 or 1. A missing or damaged slot is returned as not valid.
-  [[nodiscard]] Result<Slot> read_slot(std::size_t number) {
-    std::array<char, kSlotSizeBytes> buffer{};
+  [[nodiscard]] Result<SequenceRecord> read_record(std::size_t number) {
+    std::array<char, kRecordSizeBytes> buffer{};
     rocksdb::Slice bytes;
     const rocksdb::Status status =
-        file_->Read(number * kSlotDistanceBytes, buffer.size(), &bytes, buffer.data());
-    if (!status.ok()) return io_error("read", status);
-    Slot slot;
+        file_->Read(number * kRecordSpacingBytes, buffer.size(), &bytes, buffer.data());
+    if (!status.ok()) return make_io_error("read", status);
+    SequenceRecord slot;
     const std::string_view record = bytes.ToStringView();
-    if (record.size() != kSlotSizeBytes || !record.starts_with(kMagic)) return slot;
+    if (record.size() != kRecordSizeBytes || !record.starts_with(kMagic)) return slot;
     slot.version = static_cast<std::uint32_t>(read_little_endian(record.substr(8, 4)));
     slot.sequence = read_little_endian(record.substr(12, 8));
     slot.is_valid = read_little_endian(record.substr(20)) == fnv1a(record.substr(0, 20));
     return slot;
   }
-  [[nodiscard]] Error io_error(const char* doing, const rocksdb::Status& status) const {
+  [[nodiscard]] Error make_io_error(const char* doing, const rocksdb::Status& status) const {
     return Error{"could not " + std::string(doing) + " " + path_ + ": " + status.ToString()};
   }
 
@@ -448,7 +451,7 @@ class SyncedSequenceFile {
   // The format version that is written to the file.
   std::uint32_t format_version_ = 1;
   // The slot that is written next. A power failure can damage only that slot.
-  std::size_t next_slot_ = 0;
+  std::size_t next_record_index_ = 0;
   bool needs_sync_ = false;
 };
 

@@ -41,28 +41,28 @@ class WriteBehindBuffer {
     const std::lock_guard lock(mutex_);
     return get_locked(key, value);
   }
-  // The result of get_all() for one key. `lookup` is nullopt if the key is not in the buffer.
+  // The result of try_get_many() for one key. `lookup` is nullopt if the key is not in the buffer.
   struct LookupResult {
     std::optional<Lookup> lookup;
     std::string value;
   };
-  // Looks up all `keys` atomically. Returns false if written_batch_count() is not
+  // Looks up all `keys` atomically. Returns false if flushed_batch_count() is not
   // `expected_write_count`. The caller's RocksDB snapshot may then be too old, so the caller must
   // retry with a new one.
-  [[nodiscard]] bool get_all(std::span<const std::string_view> keys,
-                             std::uint64_t expected_write_count,
-                             std::vector<LookupResult>& found) const {
+  [[nodiscard]] bool try_get_many(std::span<const std::string_view> keys,
+                                  std::uint64_t expected_write_count,
+                                  std::vector<LookupResult>& found) const {
     found.resize(keys.size());
     const std::lock_guard lock(mutex_);
-    if (written_batch_count_ != expected_write_count) return false;
+    if (flushed_batch_count_ != expected_write_count) return false;
     for (std::size_t i = 0; i < keys.size(); ++i)
       found[i].lookup = get_locked(keys[i], found[i].value);
     return true;
   }
   // Returns how many batches were written from the buffer to RocksDB.
-  [[nodiscard]] std::uint64_t written_batch_count() const { return written_batch_count_; }
+  [[nodiscard]] std::uint64_t flushed_batch_count() const { return flushed_batch_count_; }
   // Returns how many batches of applied changes were added to the buffer.
-  [[nodiscard]] std::uint64_t merged_batch_count() const { return merged_batch_count_; }
+  [[nodiscard]] std::uint64_t added_batch_count() const { return added_batch_count_; }
 
   // The changes that freeze_active_rows() has set aside to be written to RocksDB.
   struct FrozenChanges {
@@ -72,34 +72,36 @@ class WriteBehindBuffer {
 
   // Atomically moves `changes`, the effects of the log entries up to `last`, into the buffer.
   // `changes` is empty afterwards. Only the thread that applies entries may call it.
-  void merge_changes(RowTable& changes, Index last) {
+  void add_batch(RowTable& changes, Index last) {
     const std::lock_guard lock(mutex_);
-    ++merged_batch_count_;
+    ++added_batch_count_;
     last_applied_index_ = last;
-    std::size_t size_bytes = active_bytes_;
+    std::size_t size_bytes = active_rows_bytes_;
     for (RowTable::Row& row : changes) {
       bool was_inserted = false;
-      const RowTable::Row& stored = active_rows_.swap_in_row(row, &was_inserted);
+      const RowTable::Row& stored = active_rows_.put_by_swapping(row, &was_inserted);
       size_bytes += RowTable::rounded_allocation_size(stored.size_bytes()) +
                     (was_inserted ? RowTable::kRowOverheadBytes : 0);
-      // swap_in_row() has swapped the rows, so `row` now holds the replaced contents.
+      // put_by_swapping() has swapped the rows, so `row` now holds the replaced contents.
       if (!was_inserted) size_bytes -= RowTable::rounded_allocation_size(row.size_bytes());
     }
-    active_bytes_ = size_bytes;
+    active_rows_bytes_ = size_bytes;
     changes.clear();
   }
   // Returns the approximate size of the changes not yet being written. Any thread may call it.
-  [[nodiscard]] std::size_t active_bytes() const { return active_bytes_; }
-  // Returns active_bytes() plus the size of the changes being written. Any thread may call it.
-  [[nodiscard]] std::size_t total_memory_bytes() const { return active_bytes_ + frozen_bytes_; }
+  [[nodiscard]] std::size_t active_rows_bytes() const { return active_rows_bytes_; }
+  // Returns active_rows_bytes() plus the size of the changes being written. Any thread may call it.
+  [[nodiscard]] std::size_t total_memory_bytes() const {
+    return active_rows_bytes_ + frozen_rows_bytes_;
+  }
   // Sets the buffered changes aside to be written to RocksDB, and returns them. Returns nullopt if
   // there are none, or if the previous batch is still being written. Any thread may call it.
   [[nodiscard]] std::optional<FrozenChanges> freeze_active_rows() {
     const std::lock_guard lock(mutex_);
-    if (is_writing_frozen_rows_ || active_rows_.empty()) return std::nullopt;
+    if (is_flushing_frozen_rows_ || active_rows_.empty()) return std::nullopt;
     std::swap(active_rows_, frozen_rows_);
-    frozen_bytes_ = active_bytes_.exchange(0);
-    is_writing_frozen_rows_ = true;
+    frozen_rows_bytes_ = active_rows_bytes_.exchange(0);
+    is_flushing_frozen_rows_ = true;
     return FrozenChanges{&frozen_rows_, last_applied_index_};
   }
   // Drops the changes that freeze_active_rows() returned. Call it, on any thread, once they are
@@ -109,15 +111,15 @@ class WriteBehindBuffer {
     RowTable done, spare;  // declared before the lock, so that they are freed after unlocking
     {
       const std::lock_guard lock(mutex_);
-      ++written_batch_count_;
+      ++flushed_batch_count_;
       std::swap(done, frozen_rows_);
-      frozen_bytes_ = 0;
-      is_writing_frozen_rows_ = false;
+      frozen_rows_bytes_ = 0;
+      is_flushing_frozen_rows_ = false;
       if (active_rows_.empty()) return std::swap(spare, active_rows_);
     }
     done.clear(4 * done.size());
     const std::lock_guard lock(mutex_);
-    if (!is_writing_frozen_rows_) std::swap(done, frozen_rows_);
+    if (!is_flushing_frozen_rows_) std::swap(done, frozen_rows_);
   }
 
  private:
@@ -134,14 +136,14 @@ class WriteBehindBuffer {
   RowTable active_rows_;
   Index last_applied_index_;
   RowTable frozen_rows_;
-  bool is_writing_frozen_rows_ = false;  // frozen_rows_ is not in RocksDB yet
-  std::atomic<std::size_t> active_bytes_{0};
+  bool is_flushing_frozen_rows_ = false;  // frozen_rows_ is not in RocksDB yet
+  std::atomic<std::size_t> active_rows_bytes_{0};
   // The size of `frozen_rows_`, the rows that are being written to RocksDB.
-  std::atomic<std::size_t> frozen_bytes_{0};
+  std::atomic<std::size_t> frozen_rows_bytes_{0};
   // These counters are incremented under the lock, so a reader that sees changed rows also sees the
   // new count.
-  std::atomic<std::uint64_t> written_batch_count_{0};
-  std::atomic<std::uint64_t> merged_batch_count_{0};
+  std::atomic<std::uint64_t> flushed_batch_count_{0};
+  std::atomic<std::uint64_t> added_batch_count_{0};
 };
 
 }  // namespace seshat

@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/writer.hpp - writes applied changes from the buffers to RocksDB (write-behind).
 //
-//   log entries   1 ............ written_index ............ applied_index
+//   log entries   1 ............ flushed_applied_index ............ applied_index
 //   their changes    in RocksDB                 in the buffer
 //
-// The buffer is written as one batch after about interval_ms, or when it reaches the write
+// The buffer is written as one batch after about flush_interval_ms, or when it reaches the write
 // threshold. The batch includes its applied index, so after a crash the state is consistent, and
 // later entries are applied again. A writer thread does this in parallel with log writes.
 //
 // Threads: the owner:           start(), stop()
 //          the applying thread: on_entries_applied()
-//          the storage thread:  start_due_writes(), wait_for_running_write()
-//          any other thread:    write_changes_and_wait(), wait_for_buffer_space()
+//          the storage thread:  start_due_flushes(), wait_for_running_flush()
+//          any other thread:    flush_and_wait(), wait_for_buffer_space()
 //          any thread:          cancel_waits()
-//          Call write_on_this_thread() only after applying has ended and no write is running.
+//          Call flush_on_this_thread() only after applying has ended and no write is running.
 //          The callbacks run on any of these threads, or on the writer thread.
 #ifndef SESHAT_STORE_WRITER_HPP
 #define SESHAT_STORE_WRITER_HPP
@@ -48,26 +48,27 @@
 namespace seshat {
 
 // Writes applied changes from the groups' buffers to RocksDB in the background (write-behind).
-class StoreWriter {
+class WriteBehindFlusher {
  public:
   using Clock = std::chrono::steady_clock;
   struct Options {
-    std::uint64_t interval_ms = 0;  // average time for which changes are buffered before a write
+    std::uint64_t flush_interval_ms =
+        0;  // average time for which changes are buffered before a write
   };
   struct Callbacks {
-    std::function<void()> wake_storage_thread;  // makes the storage thread call start_due_writes()
-    // Called after a batch of `rows` rows was written and StoreGroup::written_index has advanced.
-    std::function<void(std::size_t rows)> on_written;
+    std::function<void()> wake_storage_thread;  // makes the storage thread call start_due_flushes()
+    // Called after a batch of `rows` rows was written and StoreGroup::flushed_applied_index has advanced.
+    std::function<void(std::size_t rows)> on_flushed;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
   // The time until the next wake-up if no write is due.
   static constexpr std::chrono::hours kIdleWakeInterval{24};
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
-  void set_write_threshold_bytes(std::size_t limit_bytes) { write_threshold_bytes_ = limit_bytes; }
-  // Returns the value for set_write_threshold_bytes() that keeps unwritten changes within
+  void set_flush_threshold_bytes(std::size_t limit_bytes) { flush_threshold_bytes_ = limit_bytes; }
+  // Returns the value for set_flush_threshold_bytes() that keeps unwritten changes within
   // `size_bytes` of memory, including the batch that is being written.
-  [[nodiscard]] static constexpr std::size_t write_threshold_for_memory(std::size_t size_bytes) {
+  [[nodiscard]] static constexpr std::size_t flush_threshold_for_budget(std::size_t size_bytes) {
     // The changes can fill three places at once: both tables of the WriteBehindBuffer, and a
     // WriteBatch.
     return size_bytes / (3 * kMaxBufferGrowthFactor);
@@ -76,67 +77,69 @@ class StoreWriter {
   void start(Options options, Callbacks callbacks) {
     options_ = options;
     callbacks_ = std::move(callbacks);
-    writer_thread_.start(1, "seshat-writer");
+    flush_thread_.start(1, "seshat-writer");
   }
   // Stops the writer thread after it has completed the writes that have started.
-  void stop() { writer_thread_.stop(); }
+  void stop() { flush_thread_.stop(); }
 
   // Schedules a write of the changes of `group`. Call it after the group has applied entries.
   void on_entries_applied(StoreGroup& group) {
-    if (group.oldest_unwritten_change_ns == 0) {
-      group.oldest_unwritten_change_ns = now_ns();
+    if (group.oldest_unflushed_change_at_ns == 0) {
+      group.oldest_unflushed_change_at_ns = now_ns();
       // Wake the storage thread, so that it computes when these changes must be written.
       callbacks_.wake_storage_thread();
     }
-    if (group.data.current()->write_buffer().active_bytes() >= write_threshold_bytes_)
-      request_write(group);
+    if (group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
+        flush_threshold_bytes_)
+      request_flush(group);
   }
   // Requests that the applied changes of `group` are written now. Any thread may call it.
-  void request_write(StoreGroup& group) {
-    if (!group.is_write_requested.exchange(true)) callbacks_.wake_storage_thread();
+  void request_flush(StoreGroup& group) {
+    if (!group.is_flush_requested.exchange(true)) callbacks_.wake_storage_thread();
   }
   // Returns whether `group` has so many unwritten changes that applying must wait. This happens if
   // the disk is slower than the clients.
   [[nodiscard]] bool is_buffer_full(const StoreGroup& group) const {
-    return group.data.current()->write_buffer().active_bytes() >=
-           kMaxBufferGrowthFactor * write_threshold_bytes_;
+    return group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
+           kMaxBufferGrowthFactor * flush_threshold_bytes_;
   }
   // Waits until the write-behind buffer of `group` has room. It relies on on_entries_applied() to
   // have requested the write that empties the buffer. If large writes arrive faster than RocksDB
   // flushes them, it also waits for a flush.
   void wait_for_buffer_space(StoreDatabase& database, StoreGroup& group) {
-    if (database.would_overfill_memtables(group.changed_bytes) && write_changes_and_wait(group)) {
-      database.try_flush_memtables({&group.data.current()->column_family()});
+    if (database.would_overfill_memtables(group.last_batch_changed_bytes) &&
+        flush_and_wait(group)) {
+      database.try_flush_memtables({&group.data.current_generation()->column_family()});
     }
     if (!is_buffer_full(group)) return;
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [&] { return !is_buffer_full(group) || are_waits_cancelled_; });
   }
   // Starts writing the buffered changes that are due. Returns when to call this function again.
-  [[nodiscard]] Clock::time_point start_due_writes(StoreDatabase& database, StoreGroups& groups);
+  [[nodiscard]] Clock::time_point start_due_flushes(StoreDatabase& database, StoreGroups& groups);
   // Waits until no write of `group` is in progress.
-  void wait_for_running_write(const StoreGroup& group) {
+  void wait_for_running_flush(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
-    state_changed_.wait(lock, [&] { return !group.is_writing_batch || are_waits_cancelled_; });
+    state_changed_.wait(lock, [&] { return !group.is_flushing || are_waits_cancelled_; });
   }
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
-  [[nodiscard]] bool write_changes_and_wait(StoreGroup& group);
+  [[nodiscard]] bool flush_and_wait(StoreGroup& group);
   // Waits until all applied changes of `group` are in RocksDB, and then calls `callback` while no
   // batch of `group` is being written. A RocksDB snapshot taken at any other time may contain part
   // of a batch (unordered_write). Returns false if cancel_waits() ended the wait.
-  [[nodiscard]] bool write_changes_and_wait(StoreGroup& group,
-                                            const std::function<void()>& callback);
+  [[nodiscard]] bool flush_and_wait(StoreGroup& group, const std::function<void()>& callback);
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. Call it
-  // after write_changes_and_wait().
+  // after flush_and_wait().
   void wait_for_page_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
-    constexpr std::chrono::seconds kTimeout{10};  // sweeping may never end if clients keep deleting
-    state_changed_.wait_for(lock, kTimeout,
+    constexpr std::chrono::seconds kPageSweepWaitTimeout{
+        10};  // sweeping may never end if clients keep deleting
+    state_changed_.wait_for(lock, kPageSweepWaitTimeout,
                             [&] { return !group.is_sweeping_pages || are_waits_cancelled_; });
   }
   // Records that the state of `group` up to `index` is in RocksDB, as after installing a snapshot.
-  void set_written_index(StoreGroup& group, Index index);
+  void set_flushed_applied_index(StoreGroup& group, Index index);
   // Wakes all threads that wait in this class. Call it when the store has failed or is stopping.
   void cancel_waits() {
     {
@@ -146,12 +149,12 @@ class StoreWriter {
     state_changed_.notify_all();
   }
   // Writes all applied changes of `group` to RocksDB on the calling thread.
-  [[nodiscard]] rocksdb::Status write_on_this_thread(StoreDatabase& database, StoreGroup& group);
+  [[nodiscard]] rocksdb::Status flush_on_this_thread(StoreDatabase& database, StoreGroup& group);
 
   // Returns the time left until buffered changes must be written; negative if they are overdue.
   // `waited` is their age, and `wall` is the wall-clock time. Each node writes once per `interval`,
   // staggered by node id, so that the others can form a majority while one is busy writing.
-  [[nodiscard]] static std::chrono::nanoseconds time_until_write(std::chrono::nanoseconds waited,
+  [[nodiscard]] static std::chrono::nanoseconds time_until_flush(std::chrono::nanoseconds waited,
                                                                  std::chrono::nanoseconds interval,
                                                                  std::chrono::nanoseconds wall,
                                                                  NodeId node) {
@@ -167,15 +170,15 @@ class StoreWriter {
   // threshold.
   static constexpr std::size_t kMaxBufferGrowthFactor = 4;
   // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
-  static constexpr std::size_t kRowOverheadBytes = 16;
+  static constexpr std::size_t kWriteBatchRowOverheadBytes = 16;
 
   [[nodiscard]] static std::int64_t now_ns() {
     return std::chrono::nanoseconds(Clock::now().time_since_epoch()).count();
   }
   // Starts writing the group's buffered changes to RocksDB.
-  void start_write(StoreDatabase& database, StoreGroup& group);
-  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::written_index on success.
-  void write_batch_and_notify(StoreDatabase& database, StoreGroup& group,
+  void start_flush_unless_busy(StoreDatabase& database, StoreGroup& group);
+  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::flushed_applied_index on success.
+  void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
                               const WriteBehindBuffer::FrozenChanges& frozen);
   // Removes the rows (pages) of deleted collections in small batches on the writer thread.
@@ -193,15 +196,15 @@ class StoreWriter {
 
   Options options_;
   // The buffer size at which a group's changes are written without further delay.
-  std::atomic<std::size_t> write_threshold_bytes_{0};
+  std::atomic<std::size_t> flush_threshold_bytes_{0};
   Callbacks callbacks_;
-  std::mutex mutex_;  // guards the rest, and the groups' is_writing_batch and is_sweeping_pages
+  std::mutex mutex_;  // guards the rest, and the groups' is_flushing and is_sweeping_pages
   std::condition_variable state_changed_;
   bool are_waits_cancelled_ = false;
-  // The number of write_changes_and_wait() calls that are waiting to run their callback. No write
+  // The number of flush_and_wait() calls that are waiting to run their callback. No write
   // batch starts until this number is 0.
-  std::size_t waiting_callback_count_ = 0;
-  ThreadPool writer_thread_;
+  std::size_t flush_pause_request_count_ = 0;
+  ThreadPool flush_thread_;
 };
 
 // =================================================================================================
@@ -210,55 +213,56 @@ class StoreWriter {
 
 // Starts writing the buffered changes that are due. The system group's changes are due at once,
 // because they are rare, and because startup reads that group's data before replaying any log.
-inline StoreWriter::Clock::time_point StoreWriter::start_due_writes(StoreDatabase& database,
-                                                                    StoreGroups& groups) {
+inline WriteBehindFlusher::Clock::time_point WriteBehindFlusher::start_due_flushes(
+    StoreDatabase& database, StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
   Clock::time_point next = now + kIdleWakeInterval;
   for (StoreGroup& group : groups) {
-    const std::int64_t since_ns = group.oldest_unwritten_change_ns;
+    const std::int64_t since_ns = group.oldest_unflushed_change_at_ns;
     if (since_ns == 0) continue;
-    const bool at_once = group.id == kSystemGroup || group.is_write_requested;
+    const bool at_once = group.id == kSystemGroup || group.is_flush_requested;
     const Clock::time_point since{std::chrono::nanoseconds(since_ns)};
     const Clock::time_point due =
-        at_once
-            ? since
-            : now + time_until_write(now - since, std::chrono::milliseconds(options_.interval_ms),
-                                     std::chrono::system_clock::now().time_since_epoch(),
-                                     database.options().node_id);
+        at_once ? since
+                : now + time_until_flush(now - since,
+                                         std::chrono::milliseconds(options_.flush_interval_ms),
+                                         std::chrono::system_clock::now().time_since_epoch(),
+                                         database.options().node_id);
     if (now < due) {
       next = std::min(next, due);
     } else {
-      start_write(database, group);
+      start_flush_unless_busy(database, group);
     }
   }
   return next;
 }
 
 // Hands the buffered changes of `group` to the writer thread. Does nothing while the previous batch
-// is being written or a callback of write_changes_and_wait() is waiting; the storage thread calls
-// start_due_writes() again afterwards.
-inline void StoreWriter::start_write(StoreDatabase& database, StoreGroup& group) {
+// is being written or a callback of flush_and_wait() is waiting; the storage thread calls
+// start_due_flushes() again afterwards.
+inline void WriteBehindFlusher::start_flush_unless_busy(StoreDatabase& database,
+                                                        StoreGroup& group) {
   {
     const std::lock_guard lock(mutex_);
-    if (group.is_writing_batch || waiting_callback_count_ > 0) return;
-    group.is_writing_batch = true;
+    if (group.is_flushing || flush_pause_request_count_ > 0) return;
+    group.is_flushing = true;
   }
-  group.oldest_unwritten_change_ns = 0;
-  group.is_write_requested = false;
-  const std::shared_ptr<const DataGeneration> generation = group.data.current();
-  const auto frozen = generation->write_buffer().freeze_active_rows();
+  group.oldest_unflushed_change_at_ns = 0;
+  group.is_flush_requested = false;
+  const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+  const auto frozen = generation->write_behind_buffer().freeze_active_rows();
   {
     const std::lock_guard lock(mutex_);
-    group.is_writing_batch = frozen.has_value();  // an earlier batch may have emptied the buffer
+    group.is_flushing = frozen.has_value();  // an earlier batch may have emptied the buffer
   }
   state_changed_.notify_all();
   if (!frozen) return;
-  writer_thread_.post([this, &database, &group, generation, frozen] {
-    write_batch_and_notify(database, group, generation, *frozen);
+  flush_thread_.post([this, &database, &group, generation, frozen] {
+    flush_batch_and_notify(database, group, generation, *frozen);
   });
 }
 
-inline void StoreWriter::write_batch_and_notify(
+inline void WriteBehindFlusher::flush_batch_and_notify(
     StoreDatabase& database, StoreGroup& group,
     const std::shared_ptr<const DataGeneration>& generation,
     const WriteBehindBuffer::FrozenChanges& frozen) {
@@ -270,25 +274,25 @@ inline void StoreWriter::write_batch_and_notify(
   if (status.ok() && group.page_sweeper.has_work() && !group.is_sweeping_pages)
     schedule_page_sweep(database, group);
   if (status.ok()) {
-    group.written_index = frozen.last_index.value;
+    group.flushed_applied_index = frozen.last_index.value;
   } else {
     callbacks_.on_failed(status);
   }
   {
     const std::lock_guard lock(mutex_);
-    group.is_writing_batch = false;
+    group.is_flushing = false;
   }
   state_changed_.notify_all();
-  if (status.ok()) callbacks_.on_written(rows_count);
+  if (status.ok()) callbacks_.on_flushed(rows_count);
 }
 
-inline void StoreWriter::schedule_page_sweep(StoreDatabase& database, StoreGroup& group) {
+inline void WriteBehindFlusher::schedule_page_sweep(StoreDatabase& database, StoreGroup& group) {
   const std::lock_guard lock(mutex_);
   group.is_sweeping_pages = group.page_sweeper.has_work() && !are_waits_cancelled_;
   if (!group.is_sweeping_pages) return state_changed_.notify_all();
-  writer_thread_.post([this, &database, &group] {
+  flush_thread_.post([this, &database, &group] {
     const rocksdb::Status status =
-        group.page_sweeper.sweep_one_batch(database, *group.data.current());
+        group.page_sweeper.sweep_one_batch(database, *group.data.current_generation());
     if (!status.ok()) return callbacks_.on_failed(status);
     schedule_page_sweep(database, group);
   });
@@ -296,7 +300,7 @@ inline void StoreWriter::schedule_page_sweep(StoreDatabase& database, StoreGroup
 
 // Writes `frozen` to RocksDB in one batch. The rows are sorted by key, which is faster because
 // RocksDB then inserts each key next to the previous one.
-inline rocksdb::Status StoreWriter::write_frozen_changes(
+inline rocksdb::Status WriteBehindFlusher::write_frozen_changes(
     StoreDatabase& database, const DataGeneration& generation,
     const WriteBehindBuffer::FrozenChanges& frozen) {
   const RowTable& rows = *frozen.rows;
@@ -305,7 +309,7 @@ inline rocksdb::Status StoreWriter::write_frozen_changes(
   std::size_t size_bytes = 0;
   for (const RowTable::Row& row : rows) {
     sorted.emplace_back(sortable_key_prefix(row.key()), &row);
-    size_bytes += row.size_bytes() + kRowOverheadBytes;
+    size_bytes += row.size_bytes() + kWriteBatchRowOverheadBytes;
   }
   std::sort(sorted.begin(), sorted.end(), [](const auto& left, const auto& right) {
     if (left.first != right.first) return left.first < right.first;
@@ -325,29 +329,30 @@ inline rocksdb::Status StoreWriter::write_frozen_changes(
   status = database.write(options, batch);
   if (!status.ok()) return status;
   generation.row_cache().on_rows_written(rows);  // until here, the write buffer hides stale rows
-  generation.write_buffer().release_frozen_rows();
+  generation.write_behind_buffer().release_frozen_rows();
   return status;
 }
 
-inline bool StoreWriter::write_changes_and_wait(StoreGroup& group) {
+inline bool WriteBehindFlusher::flush_and_wait(StoreGroup& group) {
   const std::uint64_t target = group.applied_index;
-  if (group.written_index >= target) return true;
-  group.is_write_requested = true;
+  if (group.flushed_applied_index >= target) return true;
+  group.is_flush_requested = true;
   callbacks_.wake_storage_thread();
   std::unique_lock lock(mutex_);
-  state_changed_.wait(lock, [&] { return group.written_index >= target || are_waits_cancelled_; });
-  return group.written_index >= target;
+  state_changed_.wait(
+      lock, [&] { return group.flushed_applied_index >= target || are_waits_cancelled_; });
+  return group.flushed_applied_index >= target;
 }
 
-inline bool StoreWriter::write_changes_and_wait(StoreGroup& group,
-                                                const std::function<void()>& callback) {
-  if (!write_changes_and_wait(group)) return false;
+inline bool WriteBehindFlusher::flush_and_wait(StoreGroup& group,
+                                               const std::function<void()>& callback) {
+  if (!flush_and_wait(group)) return false;
   bool has_called = false;
   {
     std::unique_lock lock(mutex_);
-    ++waiting_callback_count_;
-    state_changed_.wait(lock, [&] { return !group.is_writing_batch || are_waits_cancelled_; });
-    --waiting_callback_count_;
+    ++flush_pause_request_count_;
+    state_changed_.wait(lock, [&] { return !group.is_flushing || are_waits_cancelled_; });
+    --flush_pause_request_count_;
     has_called = !are_waits_cancelled_;
     if (has_called) callback();
   }
@@ -355,22 +360,22 @@ inline bool StoreWriter::write_changes_and_wait(StoreGroup& group,
   return has_called;
 }
 
-inline void StoreWriter::set_written_index(StoreGroup& group, Index index) {
+inline void WriteBehindFlusher::set_flushed_applied_index(StoreGroup& group, Index index) {
   {
     const std::lock_guard lock(mutex_);
-    group.oldest_unwritten_change_ns = 0;
-    group.written_index = index.value;
+    group.oldest_unflushed_change_at_ns = 0;
+    group.flushed_applied_index = index.value;
   }
   state_changed_.notify_all();
 }
 
-inline rocksdb::Status StoreWriter::write_on_this_thread(StoreDatabase& database,
-                                                         StoreGroup& group) {
-  const std::shared_ptr<const DataGeneration> generation = group.data.current();
-  const auto frozen = generation->write_buffer().freeze_active_rows();
+inline rocksdb::Status WriteBehindFlusher::flush_on_this_thread(StoreDatabase& database,
+                                                                StoreGroup& group) {
+  const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
+  const auto frozen = generation->write_behind_buffer().freeze_active_rows();
   if (!frozen) return {};
   rocksdb::Status status = write_frozen_changes(database, *generation, *frozen);
-  if (status.ok()) set_written_index(group, frozen->last_index);
+  if (status.ok()) set_flushed_applied_index(group, frozen->last_index);
   return status;
 }
 

@@ -40,12 +40,12 @@ inline std::string contents_of(const StoredValue& value, const Records& records)
 }
 
 inline std::map<std::string, std::string> contents_of(const KeySet& keys, const Records& records) {
-  const MovedDatabases databases = databases_of(keys, state_of(kFirstDataGroup, records));
+  const MovedDatabases databases = databases_containing(keys, state_of(kFirstDataGroup, records));
   std::map<std::string, std::string> contents;
   for (const auto& [row, bytes] : records) {
     const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
-    if (!place || !databases.contains(place->database_number)) continue;
-    const KeyUnit unit = key_unit_of(databases.at(place->database_number), slot_of(place->key));
+    if (!place || !databases.contains(place->storage_number)) continue;
+    const KeyUnit unit = key_unit_of(databases.at(place->storage_number), slot_of(place->key));
     if (keys.contains(unit))
       contents[std::to_string(unit) + " " + std::string(place->key)] =
           contents_of(*codec::decode_stored_value(bytes), records);

@@ -70,8 +70,9 @@ class Mover {
     Process* process = any_process();
     if (process == nullptr) return;
     process->with_store([this, dice = random_.next()](ReplicatedStore& store) {
-      if (!store.routing().has_shard_map()) return;
-      const GroupId shard = store.routing().shards()[dice % store.routing().shards().size()];
+      if (!store.routing_table().has_shard_map()) return;
+      const GroupId shard =
+          store.routing_table().shards()[dice % store.routing_table().shards().size()];
       dice % 7 == 0 ? send_late_piece(store, shard) : lose_patience(store, shard);
     });
   }
@@ -85,17 +86,18 @@ class Mover {
     row.append_to(step.rows);
     (void)store.propose(shard,
                         {OperationType::kMoveStep, 0, {protobuf::encode<proto::MoveStep>(step)}},
-                        waiters_.add([](const Outcome*) {}));
+                        waiters_.create_waiter([](const Outcome*) {}));
   }
 
   void lose_patience(ReplicatedStore& store, GroupId shard) {
     const ShardAccessState::Transactions prepared = store.access_state(shard).current()->prepared;
-    if (prepared.empty() || store.routing().find_group(prepared[0]->step.home) == nullptr) return;
+    if (prepared.empty() || store.routing_table().find_group(prepared[0]->step.home) == nullptr)
+      return;
     const auto take = [this, &store](GroupId in, const CommitStep& step,
                                      CallbackWaiters::Callback done) {
       (void)store.propose(
           in, {OperationType::kCommitStep, 0, {protobuf::encode<proto::CommitStep>(step)}},
-          waiters_.add(std::move(done)));
+          waiters_.create_waiter(std::move(done)));
     };
     const TransactionId id = prepared[0]->step.id;
     take(prepared[0]->step.home, {CommitStep::Kind::kAbort, id}, [=](const Outcome* decision) {
@@ -112,15 +114,15 @@ class Mover {
     if (process == nullptr) return;
     process->with_store(
         [this, batch = batch_, is_heard = random_.chance(300)](ReplicatedStore& store) {
-          if (!store.routing().has_shard_map()) return;
+          if (!store.routing_table().has_shard_map()) return;
           const std::string number = std::to_string(batch);
           const Operation operation{.type = OperationType::kOutbox,
                                     .arguments = {"sql", number, "1", "0", "2", "INCR", kCounter},
                                     .max_value_size_bytes = 100,
-                                    .routing_epoch = store.routing().routing_epoch()};
+                                    .routing_epoch = store.routing_table().routing_epoch()};
           (void)store.propose(
-              store.routing().shard_of(0, slot_of(kCounter)), operation,
-              waiters_.add([=, this](const Outcome* outcome) {
+              store.routing_table().shard_of(0, slot_of(kCounter)), operation,
+              waiters_.create_waiter([=, this](const Outcome* outcome) {
                 if (is_heard && outcome != nullptr && outcome->kind == Outcome::Kind::kReply)
                   batch_ = std::max(batch_, batch + 1);
               }));

@@ -85,7 +85,7 @@ class PostgresModel final : public sql::Postgres {
     copy_ = {};
   }
   void crash() {
-    cause_ = world_.one_in(2) ? FailureCause::kBackend : FailureCause::kOther;
+    cause_ = world_.one_in(2) ? FailureCause::kBackendCrash : FailureCause::kOther;
     if (activity_ != LifecycleState::kStopped && activity_ != LifecycleState::kStopping)
       fail("it has crashed");
   }
@@ -128,14 +128,16 @@ class PostgresModel final : public sql::Postgres {
   void begin_database_copy(const CopyPlan& plan) override {
     plan_ = plan;
     source_ = nullptr;
-    if (plan.may_delete_old && world_.one_in(4)) files_ = {};
+    if (plan.may_delete_old_data_dir && world_.one_in(4)) files_ = {};
     begin(LifecycleState::kCopying, 1200);
   }
-  Result<void> install_copy(const sql::LocalCopyMetadata& copy) override {
+  Result<void> install_database_copy(const sql::LocalCopyMetadata& copy) override {
     files_ = next_;
     return save_copy_metadata(copy);
   }
-  void demote(const sql::WalMetadata& log) override { files_.is_replica = log.end >= wal().size(); }
+  void try_demote_to_standby(const sql::WalMetadata& log) override {
+    files_.is_replica = log.end >= wal().size();
+  }
   void terminate_sessions() override {}
   bool start_or_poll_checkpoint() override { return world_.one_in(10); }
   void shut_down_cleanly() override {

@@ -102,7 +102,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
   void run_keeper() {
     keeper.step(world_.now_ms);
     stepped_at_ms_ = world_.now_ms;
-    const sql::Report before = std::exchange(report, keeper.own_report());
+    const sql::PostgresReport before = std::exchange(report, keeper.own_report());
     if (report.state == before.state && report.replica_in == before.replica_in &&
         !world_.one_in(20))
       return;
@@ -116,7 +116,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
 
   SqlGroup group;
   sql::PostgresSupervisor keeper;
-  sql::Report report;  // after the last step
+  sql::PostgresReport report;  // after the last step
   std::uint64_t applies_from_ms = 0;
   bool is_disk_stalled = false;
 
@@ -141,7 +141,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
       if (write.hard_state) disk_.hard_state = *write.hard_state;
       if (!write.entries.empty()) disk_.entries.resize(write.entries.front().index.value - 1);
       disk_.entries.insert(disk_.entries.end(), write.entries.begin(), write.entries.end());
-      group.replica().on_synced(write.id);
+      group.replica().on_log_write_synced(write.id);
     }
   }
 
@@ -181,8 +181,8 @@ class Simulation {
       if (world_.one_in(steps_between_faults)) cause_fault(any_node());
       for (Node& each : nodes_) {  // promotions are short, and much can go wrong in them
         const bool is_starting =
-            each.process && each.process->report.state == sql::State::kStarting;
-        if (is_starting && each.process->keeper.view().is_ready_leader && world_.one_in(60))
+            each.process && each.process->report.state == sql::PostgresState::kStarting;
+        if (is_starting && each.process->keeper.group_view().is_ready_leader && world_.one_in(60))
           cause_fault(each);
       }
       step(true);
@@ -207,8 +207,9 @@ class Simulation {
   };
   struct Node {
     Node(NodeId its_id, World& world, std::function<PostgresModel*()> find_primary)
-        : id(its_id),
-          postgres(world, std::move(find_primary), [this] { return process->group.view().log; }) {}
+        : id(its_id), postgres(world, std::move(find_primary), [this] {
+            return process->group.view().wal_metadata;
+          }) {}
 
     NodeId id;
     raft::Restored disk;
@@ -240,7 +241,7 @@ class Simulation {
            each.postgres.activity() == sql::Postgres::LifecycleState::kPrimary;
   }
   PostgresModel* primary_for(Node& asking) {
-    const NodeId leader = asking.process->keeper.view().leader;
+    const NodeId leader = asking.process->keeper.group_view().leader;
     if (leader == NodeId{} || !node(leader).process) return nullptr;
     const bool is_source =
         node(leader).process->report.source_in != Term{} &&
@@ -326,7 +327,8 @@ class Simulation {
       if (world_.now_ms >= each.keeper_paused_until_ms) each.process->run_keeper();
       check_copies(each);
       counts_.timelines = std::max<std::uint64_t>(
-          counts_.timelines, each.process->keeper.view().log.current_timeline().number);
+          counts_.timelines,
+          each.process->keeper.group_view().wal_metadata.current_timeline().number);
     }
     while (!to_shard_.empty() && to_shard_.begin()->first <= world_.now_ms) {
       to_shard_.extract(to_shard_.begin()).mapped()();
@@ -389,7 +391,7 @@ class Simulation {
 
   // ---- A majority has a copy
   void check_copies(Node& stepped) {
-    const sql::WalMetadata log = stepped.process->group.view().log;
+    const sql::WalMetadata log = stepped.process->group.view().wal_metadata;
     if (std::tie(log.next, log.first, log.is_established) >
         std::tie(log_.next, log_.first, log_.is_established))
       log_ = log;
@@ -414,7 +416,7 @@ class Simulation {
   static bool has_logged(const Node& each, Lsn end) {
     for (auto at = each.disk.entries.rbegin(); at != each.disk.entries.rend(); ++at) {
       if (at->type != raft::EntryType::kNormal) continue;
-      const auto entry = sql::decode<sql::Entry>(detail::entry_payload(*at));
+      const auto entry = sql::decode<sql::SqlLogEntry>(detail::entry_payload(*at));
       if (entry && entry->piece && entry->piece->end_lsn() >= end) return true;
     }
     return false;
@@ -472,7 +474,7 @@ class Simulation {
     if (batch >= postgres.visible().size()) return;
     const auto execute = [this, records, batch] {
       for (std::size_t id = last_of(records, "b", batch); id < batch; id += kRecordBytes) {
-        if (records[id] == 'o' && mark_.try_advance_to(batch, id))
+        if (records[id] == 'o' && mark_.try_mark_executed(batch, id))
           ++effects_[records.substr(id, kRecordBytes)];
       }
     };

@@ -280,12 +280,12 @@ TEST_CASE("a hundred streams that nobody reads cost little, and probes are answe
   }
   CHECK_THAT(endpoint.connect().get("/events"),
              StartsWith("HTTP/1.1 503 ") && EndsWith("too many event streams are open\n"));
-  const std::uint64_t before_bytes = process_memory().used_bytes;
+  const std::uint64_t before_bytes = process_memory_usage().used_bytes;
   const std::string line(1000, 'x');
   for (int i = 0; i < 100'000; ++i) endpoint.server().event_feed().write(line);  // 100 MB for each
   CHECK_THAT(endpoint.connect().get("/live"), StartsWith("HTTP/1.1 200 OK\r\n"));
   CHECK_THAT(endpoint.connect().get("/health"), StartsWith("HTTP/1.1 200 OK\r\n"));
-  CHECK(process_memory().used_bytes < before_bytes + 50'000'000);
+  CHECK(process_memory_usage().used_bytes < before_bytes + 50'000'000);
   idle.pop_back();
   CHECK(eventually([&] {  // the endpoint notices it when it writes to the stream
     endpoint.server().event_feed().write(line);

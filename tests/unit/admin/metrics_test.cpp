@@ -34,7 +34,7 @@ ServerMetrics one_node() {
   GroupMetrics data;
   data.id = kFirstDataGroup;
   data.is_leader = data.has_leader = 1;
-  data.keys = 42;
+  data.key_count = 42;
   metrics.node.groups = {system, data};
   return metrics;
 }
@@ -100,9 +100,9 @@ TEST_CASE("the page never has more than kMaxSeries series", "[admin]") {
     GroupMetrics group;
     group.id = GroupId{i};
     group.commit_index = i;
-    group.keys = 1;
+    group.key_count = 1;
     metrics.node.groups.push_back(group);
-    metrics.node.round_trips[NodeId{i}].add(i);
+    metrics.node.round_trip_times[NodeId{i}].add(i);
     metrics.commands.push_back({names.emplace_back("command" + std::to_string(i)), {}, 0});
   }
   const std::string page = render_metrics_page(metrics);

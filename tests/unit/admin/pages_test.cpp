@@ -12,7 +12,7 @@ namespace {
 // The status of the refusal; 0: the request may see the page.
 unsigned refusal(const HttpRequest& request,
                  const HttpAccessRules& access = {{"localhost", "node1"}, ""}) {
-  return check_request(request, find_page(request.path), access)
+  return check_page_access(request, find_page(request.path), access)
       .value_or(PageResponse{0, ""})
       .status;
 }
@@ -116,7 +116,7 @@ TEST_CASE("with HTTPS, metrics may need a client certificate", "[admin]") {
 
 TEST_CASE("/live fails only while the event loop hangs", "[admin]") {
   CHECK(show("/live", {.loop_inactive_ms = 1000}).status == 200);
-  CHECK(show("/live", {.has_started = false, .loop_inactive_ms = 3'600'000}).status == 200);
+  CHECK(show("/live", {.has_loop_started = false, .loop_inactive_ms = 3'600'000}).status == 200);
   const PageResponse hangs = show("/live", {.loop_inactive_ms = 12'000});
   CHECK(hangs.status == 503);
   CHECK(hangs.body == "the event loop of this node has not run for 12 s\n");
@@ -133,7 +133,7 @@ TEST_CASE("/health says why no majority is reachable", "[admin]") {
 
 TEST_CASE("/ready says how many entries a node is behind", "[admin]") {
   ServerMetrics metrics;
-  metrics.node.entries_behind = 12;
+  metrics.node.unapplied_entry_count = 12;
   metrics.node.apply_lag_ms = 999;
   CHECK(show("/ready", {.metrics = &metrics}).status == 200);
   CHECK(show("/ready", {.metrics = &metrics}).body == "ready, 12 entries behind\n");

@@ -27,7 +27,7 @@ using backup::serialize_stream_part;
 using namespace std::string_literals;
 
 // Reads pieces of `file`, as a disk gives them.
-backup::RdbInput::Read read_of(std::string_view file) {
+backup::RdbInput::ReadCallback read_of(std::string_view file) {
   return [file](char* into, std::size_t size) mutable {
     const std::size_t got = std::min(size, file.size());
     std::copy_n(file.begin(), got, into);
@@ -165,7 +165,7 @@ TEST_CASE("functions are read, data of modules is skipped", "[rdb]") {
   CHECK(dump.problem.empty());
   CHECK(dump.rows == std::vector<Row>{{"", "code", 0, std::nullopt}, {"a", "b", 0, std::nullopt}});
   const Record library{0, RecordType::kLibrary, {}, "code"};
-  CHECK_FALSE(library.is_first_of_key());
+  CHECK_FALSE(library.is_first_record_of_key());
   CHECK_THAT(written({library, {0, RecordType::kString, "a", "b"}}),
              ContainsSubstring("\xf5\4code\xfe\0\0\1a\1b"s));
 }
@@ -185,17 +185,18 @@ TEST_CASE("a stream keeps all its parts in an RDB file", "[rdb]") {
   std::vector<std::string> parts;
   for (int i = 1; i <= 250; ++i) {
     const std::string id = "7-" + std::to_string(i);
-    backup::StreamPart part = backup::stream_entry_part(id);
+    backup::StreamPart part = backup::make_stream_entry_part(id);
     part.insert(part.end(), {"field", i % 9 == 0 ? std::string_view("300") : "value"});
     parts.push_back(serialize_stream_part(part));
   }
-  parts.push_back(serialize_stream_part(backup::stream_metadata_part("9-0", "300", "8-5")));
-  parts.push_back(serialize_stream_part(backup::stream_group_part("readers", "7-2", "2")));
-  parts.push_back(serialize_stream_part(backup::stream_consumer_part("readers", "ann", "5", "5")));
-  parts.push_back(serialize_stream_part(
-      backup::stream_pending_entry_part("readers", "ann", "7-2", "1000", "3")));
-  for (const auto type :
-       {backup::kStreamOfRedis5, backup::kStreamOfRedis7, backup::kStreamOfRedis72}) {
+  parts.push_back(serialize_stream_part(backup::make_stream_metadata_part("9-0", "300", "8-5")));
+  parts.push_back(serialize_stream_part(backup::make_consumer_group_part("readers", "7-2", "2")));
+  parts.push_back(
+      serialize_stream_part(backup::make_stream_consumer_part("readers", "ann", "5", "5")));
+  parts.push_back(
+      serialize_stream_part(backup::make_pending_entry_part("readers", "ann", "7-2", "1000", "3")));
+  for (const auto type : {backup::kRdbTypeStreamRedis5, backup::kRdbTypeStreamRedis7,
+                          backup::kRdbTypeStreamRedis72}) {
     std::string bytes;
     backup::RdbStreamWriter writer(type, 250, 5, bytes);
     for (const std::string& part : parts) REQUIRE(writer.add(part, bytes));
@@ -207,7 +208,7 @@ TEST_CASE("a stream keeps all its parts in an RDB file", "[rdb]") {
     CHECK(input.is_valid());
     CHECK(input.reached_end());
     REQUIRE(found.size() == parts.size());
-    if (type == backup::kStreamOfRedis5) continue;  // it does not have all numbers
+    if (type == backup::kRdbTypeStreamRedis5) continue;  // it does not have all numbers
     CHECK(found == parts);
   }
 }
@@ -330,12 +331,12 @@ TEST_CASE("a large collection is written in parts, and their number of elements 
 }
 
 TEST_CASE("an RDB file keeps the counters of a stream and of its groups", "[rdb]") {
-  backup::StreamPart entry = backup::stream_entry_part("7-1");
+  backup::StreamPart entry = backup::make_stream_entry_part("7-1");
   entry.insert(entry.end(), {"field", "value"});
   const std::vector<std::string> parts = {
       serialize_stream_part(entry),
-      serialize_stream_part(backup::stream_metadata_part("9-0", "300", "8-5")),
-      serialize_stream_part(backup::stream_group_part("readers", "7-1", "2"))};
+      serialize_stream_part(backup::make_stream_metadata_part("9-0", "300", "8-5")),
+      serialize_stream_part(backup::make_consumer_group_part("readers", "7-1", "2"))};
   std::string value;
   backup::append_elements_header(0, 1, value);
   for (const std::string& part : parts) backup::append_element(RecordType::kStream, {part}, value);

@@ -42,8 +42,8 @@ class Scripted {
 TEST_CASE("work runs on the thread that brings it while the lock is free", "[combining_lock]") {
   CombiningLock<> lock;
   int done = 0;
-  CHECK_FALSE(lock.run_or_delegate([&] { ++done; }));
-  CHECK_FALSE(lock.run_or_delegate([&] { ++done; }));
+  CHECK_FALSE(lock.run_or_delegate_to_holder([&] { ++done; }));
+  CHECK_FALSE(lock.run_or_delegate_to_holder([&] { ++done; }));
   CHECK(done == 2);
   lock.lock();
   CHECK_FALSE(lock.unlock());
@@ -55,8 +55,8 @@ TEST_CASE("work that finds the lock held is left to its holder, which is told on
   int done = 0;
   lock.lock();
   std::thread([&] {
-    CHECK_FALSE(lock.run_or_delegate([&] { ++done; }));
-    CHECK_FALSE(lock.run_or_delegate([&] { ++done; }));
+    CHECK_FALSE(lock.run_or_delegate_to_holder([&] { ++done; }));
+    CHECK_FALSE(lock.run_or_delegate_to_holder([&] { ++done; }));
   }).join();
   CHECK(done == 0);
   CHECK(lock.unlock());
@@ -70,7 +70,7 @@ TEST_CASE("a holder that unlocks just when another thread finds the lock held is
   bool heard = false;
   lock.lock();
   Scripted::when_taken = [&] { heard = lock.unlock(); };
-  CHECK_FALSE(lock.run_or_delegate([] {}));
+  CHECK_FALSE(lock.run_or_delegate_to_holder([] {}));
   CHECK(heard);
 }
 
@@ -78,20 +78,22 @@ TEST_CASE("a thread that waits for the lock goes first, and is told of work that
           "[combining_lock]") {
   CombiningLock<Scripted> lock;
   bool done = false;
-  Scripted::before_locking = [&] { CHECK_FALSE(lock.run_or_delegate([&] { done = true; })); };
+  Scripted::before_locking = [&] {
+    CHECK_FALSE(lock.run_or_delegate_to_holder([&] { done = true; }));
+  };
   lock.lock();
   CHECK_FALSE(done);
   CHECK(lock.unlock());
-  CHECK_FALSE(lock.run_or_delegate([&] { done = true; }));
+  CHECK_FALSE(lock.run_or_delegate_to_holder([&] { done = true; }));
   CHECK(done);
 }
 
 TEST_CASE("a thread that runs its own work is told of work that was left to it",
           "[combining_lock]") {
   CombiningLock<> lock;
-  CHECK(lock.run_or_delegate(
-      [&] { std::thread([&] { CHECK_FALSE(lock.run_or_delegate([] {})); }).join(); }));
-  CHECK_FALSE(lock.run_or_delegate([] {}));
+  CHECK(lock.run_or_delegate_to_holder(
+      [&] { std::thread([&] { CHECK_FALSE(lock.run_or_delegate_to_holder([] {})); }).join(); }));
+  CHECK_FALSE(lock.run_or_delegate_to_holder([] {}));
 }
 
 TEST_CASE("with three threads at once, work never overlaps and no item is missed",
@@ -119,7 +121,7 @@ TEST_CASE("with three threads at once, work never overlaps and no item is missed
   const auto run_or_leave = [&] {
     for (int i = 0; i < kRounds; ++i) {
       box.push_without_wake(i);
-      while (lock.run_or_delegate(work)) {
+      while (lock.run_or_delegate_to_holder(work)) {
       }
       round_ends.arrive_and_wait();
     }

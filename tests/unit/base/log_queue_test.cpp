@@ -30,7 +30,7 @@ class Destination {
  public:
   enum class State { kTakes, kRefuses, kBlocks };
 
-  [[nodiscard]] LogQueue::Write write() {
+  [[nodiscard]] LogQueue::WriteCallback write() {
     return [this](std::string_view text) {
       std::unique_lock lock(mutex_);
       is_waiting_ = state_ == State::kBlocks;
@@ -123,7 +123,7 @@ TEST_CASE("the last lines before a crash come out", "[forks]") {
     std::signal(SIGABRT, SIG_DFL);  // Catch2 has its own
     ::dup2(pipe[1], STDERR_FILENO);
     const LogQueue queue(LogFormat::kText);
-    queue.flush_on_crash();
+    queue.install_crash_flush_handler();
     for (int i = 0; i < 1000; ++i) queue.sink()(line(i));
     std::abort();
   }

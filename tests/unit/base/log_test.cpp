@@ -75,7 +75,7 @@ std::string timestamp(std::chrono::milliseconds since_1970) {
 
 std::string json_string(std::string_view text) {
   std::string out;
-  seshat::append_quoted(out, text);
+  seshat::append_json_string(out, text);
   return out;
 }
 

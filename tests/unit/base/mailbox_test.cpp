@@ -68,7 +68,7 @@ TEST_CASE("the owner is woken when the box was empty, and only then", "[mailbox]
   box.push(1);
   box.push(2);
   CHECK(box.push_droppable_without_wake(3));
-  CHECK_FALSE(box.claim_wake_up());
+  CHECK_FALSE(box.try_claim_wake_up());
   CHECK(counted.wakes == 1);
   std::vector<int> items;
   box.take_all(items);
@@ -100,24 +100,24 @@ TEST_CASE(
     "[mailbox]") {
   Counted counted;
   Mailbox<int> box(counted.wake(), 1);
-  CHECK_FALSE(box.claim_wake_up());
+  CHECK_FALSE(box.try_claim_wake_up());
   box.push_without_wake(1);
   CHECK(box.push_droppable_without_wake(2));
   CHECK_FALSE(box.push_droppable_without_wake(3));
   CHECK(counted.wakes == 0);
   box.push(4);
   CHECK(counted.wakes == 1);
-  CHECK_FALSE(box.claim_wake_up());  // the owner was woken for all of it
+  CHECK_FALSE(box.try_claim_wake_up());  // the owner was woken for all of it
   std::vector<int> items;
   box.take_all(items);
   CHECK(items == std::vector<int>{1, 2, 4});
   box.push_without_wake(5);
-  CHECK(box.claim_wake_up());
+  CHECK(box.try_claim_wake_up());
   box.push(6);  // who claimed sees to this as well
   CHECK(counted.wakes == 1);
   box.take_all(items);
   CHECK(items == std::vector<int>{5, 6});
-  CHECK_FALSE(box.claim_wake_up());
+  CHECK_FALSE(box.try_claim_wake_up());
 }
 
 TEST_CASE("what may be lost is refused at the bound, what may not is taken", "[mailbox]") {
@@ -138,7 +138,7 @@ TEST_CASE("a box with no room for what may be lost loses all of it, and wakes no
   Counted counted;
   Mailbox<int> box(counted.wake(), 0);
   CHECK_FALSE(box.push_droppable_without_wake(1));
-  CHECK_FALSE(box.claim_wake_up());
+  CHECK_FALSE(box.try_claim_wake_up());
   CHECK(counted.wakes == 0);
 }
 
@@ -199,7 +199,7 @@ TEST_CASE("from many threads, what may be lost never passes its bound", "[mailbo
     posters.emplace_back([&] {
       for (int i = 0; i < 5000; ++i) {
         accepted += box.push_droppable_without_wake(i) ? 1 : 0;
-        if (box.claim_wake_up()) wake();
+        if (box.try_claim_wake_up()) wake();
       }
       if (--running == 0) box.push(-1);
     });

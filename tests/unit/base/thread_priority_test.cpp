@@ -26,7 +26,7 @@ TEST_CASE("a thread that yields to others leaves the others as they are", "[thre
     seshat::lower_thread_priority();
     again = nice_of_this_thread();
   }).join();
-  CHECK(yielded == std::max(before, seshat::kLowPriorityNice));
+  CHECK(yielded == std::max(before, seshat::kLowPriorityNiceValue));
   CHECK(again == yielded);
   CHECK(nice_of_this_thread() == before);
 }

@@ -51,7 +51,7 @@ TEST_CASE("seshat doctor draws no conclusions from a directory that it may not r
 
 TEST_CASE("the disk is measured without leaving a file", "[cli][doctor]") {
   const tests::TemporaryDir dir;
-  const cli::DiskProbeResult disk = cli::measure_disk(dir / "not/there");
+  const cli::DiskProbeResult disk = cli::probe_disk(dir / "not/there");
   CHECK(disk.dir == dir.path().string());
   CHECK_FALSE(disk.error);
   CHECK_FALSE(disk.fsync_durations_us.empty());
@@ -63,10 +63,10 @@ TEST_CASE("a port in use is noticed, and a free one is left free", "[cli][doctor
   asio::io_context io;
   asio::ip::tcp::acceptor taken(io, {asio::ip::make_address("127.0.0.1"), 0});
   const std::string addr = "127.0.0.1:" + std::to_string(taken.local_endpoint().port());
-  CHECK_FALSE(cli::try_listen("node.client_addr", addr).error.empty());
+  CHECK_FALSE(cli::probe_listen_address("node.client_addr", addr).error.empty());
   taken.close();
-  CHECK(cli::try_listen("node.client_addr", addr).error.empty());
-  CHECK(cli::try_listen("node.client_addr", addr).error.empty());
+  CHECK(cli::probe_listen_address("node.client_addr", addr).error.empty());
+  CHECK(cli::probe_listen_address("node.client_addr", addr).error.empty());
 }
 
 }  // namespace seshat::doctor_test

@@ -91,8 +91,9 @@ TEST_CASE("a disk that is full, slow, missing or no disk is found", "[cli][docto
 
 TEST_CASE("a limit of open files that is too low for the clients is found", "[cli][doctor]") {
   const Config config;
-  CHECK(cli::check_file_limit(config.limits.max_concurrent_client_connections, config).empty());
-  CHECK_THAT(shown(cli::check_file_limit(512, config)),
+  CHECK(
+      cli::check_open_file_limit(config.limits.max_concurrent_client_connections, config).empty());
+  CHECK_THAT(shown(cli::check_open_file_limit(512, config)),
              StartsWith("WARNING  the limit of open files allows only 512 of 10000"));
 }
 

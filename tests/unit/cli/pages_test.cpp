@@ -14,7 +14,8 @@ namespace cli = seshat::cli;
 TEST_CASE("the manual pages name every subcommand, flag and setting", "[cli]") {
   const std::string program = cli::program_man_page();
   for (const cli::Subcommand& subcommand : cli::kSubcommands) {
-    CHECK_THAT(program, ContainsSubstring(cli::detail::roff_escaped(cli::usage_of(subcommand))));
+    CHECK_THAT(program, ContainsSubstring(
+                            cli::detail::roff_escaped(cli::format_subcommand_usage(subcommand))));
   }
   for (const cli::SubcommandFlag& flag : cli::kSubcommandFlags) {
     CHECK_THAT(program, ContainsSubstring("\\fB" + cli::detail::roff_escaped(flag.name)));
@@ -32,7 +33,7 @@ TEST_CASE("no text can become a request of roff", "[cli]") {
 
 TEST_CASE("completion offers a subcommand only the flags that it accepts", "[cli]") {
   const auto has = [](std::string_view name, std::string_view flag) {
-    const std::vector<cli::Flag> flags = cli::flags_of(*cli::find_subcommand(name));
+    const std::vector<cli::Flag> flags = cli::flags_of_subcommand(*cli::find_subcommand(name));
     return std::ranges::find(flags, flag, &cli::Flag::name) != flags.end();
   };
   CHECK(has("leave", "--force"));

@@ -44,7 +44,7 @@ StoppedNodeSummary node_of_three() {
   node.last_index = Index{42};
   node.last_term = Term{3};
   node.key_count = 7;
-  node.last_write_ms = kNowMs - 180'000;
+  node.last_write_at_ms = kNowMs - 180'000;
   return node;
 }
 
@@ -56,10 +56,10 @@ TEST_CASE("seshat recover says what a directory contains and how old it is", "[c
         "node            1 of cluster c1; the others were 2 (node-2:7379), 3 (node-3:7379)\n"
         "last write      2026-11-21T23:50:01Z, 3 minutes ago (term 3, entry 42)\n"
         "keys            7, not counting the last 2 entries\n");
-  CHECK(cli::age_text(kNowMs - 1'000, kNowMs) == "1 second ago");
-  CHECK(cli::age_text(kNowMs - 7'200'000, kNowMs) == "2 hours ago");
-  CHECK(cli::age_text(kNowMs - 172'800'000, kNowMs) == "2 days ago");
-  CHECK(cli::age_text(kNowMs + 60'000, kNowMs) == "in the future: check the clocks");
+  CHECK(cli::format_time_ago(kNowMs - 1'000, kNowMs) == "1 second ago");
+  CHECK(cli::format_time_ago(kNowMs - 7'200'000, kNowMs) == "2 hours ago");
+  CHECK(cli::format_time_ago(kNowMs - 172'800'000, kNowMs) == "2 days ago");
+  CHECK(cli::format_time_ago(kNowMs + 60'000, kNowMs) == "in the future: check the clocks");
 }
 
 TEST_CASE("seshat recover says what may be missing", "[cli][recover]") {

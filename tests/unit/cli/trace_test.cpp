@@ -27,7 +27,7 @@ TEST_CASE("a trace is printed as a waterfall", "[cli][traces]") {
   const resp::Value trace =
       parsed("%1\r\n+steps\r\n*3\r\n" + step("set", 1, 0, 0, 2000) +
              step("to node 2", 1, 1, 500, 1000) + step("x\x1B", 2, 2, 1999, 1));
-  CHECK(cli::waterfall_text(trace) ==
+  CHECK(cli::format_trace_timeline(trace) ==
         "STEP         NODE  START-MS   TOOK-MS\n"
         "set             1     0.000     2.000  ########################################\n"
         "  to node 2     1     0.500     1.000            ####################\n"
@@ -35,10 +35,10 @@ TEST_CASE("a trace is printed as a waterfall", "[cli][traces]") {
 }
 
 TEST_CASE("replies are printed for people", "[cli][traces]") {
-  CHECK(cli::reply_text(parsed("+OK\r\n")) == "OK");
-  CHECK(cli::reply_text(parsed("-ERR no\r\n")) == "(error) ERR no");
-  CHECK(cli::reply_text(parsed("$1\r\nv\r\n")) == "\"v\"");
-  CHECK(cli::reply_text(parsed("_\r\n")) == "null");
+  CHECK(cli::format_reply_for_display(parsed("+OK\r\n")) == "OK");
+  CHECK(cli::format_reply_for_display(parsed("-ERR no\r\n")) == "(error) ERR no");
+  CHECK(cli::format_reply_for_display(parsed("$1\r\nv\r\n")) == "\"v\"");
+  CHECK(cli::format_reply_for_display(parsed("_\r\n")) == "null");
 }
 
 }  // namespace seshat::cli_trace_test

@@ -6,7 +6,7 @@
 namespace seshat::auto_join_test {
 namespace {
 
-AutoFounding empty_node(NodeId id, std::uint64_t incarnation, std::uint32_t shards = 1) {
+FoundingDecider empty_node(NodeId id, std::uint64_t incarnation, std::uint32_t shards = 1) {
   NodeIdentity node;
   node.id = id;
   node.incarnation = incarnation;
@@ -21,9 +21,9 @@ CallReply reply_with(FounderReport report) {
 
 struct Founders {
   // The first founder asks these nodes. Returns what it waits for.
-  std::string ask(const std::vector<AutoFounding*>& nodes) {
-    for (AutoFounding* node : nodes) {
-      first.begin_join_request();
+  std::string ask(const std::vector<FoundingDecider*>& nodes) {
+    for (FoundingDecider* node : nodes) {
+      first.on_join_request_started();
       first.on_join_reply(reply_with(node->make_report_for({1})));
     }
     return first.end_join_round(now_ms += 5000);
@@ -32,12 +32,12 @@ struct Founders {
   CallReply found() {
     for (int round = 0; round < 2; ++round) ask({&second, &third});
     FounderReport report = first.make_report_for({2});
-    report.incarnations = first.origin().value().incarnations;
+    report.incarnations = first.node_origin().value().incarnations;
     return reply_with(report);
   }
 
-  AutoFounding first = empty_node({1}, 11), second = empty_node({2}, 12),
-               third = empty_node({3}, 13);
+  FoundingDecider first = empty_node({1}, 11), second = empty_node({2}, 12),
+                  third = empty_node({3}, 13);
   std::uint64_t now_ms = 0;
 };
 
@@ -49,36 +49,36 @@ TEST_CASE_METHOD(Founders, "founding needs the same answer of every founder twic
   ask({&second, &third});
   third = empty_node({3}, 23);
   ask({&second, &third});
-  CHECK_FALSE(first.origin());
+  CHECK_FALSE(first.node_origin());
   ask({&second, &third});
-  CHECK(first.origin().value().incarnations.at({3}) == 23);
+  CHECK(first.node_origin().value().incarnations.at({3}) == 23);
 }
 
 TEST_CASE_METHOD(Founders, "one founder can prevent the founding", "[founding]") {
   SECTION("it has heard of a cluster") { third.note_cluster_exists(); }
   SECTION("it has other settings") { third = empty_node({3}, 13, 4); }
   for (int round = 0; round < 3; ++round) ask({&second, &third});
-  CHECK_FALSE(first.origin());
+  CHECK_FALSE(first.node_origin());
 }
 
 TEST_CASE_METHOD(Founders, "only the listed incarnations become founders", "[founding]") {
   const CallReply list = found();
   third = empty_node({3}, 23);
-  for (AutoFounding* node : {&second, &third}) {
-    node->begin_join_request();
+  for (FoundingDecider* node : {&second, &third}) {
+    node->on_join_request_started();
     node->on_join_reply(list);
   }
-  CHECK(second.origin() == first.origin());
-  CHECK_FALSE(third.origin());
+  CHECK(second.node_origin() == first.node_origin());
+  CHECK_FALSE(third.node_origin());
 }
 
 TEST_CASE_METHOD(Founders, "a late list is ignored if its maker has lost its disk", "[founding]") {
   const CallReply list = found();
-  second.begin_join_request();
+  second.on_join_request_started();
   first = empty_node({1}, 21);
   ask({&second, &third});
   second.on_join_reply(list);
-  CHECK_FALSE(second.origin());
+  CHECK_FALSE(second.node_origin());
 }
 
 }  // namespace seshat::auto_join_test

@@ -1,5 +1,5 @@
 // How nodes come and go: whole nodes but for disk and network, in virtual time. Each has a replica
-// of the system group and one of the data group, a Membership, and ClusterChanges; what the system
+// of the system group and one of the data group, a Membership, and ClusterChangeCoordinator; what the system
 // group records are names of records that the town keeps.
 #include "seshat/cluster/cluster_changes.hpp"
 
@@ -24,17 +24,17 @@ using namespace seshat::replica_tests;
 
 class Town;
 
-struct Citizen final : ClusterChanges::OtherNodes {
+struct Citizen final : ClusterChangeCoordinator::OtherNodes {
   Citizen(Town& its_town, Membership its_membership)
       : town(its_town), membership(std::move(its_membership)) {}
 
   [[nodiscard]] bool is_connected(NodeId node) const override;
-  [[nodiscard]] std::optional<NodeStatus> fresh_status(NodeId node) const override;
+  [[nodiscard]] std::optional<NodeStatus> recent_status_of(NodeId node) const override;
   void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) override;
 
   Town& town;
   Membership membership;
-  std::unique_ptr<ClusterChanges> changes;
+  std::unique_ptr<ClusterChangeCoordinator> changes;
   Recorder membership_proposal;
   bool proposing = false;
   bool has_voted = false;
@@ -48,14 +48,15 @@ struct Citizen final : ClusterChanges::OtherNodes {
 class Town {
  public:
   explicit Town(std::uint64_t founders, std::uint64_t size = 0,
-                ClusterChanges::Options options = {true, kAnswerTimeoutMs}, const Tweak& tweak = {})
+                ClusterChangeCoordinator::Options options = {true, kAnswerTimeoutMs},
+                const Tweak& tweak = {})
       : founders_(founders),
         system(founders, tweak, size, kSystemGroup),
         data(founders, tweak, size, kFirstDataGroup) {
     for (std::uint64_t id = 1; id <= system.size(); ++id) {
       Citizen& citizen =
           *citizens_.emplace_back(std::make_unique<Citizen>(*this, membership_of(id, 100 + id)));
-      citizen.changes = std::make_unique<ClusterChanges>(
+      citizen.changes = std::make_unique<ClusterChangeCoordinator>(
           options, citizen.membership,
           std::map<GroupId, Replica*>{{kSystemGroup, &system.replica(id)},
                                       {kFirstDataGroup, &data.replica(id)}},
@@ -64,16 +65,17 @@ class Town {
   }
 
   // Founded, and recorded with all there is to record.
-  static std::unique_ptr<Town> founded(std::uint64_t founders, std::uint64_t size = 0,
-                                       ClusterChanges::Options options = {true, kAnswerTimeoutMs},
-                                       const Tweak& tweak = {}) {
+  static std::unique_ptr<Town> founded(
+      std::uint64_t founders, std::uint64_t size = 0,
+      ClusterChangeCoordinator::Options options = {true, kAnswerTimeoutMs},
+      const Tweak& tweak = {}) {
     auto town = std::make_unique<Town>(founders, size, options, tweak);
     town->run_until([&] { return town->is_settled(); });
     return town;
   }
 
   Citizen& at(std::uint64_t id) { return *citizens_[id - 1]; }
-  ClusterChanges& changes(std::uint64_t id) { return *at(id).changes; }
+  ClusterChangeCoordinator& changes(std::uint64_t id) { return *at(id).changes; }
   // 0: there is none.
   std::uint64_t leader() { return system.leader(); }
   Citizen& leading() { return at(leader()); }
@@ -86,7 +88,7 @@ class Town {
   void lead(Group& group, std::uint64_t id) {
     run_until([&] {
       const std::uint64_t now = group.leader();
-      if (now != 0 && now != id) group.replica(now).transfer_leadership(NodeId{id});
+      if (now != 0 && now != id) group.replica(now).transfer_leadership_now(NodeId{id});
       return now == id;
     });
   }
@@ -105,7 +107,7 @@ class Town {
     }
   };
   Answered& ask(std::uint64_t of, AdminAction action, std::uint64_t node, bool force = false) {
-    return heard([&](ClusterChanges::ReplyCallback answer) {
+    return heard([&](ClusterChangeCoordinator::ReplyCallback answer) {
       changes(of).route_admin_request({action, NodeId{node}, force}, std::move(answer));
     });
   }
@@ -114,13 +116,15 @@ class Town {
     request.from = NodeId{node};
     request.join = JoinRequest{hello_of(node)};
     if (incarnation != 0) request.join->hello.incarnation = incarnation;
-    return heard(
-        [&](ClusterChanges::ReplyCallback answer) { handle(of, request, std::move(answer)); });
+    return heard([&](ClusterChangeCoordinator::ReplyCallback answer) {
+      handle(of, request, std::move(answer));
+    });
   }
-  void handle(std::uint64_t of, const CallRequest& request, ClusterChanges::ReplyCallback answer) {
+  void handle(std::uint64_t of, const CallRequest& request,
+              ClusterChangeCoordinator::ReplyCallback answer) {
     changes(of).handle_peer_request(request, std::move(answer));
   }
-  Answered& heard(const std::function<void(ClusterChanges::ReplyCallback)>& asks) {
+  Answered& heard(const std::function<void(ClusterChangeCoordinator::ReplyCallback)>& asks) {
     Answered& answered = *answers_.emplace_back(std::make_unique<Answered>());
     asks([&answered](const CallReply& reply) { answered.replies.push_back(reply); });
     return answered;
@@ -238,7 +242,7 @@ class Town {
         raft.last_applied() != raft.log().last_index()) {
       return;
     }
-    auto next = citizen.membership.membership_proposal("c1", system.clock.now);
+    auto next = citizen.membership.next_record_to_propose("c1", system.clock.now);
     if (!next) next = citizen.changes->next_membership_record(system.clock.now);
     if (!next) return;
     records_.push_back(*next);
@@ -287,7 +291,7 @@ bool Citizen::is_connected(NodeId node) const {
          membership.member_addrs().contains(node);
 }
 
-std::optional<NodeStatus> Citizen::fresh_status(NodeId node) const {
+std::optional<NodeStatus> Citizen::recent_status_of(NodeId node) const {
   const Citizen& other = town.at(node.value);
   if (!is_connected(node) || other.says_nothing) return std::nullopt;
   NodeStatus status;
@@ -484,7 +488,7 @@ TEST_CASE("a leader that leaves hands over what it leads first, and goes", "[cha
 TEST_CASE("a leader of the data group alone hands it over when it leaves", "[changes]") {
   const auto town = Town::founded(3);
   town->lead_all(1);
-  town->data.replica(1).transfer_leadership(NodeId{2});
+  town->data.replica(1).transfer_leadership_now(NodeId{2});
   town->run_until([&] { return town->data.leader() == 2 && town->leader() == 1; });
   CHECK(town->done(AdminAction::kLeave, 2).status == CallStatus::kAccepted);
   CHECK(town->state(2) == MemberState::kRemoved);
@@ -511,7 +515,7 @@ TEST_CASE("a node does not leave before another voter votes in every group", "[c
 TEST_CASE("a node that leaves without having heard of it hands over what it leads", "[changes]") {
   const auto town = Town::founded(3);
   town->lead_all(1);
-  town->data.replica(1).transfer_leadership(NodeId{2});
+  town->data.replica(1).transfer_leadership_now(NodeId{2});
   town->run_until([&] { return town->data.leader() == 2 && town->leader() == 1; });
   town->at(2).reads_nothing = true;
   town->ask(1, AdminAction::kLeave, 2);
@@ -576,7 +580,7 @@ TEST_CASE("a leader that does not know yet what was recorded does not remove the
   town->tick();  // recorded
   town->at(1).reads_nothing = true;
   const Term term = town->system.raft(1).current_term();
-  town->system.replica(1).transfer_leadership(NodeId{2});
+  town->system.replica(1).transfer_leadership_now(NodeId{2});
   // 2 leaves, and hands over at once.
   town->run_until(
       [&] { return town->leader() == 1 && town->system.raft(1).current_term() > term + 1; });
@@ -812,7 +816,9 @@ TEST_CASE("a peer's question is answered by who was asked, and by nobody else", 
   request.from = NodeId{9};
   const auto answer = [&](std::uint64_t of) {
     return town
-        ->heard([&](ClusterChanges::ReplyCallback heard) { town->handle(of, request, heard); })
+        ->heard([&](ClusterChangeCoordinator::ReplyCallback heard) {
+          town->handle(of, request, heard);
+        })
         .only();
   };
   CHECK(answer(town->leader()).reason == "the request did not come from a member");

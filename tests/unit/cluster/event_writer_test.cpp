@@ -183,15 +183,16 @@ struct Watcher final : RaftListener {
     writer.on_step(group, raft);
     check_same(reader, raft);
     if (++steps % 50 != 0) return;
-    writer.write_state(group,
-                       raft);  // for a reader that begins here; for others it changes nothing
+    writer.start_reporting_group(
+        group,
+        raft);  // for a reader that begins here; for others it changes nothing
     check_same(reader, raft);
   }
-  void on_received(GroupId group, const raft::Message& message) override {
-    writer.on_received(group, message);
+  void on_message_received(GroupId group, const raft::Message& message) override {
+    writer.on_message_received(group, message);
   }
-  void on_sending(GroupId group, raft::Message& message) override {
-    writer.on_sending(group, message);
+  void before_message_sent(GroupId group, raft::Message& message) override {
+    writer.before_message_sent(group, message);
   }
 
   Reader reader;
@@ -203,7 +204,7 @@ struct Watcher final : RaftListener {
 struct WatchedSolo {
   explicit WatchedSolo(raft::Restored restored = {}, const raft::test::Tweak& tweak = {})
       : node(3, std::move(restored), tweak) {
-    writer.on_start(kGroup, node.raft);
+    writer.on_group_started(kGroup, node.raft);
     node.lead();
     step();
   }
@@ -232,7 +233,7 @@ struct Watchers {
       cluster.started = [this, &cluster](raft::test::Node& node) {
         std::unique_ptr<Watcher>& watcher = of[node.config.id];
         if (!watcher) watcher = std::make_unique<Watcher>(cluster, node);
-        watcher->writer.on_start(kGroup, *node.raft);
+        watcher->writer.on_group_started(kGroup, *node.raft);
         node.listener = watcher.get();
       };
     };
@@ -276,7 +277,7 @@ TEST_CASE("entries that are part of a full state are not reported again") {
   WatchedSolo solo;
   solo.reader.is_busy = true;
   solo.propose();
-  solo.writer.write_state(kGroup, solo.node.raft);
+  solo.writer.start_reporting_group(kGroup, solo.node.raft);
   CHECK(solo.reader.last == 2);
   solo.reader.is_busy = false;
   solo.propose();  // the reader checks that each entry follows the last one that it knows

@@ -28,7 +28,7 @@ constexpr std::uint64_t kTimeoutMs = 2'000;
 struct Packet {
   NodeId from;
   NodeId to;
-  Forwarded body;
+  ForwardedMessage body;
 };
 
 class Channel {
@@ -37,13 +37,15 @@ class Channel {
     for (std::uint64_t id = 1; id <= size; ++id) ends_.push_back(std::make_unique<End>(*this, id));
   }
 
-  [[nodiscard]] Forwarding& forwarding(std::uint64_t id) { return *ends_[id - 1]->forwarding; }
+  [[nodiscard]] RequestForwarder& forwarding(std::uint64_t id) {
+    return *ends_[id - 1]->forwarding;
+  }
 
   // What was sent arrives; then everything that follows from it, until nothing does.
   void settle() {
     for (bool busy = true; busy;) {
       for (auto& end : ends_) end->forwarding->serve_delayed_requests();
-      for (auto& end : ends_) end->forwarding->flush_reads();
+      for (auto& end : ends_) end->forwarding->process_queued_reads();
       group.settle();
       notice_leaders();
       busy = !wire.empty() && !holds_wire;
@@ -87,42 +89,43 @@ class Channel {
   std::uint64_t leader_time_ms = 77;
 
  private:
-  struct End final : Forwarding::Host {
+  struct End final : RequestForwarder::Host {
     End(Channel& owner, std::uint64_t id)
         : channel(owner),
           self{id},
-          forwarding(std::make_unique<Forwarding>(
+          forwarding(std::make_unique<RequestForwarder>(
               std::map<GroupId, Replica*>{{kFirstDataGroup, &owner.group.replica(id)}},
               owner.group.clock, kTimeoutMs, 1'000 * id, *this)) {}
-    Forwarding::SendResult send_forwarded(NodeId to, Forwarded forwarded) override {
-      if (channel.unreachable.contains(to)) return Forwarding::SendResult::kNotSent;
+    RequestForwarder::SendResult send_forwarding_message(NodeId to,
+                                                         ForwardedMessage forwarded) override {
+      if (channel.unreachable.contains(to)) return RequestForwarder::SendResult::kNotSent;
       const auto* reply = std::get_if<ForwardedReply>(&forwarded);
       if (reply != nullptr && reply->refusal == 0 && !channel.answers_fit) {
-        return Forwarding::SendResult::kTooLarge;
+        return RequestForwarder::SendResult::kTooLarge;
       }
       channel.requests_ += reply == nullptr ? 1 : 0;
       channel.wire.push_back({self, to, std::move(forwarded)});
-      return Forwarding::SendResult::kQueued;
+      return RequestForwarder::SendResult::kQueued;
     }
-    Forwarding::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
+    RequestForwarder::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
       channel.rpcs_.emplace_back(
           [this, to, message] { channel.forwarding(to.value).receive(self, message); });
-      return Forwarding::SendResult::kQueued;
+      return RequestForwarder::SendResult::kQueued;
     }
-    void serve_rpc(MessageKind, GroupId, const std::string&, Waiter& waiter) override {
+    void serve_rpc(EncodedMessageKind, GroupId, const std::string&, Waiter& waiter) override {
       channel.remote_reads.push_back(&waiter);
     }
     [[nodiscard]] bool has_room_for_reply(NodeId) const override { return channel.has_room; }
-    Index propose_forwarded(GroupId, const std::string& operation, Waiter& waiter) override {
+    Index propose_forwarded_write(GroupId, const std::string& operation, Waiter& waiter) override {
       return channel.group.replica(self.value).propose(operation, waiter);
     }
     [[nodiscard]] bool accepts_forwarded_requests() const override { return channel.serves; }
-    [[nodiscard]] std::uint64_t leader_time_ms(GroupId) const override {
+    [[nodiscard]] std::uint64_t leader_clock_ms(GroupId) const override {
       return channel.leader_time_ms;
     }
     Channel& channel;
     NodeId self;
-    std::unique_ptr<Forwarding> forwarding;
+    std::unique_ptr<RequestForwarder> forwarding;
     std::pair<NodeId, Term> seen;
   };
 
@@ -145,7 +148,7 @@ struct Three : Channel {
     follower = leader % 3 + 1;
     settle();
   }
-  [[nodiscard]] Forwarding& here() { return forwarding(follower); }
+  [[nodiscard]] RequestForwarder& here() { return forwarding(follower); }
   [[nodiscard]] std::uint64_t third() const { return 6 - leader - follower; }
   void stall_disks(bool stall) {
     for (std::uint64_t id = 1; id <= 3; ++id) group.at(id).disk_stalls = stall;
@@ -218,7 +221,7 @@ TEST_CASE("a read is served here once all is applied here that the leader named"
   three.here().request_read_index(kFirstDataGroup, 0, read);
   three.run_for(300);
   CHECK(read.heard.empty());  // the leader has answered; this node's own state is behind
-  CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 77);
+  CHECK(three.here().last_seen_leader_clock_ms(kFirstDataGroup) == 77);
   three.group.at(three.follower).machine_stalls = false;
   three.settle();
   CHECK(read.only() == "readable");
@@ -302,7 +305,7 @@ TEST_CASE("a request that was meant for another term of the same leader is refus
   three.holds_wire = true;
   Recorder write;
   REQUIRE(three.here().forward_write(kFirstDataGroup, "x", write) != 0);
-  Forwarded late = three.wire.front().body;
+  ForwardedMessage late = three.wire.front().body;
   std::get<ForwardedRequest>(late).term = three.group.raft(three.leader).current_term() - 1;
   three.wire.front().body = late;
   three.holds_wire = false;
@@ -345,7 +348,7 @@ TEST_CASE("a leader that steps down says of what it appended that nobody knows",
   three.group.cut_off = {NodeId{three.leader}};  // of Raft's messages; its answer comes through
   three.run_for(2 * kElectionTimeoutMaxMs);
   CHECK(write.only() == "failed");
-  CHECK(write.last == Refusal::kUnknown);
+  CHECK(write.last == Refusal::kOutcomeUnknown);
 }
 
 TEST_CASE("the time that a leader told is forgotten with it", "[forwarding]") {
@@ -353,10 +356,10 @@ TEST_CASE("the time that a leader told is forgotten with it", "[forwarding]") {
   Recorder read;
   three.here().request_read_index(kFirstDataGroup, 0, read);
   three.settle();
-  CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 77);
+  CHECK(three.here().last_seen_leader_clock_ms(kFirstDataGroup) == 77);
   three.group.cut_off = {NodeId{three.leader}};
   three.run_for(3 * kElectionTimeoutMaxMs);
-  CHECK(three.here().last_leader_time_ms(kFirstDataGroup) == 0);
+  CHECK(three.here().last_seen_leader_clock_ms(kFirstDataGroup) == 0);
 }
 
 TEST_CASE("no leader, no stream to it, too much that waits: refused at once, and not sent",
@@ -374,8 +377,9 @@ TEST_CASE("no leader, no stream to it, too much that waits: refused at once, and
 
   Recorder large;
   three.holds_wire = true;
-  REQUIRE(three.here().forward_write(
-              kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'), large) != 0);
+  REQUIRE(three.here().forward_write(kFirstDataGroup,
+                                     std::string(RequestForwarder::kMaxPendingSizeBytes, 'x'),
+                                     large) != 0);
   Recorder more;
   CHECK(three.here().forward_write(kFirstDataGroup, "y", more) == 0);
   CHECK(more.last == Refusal::kBusy);
@@ -406,7 +410,7 @@ TEST_CASE("the stream to the leader breaks: of a write nobody knows, a read has 
   CHECK(write.heard.empty());  // that was another one
   three.here().on_peer_down(NodeId{three.leader});
   CHECK(write.only() == "failed");
-  CHECK(write.last == Refusal::kUnknown);
+  CHECK(write.last == Refusal::kOutcomeUnknown);
   CHECK(read.last == Refusal::kNotLeader);
   three.holds_wire = false;
   three.settle();  // it arrived after all, and its answer interests nobody
@@ -440,8 +444,9 @@ TEST_CASE("once another leads, nobody waits long for the one before", "[forwardi
   three.notice_leaders();
   const std::uint64_t known_at_ms = three.group.clock.now;
   while (write.heard.empty()) three.run_for(kTickMs);
-  CHECK(three.group.clock.now - known_at_ms <= Forwarding::kOldLeaderTimeoutMs + kTickMs);
-  CHECK(write.last == Refusal::kUnknown);
+  CHECK(three.group.clock.now - known_at_ms <=
+        RequestForwarder::kOldLeaderReplyTimeoutMs + kTickMs);
+  CHECK(write.last == Refusal::kOutcomeUnknown);
 }
 
 TEST_CASE("an answer too large for the channel is said to be", "[forwarding]") {
@@ -465,13 +470,13 @@ TEST_CASE("an answer is taken from the node that was asked, and makes sense, or 
   CHECK(waiter.heard.empty());
   reply.outcome = 99;  // of a newer version
   three.here().receive(NodeId{three.leader}, reply);
-  CHECK(waiter.last == Refusal::kUnknown);
+  CHECK(waiter.last == Refusal::kOutcomeUnknown);
   Recorder second;
   reply = {};
   reply.id = three.here().forward_write(kFirstDataGroup, "x", second);
   reply.refusal = 99;
   three.here().receive(NodeId{three.leader}, reply);
-  CHECK(second.last == Refusal::kUnknown);
+  CHECK(second.last == Refusal::kOutcomeUnknown);
   three.here().receive(NodeId{three.leader},
                        ForwardedRequest{1, GroupId{99}, "x", 0, {}});  // no such
 }
@@ -485,7 +490,7 @@ TEST_CASE("who hears of a failure may ask again at once", "[forwarding]") {
   three.here().forward_write(kFirstDataGroup, "x", write);
   three.wire.clear();  // lost
   three.here().on_peer_down(NodeId{three.leader});
-  CHECK(write.last == Refusal::kUnknown);
+  CHECK(write.last == Refusal::kOutcomeUnknown);
   CHECK(again.heard.empty());
   three.holds_wire = false;
   three.settle();
@@ -500,19 +505,19 @@ TEST_CASE("a node that can promise nothing more says so to all who wait", "[forw
   three.here().forward_write(kFirstDataGroup, "x", write);
   three.here().request_read_index(kFirstDataGroup, 0, read);
   three.here().fail_all_requests();
-  CHECK(write.last == Refusal::kUnknown);
-  CHECK(read.last == Refusal::kStorage);
+  CHECK(write.last == Refusal::kOutcomeUnknown);
+  CHECK(read.last == Refusal::kDiskFailed);
   CHECK(three.here().pending_request_count() == 0);
 }
 
 TEST_CASE("a remote read does not overtake the write before it", "[forwarding]") {
   Three three;
   CallbackWaiters waiters;
-  Forwarding& follower = three.forwarding(three.follower);
+  RequestForwarder& follower = three.forwarding(three.follower);
   three.holds_wire = true;
   const std::uint64_t id =
-      follower.forward_write(kFirstDataGroup, "write", waiters.add([](auto) {}));
-  follower.read_remotely(kFirstDataGroup, id, "read", waiters.add([](auto) {}));
+      follower.forward_write(kFirstDataGroup, "write", waiters.create_waiter([](auto) {}));
+  follower.forward_read_to_leader(kFirstDataGroup, id, "read", waiters.create_waiter([](auto) {}));
   three.run_for(100);
   CHECK(three.remote_reads.empty());
   three.holds_wire = false;
@@ -526,7 +531,7 @@ TEST_CASE("a leader runs few remote reads at a time, and none while its replies 
   CallbackWaiters waiters;
   for (int i = 0; i < 30; ++i)
     three.forwarding(three.follower)
-        .read_remotely(kFirstDataGroup, 0, "read", waiters.add([](auto) {}));
+        .forward_read_to_leader(kFirstDataGroup, 0, "read", waiters.create_waiter([](auto) {}));
   three.run_for(100);
   REQUIRE(three.remote_reads.size() == 4);
   three.has_room = false;
@@ -541,9 +546,9 @@ TEST_CASE("a leader runs few remote reads at a time, and none while its replies 
 TEST_CASE("writes that wait for one group leave room for the others", "[forwarding]") {
   Three three;
   CallbackWaiters waiters;
-  Forwarding& follower = three.forwarding(three.follower);
-  follower.forward_write(kFirstDataGroup, std::string(Forwarding::kMaxPendingSizeBytes, 'x'),
-                         waiters.add([](auto) {}));
+  RequestForwarder& follower = three.forwarding(three.follower);
+  follower.forward_write(kFirstDataGroup, std::string(RequestForwarder::kMaxPendingSizeBytes, 'x'),
+                         waiters.create_waiter([](auto) {}));
   CHECK(follower.should_delay_writes(kFirstDataGroup));
   CHECK_FALSE(follower.should_delay_writes(GroupId{2}));
 }
@@ -553,7 +558,8 @@ TEST_CASE("a call for a backup fails if its node refuses it or goes down", "[for
   three.serves = GENERATE(true, false);
   CallbackWaiters waiters;
   bool has_failed = false;
-  Waiter& waiter = waiters.add([&](const Outcome* outcome) { has_failed = outcome == nullptr; });
+  Waiter& waiter =
+      waiters.create_waiter([&](const Outcome* outcome) { has_failed = outcome == nullptr; });
   three.here().send_backup_request(NodeId{three.third()}, "step", kTimeoutMs, waiter);
   three.settle();
   if (three.serves) three.here().on_peer_down(NodeId{three.third()});

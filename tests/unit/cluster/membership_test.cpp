@@ -93,7 +93,7 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   one.set_record(record_of({1, 2, 3}));
   const auto all = [](NodeId) { return true; };
   one.on_peer_accepted(hello_of(2));
-  CHECK_FALSE(one.upgraded_record(all));  // node 3 is unknown
+  CHECK_FALSE(one.record_with_upgraded_version(all));  // node 3 is unknown
   Hello old = hello_of(3);
   old.max_record_version = record_format_version(ClusterVersion::k1_0);
   Hello holding = hello_of(3);
@@ -101,11 +101,11 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   for (const Hello& hello : {old, holding}) {
     CHECK_FALSE(one.why_peer_is_refused(hello));
     one.on_peer_accepted(hello);
-    CHECK_FALSE(one.upgraded_record(all));
+    CHECK_FALSE(one.record_with_upgraded_version(all));
   }
   one.on_peer_accepted(hello_of(3));
-  CHECK_FALSE(one.upgraded_record([](NodeId id) { return id != NodeId{3}; }));
-  one.set_record(one.upgraded_record(all).value());
+  CHECK_FALSE(one.record_with_upgraded_version([](NodeId id) { return id != NodeId{3}; }));
+  one.set_record(one.record_with_upgraded_version(all).value());
   CHECK(one.cluster_version() == ClusterVersion::kNewest);
   CHECK_THAT(one.why_peer_is_refused(old).value(),
              ContainsSubstring("older than the cluster's version"));
@@ -203,7 +203,7 @@ class Town {
   // The leader records what it knows, until there is nothing to record.
   void settle() {
     for (int round = 0; round < 10; ++round) {
-      const auto next = at(leader_).membership->membership_proposal("c1", 5);
+      const auto next = at(leader_).membership->next_record_to_propose("c1", 5);
       if (!next) return;
       ++at(leader_).log;
       replicate();
@@ -265,7 +265,7 @@ TEST_CASE("founders with the same list welcome each other", "[membership]") {
 
 TEST_CASE("a handshake says who a node is", "[membership]") {
   const Hello hello = node(2).make_hello(true, false);
-  CHECK(hello.max_protocol_version == kMaxProtocolVersion);
+  CHECK(hello.max_protocol_version == kMaxPeerProtocolVersion);
   CHECK(hello.node_id == NodeId{2});
   CHECK(hello.incarnation == 102);
   CHECK(hello.client_addr == "node-2:6379");
@@ -353,7 +353,7 @@ TEST_CASE("after a recovery, nodes of the old cluster are refused and told why",
       "node 2 has the data of cluster old, which lost its majority and was "
       "replaced by this cluster (seshat recover)";
   CHECK_THAT(survivor.why_peer_is_refused(old).value_or(""), StartsWith(why));
-  CHECK_FALSE(survivor.was_removed(old));
+  CHECK_FALSE(survivor.is_from_removed_member(old));
   CHECK(survivor.make_join_reply(old).status == CallStatus::kWrongCluster);
 
   // Also if a new node uses the old id by now.
@@ -387,15 +387,15 @@ TEST_CASE("what was said before a disk was lost is not taken for what its succes
           "[membership]") {
   Membership one = node(1);
   const Hello old = hello_of(2);
-  CHECK_FALSE(one.has_peer_incarnation(NodeId{2}, old.incarnation));
+  CHECK_FALSE(one.peer_incarnation_matches(NodeId{2}, old.incarnation));
   one.on_peer_accepted(old);
-  CHECK(one.has_peer_incarnation(NodeId{2}, old.incarnation));
-  CHECK_FALSE(one.has_peer_incarnation(NodeId{3}, old.incarnation));
+  CHECK(one.peer_incarnation_matches(NodeId{2}, old.incarnation));
+  CHECK_FALSE(one.peer_incarnation_matches(NodeId{3}, old.incarnation));
   one.forget_peer(NodeId{2});  // the record says that it is another one now
-  CHECK_FALSE(one.has_peer_incarnation(NodeId{2}, old.incarnation));
+  CHECK_FALSE(one.peer_incarnation_matches(NodeId{2}, old.incarnation));
   one.on_peer_accepted(hello_of(2, 999));
-  CHECK_FALSE(one.has_peer_incarnation(NodeId{2}, old.incarnation));
-  CHECK(one.has_peer_incarnation(NodeId{2}, 999));
+  CHECK_FALSE(one.peer_incarnation_matches(NodeId{2}, old.incarnation));
+  CHECK(one.peer_incarnation_matches(NodeId{2}, 999));
 }
 
 // ---- What the leader records --------------------------------------------------------------------
@@ -403,7 +403,7 @@ TEST_CASE("what was said before a disk was lost is not taken for what its succes
 TEST_CASE("the first leader draws the cluster id and records whom it has heard", "[membership]") {
   Membership leader = node(1);
   leader.on_peer_accepted(hello_of(2));
-  const auto record = leader.membership_proposal("fresh", 77);
+  const auto record = leader.next_record_to_propose("fresh", 77);
   REQUIRE(record);
   CHECK(record->cluster_id == "fresh");
   CHECK(record->membership_version == 1);
@@ -419,17 +419,17 @@ TEST_CASE("the first leader draws the cluster id and records whom it has heard",
 TEST_CASE("a record that is as it should be is left alone", "[membership]") {
   Membership leader = node(1);
   leader.on_peer_accepted(hello_of(2));
-  leader.set_record(*leader.membership_proposal("fresh", 77));
+  leader.set_record(*leader.next_record_to_propose("fresh", 77));
   CHECK(leader.cluster_id() == "fresh");
-  CHECK_FALSE(leader.membership_proposal("another", 99));
+  CHECK_FALSE(leader.next_record_to_propose("another", 99));
 }
 
 TEST_CASE("a late founder and a moved client address are recorded, on the record that stands",
           "[membership]") {
   Membership leader = node(1);
-  leader.set_record(*leader.membership_proposal("fresh", 77));
+  leader.set_record(*leader.next_record_to_propose("fresh", 77));
   leader.on_peer_accepted(hello_of(3));
-  auto record = leader.membership_proposal("another", 99);
+  auto record = leader.next_record_to_propose("another", 99);
   REQUIRE(record);
   CHECK(record->cluster_id == "fresh");
   CHECK(record->membership_version == 2);
@@ -441,7 +441,7 @@ TEST_CASE("a late founder and a moved client address are recorded, on the record
   moved.client_tls_port = 6380;
   moved.http_addr = "elsewhere:9090";
   leader.on_peer_accepted(moved);
-  record = leader.membership_proposal("another", 99);
+  record = leader.next_record_to_propose("another", 99);
   REQUIRE(record);
   CHECK(record->members.at(NodeId{3}).client_addr == "elsewhere:6379");
   CHECK(record->members.at(NodeId{3}).client_tls_port == 6380);
@@ -452,7 +452,7 @@ TEST_CASE("an incarnation once recorded is never replaced", "[membership]") {
   Membership leader = node(1);
   leader.set_record(record_of({1, 2, 3}));
   leader.on_peer_accepted(hello_of(2, 999));
-  const auto record = leader.membership_proposal("fresh", 1);
+  const auto record = leader.next_record_to_propose("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).incarnation == 102);
 }
 
@@ -619,7 +619,7 @@ TEST_CASE("active nodes vote, joining ones learn, the others are in no group", "
 
 TEST_CASE("a change of members waits for those who stay, not for those who go", "[membership]") {
   Membership one = node(1);
-  CHECK_FALSE(one.has_seen_all_founders());  // no record
+  CHECK_FALSE(one.have_all_founders_started());  // no record
   ClusterMembership record = with_states({{1, MemberState::kActive},
                                           {2, MemberState::kJoining},
                                           {3, MemberState::kLeaving},
@@ -627,12 +627,12 @@ TEST_CASE("a change of members waits for those who stay, not for those who go", 
   record.members[NodeId{3}].incarnation = 0;
   record.members[NodeId{4}].incarnation = 0;
   one.set_record(record);
-  CHECK(one.has_seen_all_founders());
+  CHECK(one.have_all_founders_started());
   for (const std::uint64_t stays : {1, 2}) {
     ClusterMembership older = record;
     older.members[NodeId{stays}].incarnation = 0;
     one.set_record(older);
-    CHECK_FALSE(one.has_seen_all_founders());
+    CHECK_FALSE(one.have_all_founders_started());
   }
 }
 
@@ -652,12 +652,12 @@ TEST_CASE("the address of a peer is recorded anew from what it says, unless it s
   Hello silent = joiner(2);
   silent.addr.clear();
   leader.on_peer_accepted(silent);
-  auto record = leader.membership_proposal("fresh", 1);
+  auto record = leader.next_record_to_propose("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).addr == "node-2:7379");
   Hello moved = joiner(2);
   moved.addr = "elsewhere:7379";
   leader.on_peer_accepted(moved);
-  record = leader.membership_proposal("fresh", 1);
+  record = leader.next_record_to_propose("fresh", 1);
   REQUIRE(record);
   CHECK(record->members.at(NodeId{2}).addr == "elsewhere:7379");
   leader.set_record(*record);
@@ -670,7 +670,7 @@ TEST_CASE("what a removed node says is not recorded any more", "[membership]") {
   Hello moved = joiner(2);
   moved.addr = "elsewhere:7379";
   leader.on_peer_accepted(moved);
-  const auto record = leader.membership_proposal("fresh", 1);
+  const auto record = leader.next_record_to_propose("fresh", 1);
   if (record) CHECK(record->members.at(NodeId{2}).addr == "node-2:7379");
 }
 
@@ -753,10 +753,10 @@ TEST_CASE("a removed id joins again with another data directory, and with that o
           "[membership]") {
   Membership leader = node(1);
   leader.set_record(with_states({{1, MemberState::kActive}, {2, MemberState::kRemoved}}));
-  CHECK(leader.was_removed(joiner(2)));
+  CHECK(leader.is_from_removed_member(joiner(2)));
   CHECK_THAT(*leader.why_peer_is_refused(joiner(2)),
              ContainsSubstring("was removed from this cluster"));
-  CHECK_FALSE(leader.was_removed(joiner(2, 999)));
+  CHECK_FALSE(leader.is_from_removed_member(joiner(2, 999)));
   CHECK_THAT(*leader.why_peer_is_refused(joiner(2, 999)),
              ContainsSubstring("is not a member"));  // not yet
   leader.set_record(*leader.record_with_new_member(joiner(2, 999), 1));
@@ -765,7 +765,7 @@ TEST_CASE("a removed id joins again with another data directory, and with that o
   Hello past = joiner(2);
   present.cluster_id = past.cluster_id = "c1";
   CHECK_FALSE(leader.why_peer_is_refused(present));
-  CHECK_FALSE(leader.was_removed(past));
+  CHECK_FALSE(leader.is_from_removed_member(past));
   CHECK_THAT(*leader.why_peer_is_refused(past), ContainsSubstring("it was wiped or replaced"));
 }
 

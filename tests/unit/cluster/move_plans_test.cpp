@@ -41,11 +41,11 @@ TEST_CASE("after any reshard, the shards are even, and each key is in one", "[mo
   for (const std::uint32_t count : {12U, 5U, 32U, 1U, 3U}) {
     leader.run(reshard(count));
     CHECK(RoutingTable(leader.map).shards().size() == count);
-    KeyUnits all;
+    KeyUnitBitset all;
     for (const GroupInfo& shard : leader.map.shards) {
       CHECK(KeySet{shard.slots}.to_bitset().count() <= kSlotCount / count + 1);
-      CHECK((all & shard.keys().to_bitset()).none());
-      all |= shard.keys().to_bitset();
+      CHECK((all & shard.owned_keys().to_bitset()).none());
+      all |= shard.owned_keys().to_bitset();
     }
     CHECK(all.count() == kSlotCount + kMaxDatabases - 1);
   }
@@ -72,10 +72,10 @@ TEST_CASE("a failed move is repeated with half of its slots", "[move_plans]") {
 TEST_CASE("the rules get stricter before a key moves, and return if none has", "[move_plans]") {
   Leader leader{initial_shard_map(1)};
   leader.step(reshard(2));
-  CHECK(key_scope_of(leader.map) == KeyScope::Kind::kSlot);
+  CHECK(script_key_scope_of(leader.map) == KeyScope::Kind::kSlot);
   leader.await_move();
   leader.run({.action = AdminAction::kCancelMoves, .node = {}});
-  CHECK(key_scope_of(leader.map) == KeyScope::Kind::kAll);
+  CHECK(script_key_scope_of(leader.map) == KeyScope::Kind::kAll);
 }
 
 TEST_CASE("a plan that is cancelled between two moves is named in the answer", "[move_plans]") {

@@ -18,7 +18,7 @@ std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
     const ClientActivity& more = pauses ? in_pause : in_work;
     total = {total.requests + more.requests + 1, total.replies + more.replies,
              total.latency_us + more.latency_us};
-    pace.record_move_entry();
+    pace.count_migration_log_entry();
     pace.record_sent_bytes((100 << 20) / 1000);  // in a pause, it copies the changes of clients
     if (!pauses) ++worked_ms;
   }

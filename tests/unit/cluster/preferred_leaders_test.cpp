@@ -19,7 +19,7 @@ Ids spread(const Ids& preferred, const Ids& voters) {
   std::vector<NodeId> nodes;
   for (const std::uint64_t voter : voters) nodes.push_back(NodeId{voter});
   for (GroupInfo& shard : shards) shard.replicas = nodes;
-  balance_leaders(shards);
+  balance_preferred_leaders(shards);
   Ids result;
   for (const GroupInfo& shard : shards) result.push_back(shard.preferred_leader.value);
   return result;
@@ -43,7 +43,7 @@ struct Handover {
   Replica& leader = group.replica(group.elect());
   NodeId preferred{leader.raft().id().value % 3 + 1};
   std::optional<NodeStatus> status = NodeStatus{};
-  PreferredLeaders leaders{[this](NodeId) { return status; }};
+  PreferredLeaderEnforcer leaders{[this](NodeId) { return status; }};
   std::uint64_t now_ms = 0;
   std::uint64_t preferred_in = 0;
 };

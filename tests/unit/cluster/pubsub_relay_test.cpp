@@ -27,7 +27,7 @@ class Cluster;
 
 struct Node final : PubSubRelay::Host, LocalSubscribers {
   Node(Cluster& owner, std::uint64_t number);
-  void send_published(NodeId to, Published published) override;
+  void send_pubsub_message(NodeId to, Published published) override;
   [[nodiscard]] bool is_connected(NodeId node) const override;
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override { return others; }
   void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
@@ -35,7 +35,8 @@ struct Node final : PubSubRelay::Host, LocalSubscribers {
                        std::string(text));
   }
   [[nodiscard]] bool has_subscribers() const override { return listens; }
-  [[nodiscard]] std::string answer_count_query(std::string_view question) const override {
+  [[nodiscard]] std::string answer_subscriber_count_query(
+      std::string_view question) const override {
     return std::to_string(id.value) + " heard " + std::string(question);
   }
   [[nodiscard]] Texts take() {
@@ -61,7 +62,7 @@ class Cluster {
   [[nodiscard]] Node& node(std::uint64_t number) { return *nodes_.at(number - 1); }
   void publish(std::uint64_t from, std::string_view channel, std::string_view text,
                bool is_sharded = false) {
-    node(from).publishing.publish(is_sharded, channel, text);
+    node(from).publishing.publish_to_peers(is_sharded, channel, text);
   }
   // Everything that was sent arrives, unless it is lost.
   void settle() {
@@ -112,7 +113,7 @@ Node::Node(Cluster& owner, std::uint64_t number)
     if (other != number) others[NodeId{other}] = "";
   }
 }
-void Node::send_published(NodeId to, Published published) {
+void Node::send_pubsub_message(NodeId to, Published published) {
   cluster.wire.push_back({id, to, std::move(published)});
 }
 bool Node::is_connected(NodeId) const { return cluster.is_connected; }
@@ -158,12 +159,12 @@ TEST_CASE("a subscription waits until the nodes that were paused send messages a
   Cluster cluster;
   cluster.publish_many(1);
   PubSubRelay& publishing = cluster.node(2).publishing;
-  CHECK_FALSE(publishing.poll_resume_completed());
+  CHECK_FALSE(publishing.poll_all_peers_resumed());
   CHECK_FALSE(publishing.try_resume_all_peers());
-  CHECK_FALSE(publishing.poll_resume_completed());
+  CHECK_FALSE(publishing.poll_all_peers_resumed());
   cluster.settle();
-  CHECK(publishing.poll_resume_completed());
-  CHECK_FALSE(publishing.poll_resume_completed());
+  CHECK(publishing.poll_all_peers_resumed());
+  CHECK_FALSE(publishing.poll_all_peers_resumed());
   CHECK(publishing.try_resume_all_peers());
   cluster.node(2).listens = true;
   cluster.publish(1, "a", "two");
@@ -175,12 +176,12 @@ TEST_CASE("a subscription does not wait where nobody was paused, or nobody answe
           "[publishing]") {
   Cluster cluster;
   CHECK(cluster.node(2).publishing.try_resume_all_peers());
-  cluster.run_for(PubSubRelay::kKeepReceivingMs);
+  cluster.run_for(PubSubRelay::kLingerAfterLastSubscriberMs);
   cluster.publish_many(1);
   cluster.loses = true;
   CHECK_FALSE(cluster.node(2).publishing.try_resume_all_peers());
   cluster.run_for(PubSubRelay::kResumeTimeoutMs);
-  CHECK(cluster.node(2).publishing.poll_resume_completed());
+  CHECK(cluster.node(2).publishing.poll_all_peers_resumed());
   CHECK(cluster.node(2).publishing.try_resume_all_peers());
 }
 
@@ -200,7 +201,7 @@ TEST_CASE("a lost answer is asked for again, so that no node stays paused", "[pu
   cluster.publish(1, "a", "two");
   CHECK(cluster.wire.size() == 1);  // to node 3
   cluster.loses = false;
-  cluster.run_for(2 * PubSubRelay::kResendIntervalMs);
+  cluster.run_for(2 * PubSubRelay::kPauseResumeRetryIntervalMs);
   cluster.publish(1, "a", "three");
   cluster.settle();
   CHECK(cluster.node(2).take() == Texts{"a: three"});
@@ -223,8 +224,8 @@ TEST_CASE("messages still come for a while after the last subscriber has left", 
   cluster.node(2).listens = false;
   cluster.publish_many(1);
   CHECK(cluster.node(2).publishing.try_resume_all_peers());  // nobody was paused
-  cluster.run_for(PubSubRelay::kKeepReceivingMs);
-  cluster.run_for(PubSubRelay::kKeepReceivingMs);
+  cluster.run_for(PubSubRelay::kLingerAfterLastSubscriberMs);
+  cluster.run_for(PubSubRelay::kLingerAfterLastSubscriberMs);
   cluster.publish_many(1);
   CHECK_FALSE(cluster.node(2).publishing.try_resume_all_peers());
 }
@@ -234,8 +235,8 @@ TEST_CASE("a question is answered by all connected nodes, or until the time is u
   Cluster cluster;
   std::vector<Texts> answers;
   const auto query_peers = [&](std::string question) {
-    cluster.node(1).publishing.query_peers(std::move(question),
-                                           [&](const Texts& all) { answers.push_back(all); });
+    cluster.node(1).publishing.query_peer_subscriber_counts(
+        std::move(question), [&](const Texts& all) { answers.push_back(all); });
   };
   const Texts both = {"2 heard who?", "3 heard who?"};
   query_peers("who?");
@@ -272,12 +273,12 @@ TEST_CASE("a message waits for that of an earlier script, on every node", "[publ
   Cluster cluster;
   cluster.node(1).listens = cluster.node(2).listens = true;
   cluster.node(1).publishing.on_script_published(kFirstDataGroup, Index{40});
-  CHECK_FALSE(cluster.node(1).publishing.publish(false, "a", "plain"));
+  CHECK_FALSE(cluster.node(1).publishing.publish_to_peers(false, "a", "plain"));
   cluster.settle();
   for (Node* node : {&cluster.node(1), &cluster.node(2)}) {
-    node->publishing.publish_locally(kFirstDataGroup, Index{39}, {}, false, "a", "other");
+    node->publishing.deliver_message_from_log(kFirstDataGroup, Index{39}, {}, false, "a", "other");
     CHECK(node->take() == Texts{"a: other"});
-    node->publishing.publish_locally(kFirstDataGroup, Index{40}, {}, false, "a", "script");
+    node->publishing.deliver_message_from_log(kFirstDataGroup, Index{40}, {}, false, "a", "script");
     CHECK(node->publishing.has_undelivered_messages());
     CHECK(node->take() == Texts{"a: script", "a: plain"});
   }
@@ -288,9 +289,10 @@ TEST_CASE("the message of a script waits for an earlier one of its node", "[publ
   Node& second = cluster.node(2);
   second.listens = true;
   cluster.publish(1, "a", "plain");
-  const MessageId sent = cluster.node(1).publishing.last_sent_message_id();
-  second.publishing.publish_locally(kFirstDataGroup, Index{40}, sent, false, "a", "script");
-  second.publishing.publish_locally(kFirstDataGroup, Index{41}, {}, false, "a", "next");
+  const PubSubMessageId sent = cluster.node(1).publishing.last_sent_message_id();
+  second.publishing.deliver_message_from_log(kFirstDataGroup, Index{40}, sent, false, "a",
+                                             "script");
+  second.publishing.deliver_message_from_log(kFirstDataGroup, Index{41}, {}, false, "a", "next");
   CHECK(second.take().empty());
   cluster.settle();
   CHECK(second.take() == Texts{"a: plain", "a: script", "a: next"});
@@ -302,12 +304,13 @@ TEST_CASE("a lost message delays others only once, and not for long", "[publishi
   second.listens = true;
   cluster.publish(1, "a", "lost");
   cluster.wire.clear();
-  const MessageId sent = cluster.node(1).publishing.last_sent_message_id();
-  second.publishing.publish_locally(kFirstDataGroup, Index{40}, sent, false, "a", "script");
+  const PubSubMessageId sent = cluster.node(1).publishing.last_sent_message_id();
+  second.publishing.deliver_message_from_log(kFirstDataGroup, Index{40}, sent, false, "a",
+                                             "script");
   cluster.run_for(MessageReorderBuffer::kMaxWaitMs + 50);
-  second.publishing.publish_locally(kFirstDataGroup, Index{41}, sent, false, "a", "next");
+  second.publishing.deliver_message_from_log(kFirstDataGroup, Index{41}, sent, false, "a", "next");
   CHECK(second.received == Texts{"a: script", "a: next"});
-  CHECK(cluster.node(1).publishing.last_sent_message_id() == MessageId{});
+  CHECK(cluster.node(1).publishing.last_sent_message_id() == PubSubMessageId{});
 }
 
 TEST_CASE("messages stop waiting when they need too much memory", "[publishing]") {
@@ -315,9 +318,11 @@ TEST_CASE("messages stop waiting when they need too much memory", "[publishing]"
   Node& second = cluster.node(2);
   second.listens = true;
   const std::string half(MessageReorderBuffer::kMaxQueuedBytes / 2, 'x');
-  second.publishing.publish_locally(kFirstDataGroup, Index{40}, {NodeId{1}, 1}, false, "a", half);
+  second.publishing.deliver_message_from_log(kFirstDataGroup, Index{40}, {NodeId{1}, 1}, false, "a",
+                                             half);
   CHECK(second.take().empty());
-  second.publishing.publish_locally(kFirstDataGroup, Index{41}, {NodeId{1}, 2}, false, "a", half);
+  second.publishing.deliver_message_from_log(kFirstDataGroup, Index{41}, {NodeId{1}, 2}, false, "a",
+                                             half);
   CHECK(second.take().size() == 1);
 }
 

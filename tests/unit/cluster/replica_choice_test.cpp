@@ -29,7 +29,8 @@ ReplicaHosts hosts(std::size_t count) { return hosts_in(std::vector<std::string>
 int settle(ShardMap& map, const ReplicaHosts& on) {
   restore_replication_factor(map, on);
   int moves = 0;
-  for (balance_leaders(map.shards); rebalance_one_replica(map, on); balance_leaders(map.shards)) {
+  for (balance_preferred_leaders(map.shards); rebalance_one_replica(map, on);
+       balance_preferred_leaders(map.shards)) {
     REQUIRE(++moves < 1000);
   }
   return moves;

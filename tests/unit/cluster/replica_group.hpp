@@ -32,7 +32,7 @@ struct VirtualClock final : Clock {
 // Writes down what it hears; `then` runs inside, for those who ask again at once.
 struct Recorder final : Waiter {
   void on_done(const Outcome& outcome) override { hear("done " + std::to_string(outcome.integer)); }
-  void on_readable() override { hear("readable"); }
+  void on_read_allowed() override { hear("readable"); }
   void on_failed(Refusal refusal) override {
     last = refusal;
     hear("failed");
@@ -85,7 +85,7 @@ struct Node final : LogStore, Transport, Applier, SnapshotSender, LeadershipObse
     if (writes.empty() || disk_stalls) return;
     const std::uint64_t last = writes.back();
     writes.clear();
-    replica->on_synced(last);
+    replica->on_log_write_synced(last);
   }
   void answer_fetches() {
     for (const raft::Fetch& fetch : std::exchange(fetches, {})) {
@@ -101,7 +101,7 @@ struct Node final : LogStore, Transport, Applier, SnapshotSender, LeadershipObse
   // The log on disk begins behind `to` from now on.
   void cut_log(Index to) {
     disk.erase(disk.begin(), disk.upper_bound(to));
-    replica->on_compacted(to + 1);
+    replica->on_log_compacted(to + 1);
   }
   [[nodiscard]] bool has_work() const {
     return (!writes.empty() && !disk_stalls) || (!to_report.empty() && !machine_stalls) ||

@@ -96,7 +96,7 @@ TEST_CASE("a follower refuses: not the leader, nothing appended", "[replica]") {
   Recorder write;
   Recorder read;
   CHECK(group.replica(follower).propose("x", write) == Index{});
-  group.replica(follower).read({}, read);
+  group.replica(follower).start_linearizable_read({}, read);
   CHECK(write.only() == "failed");
   CHECK(write.last == Refusal::kNotLeader);
   CHECK(read.last == Refusal::kNotLeader);
@@ -114,7 +114,7 @@ TEST_CASE("a leader cut off tells those in flight that the outcome is unknown, a
   group.replica(leader).propose("x", waiter);
   group.run_for(kElectionTimeoutMaxMs + kTickMs);
   CHECK(waiter.only() == "failed");
-  CHECK(waiter.last == Refusal::kUnknown);
+  CHECK(waiter.last == Refusal::kOutcomeUnknown);
 }
 
 TEST_CASE("what was in flight when leadership was lost is never answered again", "[replica]") {
@@ -206,7 +206,7 @@ TEST_CASE("a follower without a leader waits one election timeout before it says
   group.run_for(kElectionTimeoutMaxMs + kTickMs);
   CHECK(group.replica(follower).lacks_quorum());
   Recorder late;
-  group.replica(follower).read({}, late);
+  group.replica(follower).start_linearizable_read({}, late);
   CHECK(late.last == Refusal::kNoQuorum);
   group.cut_off.clear();
   group.run_for(2'000);
@@ -227,7 +227,7 @@ TEST_CASE("a proposal waits for more until it is let go, and reads do not wait",
   CHECK(group.at(leader).outbox.empty());
   CHECK(replica.raft().handed_out_index() == last);
   Recorder read;
-  replica.read({}, read);
+  replica.start_linearizable_read({}, read);
   replica.process_ready(true);
   CHECK(read.only() == "readable");
   CHECK(first.heard.empty());
@@ -245,7 +245,7 @@ TEST_CASE("with a lease a read needs no message", "[replica]") {
   const std::uint64_t leader = group.elect();
   CHECK(group.replica(leader).can_read_now({}));
   Recorder waiter;
-  group.replica(leader).read({}, waiter);
+  group.replica(leader).start_linearizable_read({}, waiter);
   group.replica(leader).process_ready();
   CHECK(waiter.only() == "readable");
   CHECK(group.at(leader).outbox.empty());
@@ -259,7 +259,7 @@ TEST_CASE("without a lease a read asks a majority (thesis 6.4)", "[replica]") {
   CHECK_FALSE(group.replica(leader).can_read_now({}));
   Recorder alone;
   group.cut_off = {NodeId{leader}};
-  group.replica(leader).read({}, alone);
+  group.replica(leader).start_linearizable_read({}, alone);
   group.settle();
   CHECK(alone.heard.empty());
   group.cut_off.clear();
@@ -276,7 +276,7 @@ TEST_CASE("a read waits until what was committed before it is applied (class 3)"
   group.settle();  // committed, not applied
   CHECK_FALSE(group.replica(leader).can_read_now({}));
   Recorder read;
-  group.replica(leader).read({}, read);
+  group.replica(leader).start_linearizable_read({}, read);
   group.settle();
   CHECK(read.heard.empty());
   group.at(leader).machine_stalls = false;
@@ -292,8 +292,8 @@ TEST_CASE("a read waits for its caller's own writes, committed or not", "[replic
   const Index index = group.replica(1).propose("x", write);
   Recorder own;
   Recorder other;
-  group.replica(1).read(index, own);
-  group.replica(1).read({}, other);
+  group.replica(1).start_linearizable_read(index, own);
+  group.replica(1).start_linearizable_read({}, other);
   group.settle();
   CHECK_FALSE(group.replica(1).can_read_now(index));
   CHECK(group.replica(1).can_read_now({}));
@@ -315,14 +315,15 @@ TEST_CASE("an own write that another leader overwrote keeps no read waiting", "[
   group.cut_off.clear();
   group.run_for(1'000);
   for (int i = 0; i < 10 && !group.replica(first).raft().is_leader(); ++i) {
-    for (std::uint64_t id = 1; id <= 3; ++id) group.replica(id).transfer_leadership(NodeId{first});
+    for (std::uint64_t id = 1; id <= 3; ++id)
+      group.replica(id).transfer_leadership_now(NodeId{first});
     group.run_for(1'000);
   }
   REQUIRE(group.elect() == first);
   REQUIRE(group.replica(first).raft().log().last_index() < last);
   CHECK(group.replica(first).can_read_now(last));
   Recorder read;
-  group.replica(first).read(last, read);
+  group.replica(first).start_linearizable_read(last, read);
   group.settle();
   CHECK(read.only() == "readable");
 }
@@ -335,7 +336,7 @@ TEST_CASE("a leader cut off serves no read, and those that wait hear so (classes
   group.run_for(300);  // the lease is over, leadership not yet
   CHECK_FALSE(group.replica(leader).can_read_now({}));
   Recorder read;
-  group.replica(leader).read({}, read);
+  group.replica(leader).start_linearizable_read({}, read);
   group.run_for(kElectionTimeoutMaxMs + kTickMs);
   CHECK(read.only() == "failed");
   CHECK(read.last == Refusal::kNoQuorum);
@@ -356,7 +357,7 @@ TEST_CASE("a read that waits too long is told timeout, once", "[replica]") {
   Recorder write;
   Recorder read;
   const Index index = group.replica(1).propose("x", write);
-  group.replica(1).read(index, read);
+  group.replica(1).start_linearizable_read(index, read);
   group.run_for(kRequestTimeoutMs + kTickMs);
   CHECK(read.only() == "failed");
   CHECK(read.last == Refusal::kTimeout);
@@ -374,7 +375,7 @@ TEST_CASE("who hears may propose and read again from inside", "[replica]") {
   Recorder first;
   Recorder second;
   Recorder third;
-  first.then = [&] { replica.read(replica.propose("b", second), third); };
+  first.then = [&] { replica.start_linearizable_read(replica.propose("b", second), third); };
   replica.propose("a", first);
   group.run_for(100);
   CHECK_THAT(first.only(), StartsWith("done"));
@@ -408,12 +409,12 @@ TEST_CASE("who loses with the leader may ask again from inside, and is refused o
   for (std::size_t i = 0; i < waiters.size(); ++i) {
     waiters[i].then = [&, i] {
       i % 2 == 0 ? (void)group.replica(leader).propose("again", again[i])
-                 : group.replica(leader).read({}, again[i]);
+                 : group.replica(leader).start_linearizable_read({}, again[i]);
     };
     group.replica(leader).propose("x", waiters[i]);
   }
   group.run_for(kElectionTimeoutMaxMs + kTickMs);
-  for (const Recorder& waiter : waiters) CHECK(waiter.last == Refusal::kUnknown);
+  for (const Recorder& waiter : waiters) CHECK(waiter.last == Refusal::kOutcomeUnknown);
   for (const Recorder& waiter : again) CHECK(waiter.only() == "failed");
   for (const Recorder& waiter : again) CHECK(waiter.last == Refusal::kNoQuorum);
 }
@@ -428,16 +429,16 @@ TEST_CASE("a storage failure ends all waiting requests, and later ones are refus
   Recorder write;
   Recorder read;
   const Index index = group.replica(1).propose("x", write);
-  group.replica(1).read(index, read);
+  group.replica(1).start_linearizable_read(index, read);
   group.replica(1).on_disk_failed();
-  CHECK(write.last == Refusal::kUnknown);
-  CHECK(read.last == Refusal::kStorage);
+  CHECK(write.last == Refusal::kOutcomeUnknown);
+  CHECK(read.last == Refusal::kDiskFailed);
   Recorder late_write;
   Recorder late_read;
   CHECK(group.replica(1).propose("y", late_write) == Index{});
-  group.replica(1).read({}, late_read);
-  CHECK(late_write.last == Refusal::kStorage);
-  CHECK(late_read.last == Refusal::kStorage);
+  group.replica(1).start_linearizable_read({}, late_read);
+  CHECK(late_write.last == Refusal::kDiskFailed);
+  CHECK(late_read.last == Refusal::kDiskFailed);
   CHECK_FALSE(group.replica(1).can_read_now({}));
   for (const Recorder* waiter : {&write, &read, &late_write, &late_read}) {
     CHECK(waiter->heard.size() == 1);
@@ -461,7 +462,7 @@ TEST_CASE("leadership is handed over without an election timeout, and proposals 
   Group group(3);
   const std::uint64_t leader = group.elect();
   const std::uint64_t heir = leader % 3 + 1;
-  group.replica(leader).transfer_leadership(NodeId{heir});
+  group.replica(leader).transfer_leadership_now(NodeId{heir});
   Recorder waiter;
   CHECK(group.replica(leader).propose("x", waiter) == Index{});
   CHECK(waiter.last == Refusal::kNotLeader);
@@ -489,7 +490,7 @@ TEST_CASE("whatever happens, everybody hears exactly once, and no answered write
       for (std::uint64_t asked = 1; asked <= 3; ++asked) {
         const std::string text = std::to_string(writes.size());
         const Index index = group.replica(asked).propose(text, writes.emplace_back());
-        group.replica(asked).read(index, reads.emplace_back());
+        group.replica(asked).start_linearizable_read(index, reads.emplace_back());
       }
       group.run_for(kTickMs);
     }
@@ -543,7 +544,7 @@ TEST_CASE("a node that joins gets all that was ever applied, and may lead in the
   CHECK(group.at(2).applied == std::vector<std::string>(20, "x"));
   (void)group.replica(1).change_members({{1}, {2}}, {});
   group.run_for(500);
-  group.replica(1).transfer_leadership();
+  group.replica(1).transfer_leadership_now();
   CHECK(group.elect() == 2);
 }
 
@@ -603,7 +604,7 @@ struct Left {
   void install() {
     group.at(behind).disk.clear();
     group.replica(behind).on_snapshot_installed();
-    group.replica(leader).on_snapshot_ended(NodeId{behind}, snapshot.last_included_index);
+    group.replica(leader).on_snapshot_transfer_ended(NodeId{behind}, snapshot.last_included_index);
   }
 
   Group group;
@@ -625,8 +626,8 @@ TEST_CASE("who needs what was cut off is to be sent a snapshot, and that is said
 
 TEST_CASE("a snapshot that was not sent is asked for again", "[replica][snapshot]") {
   Left left;
-  left.group.replica(left.leader).on_sending_snapshot(NodeId{left.behind}, Index{5});
-  left.group.replica(left.leader).on_snapshot_ended(NodeId{left.behind}, {});
+  left.group.replica(left.leader).on_snapshot_transfer_started(NodeId{left.behind}, Index{5});
+  left.group.replica(left.leader).on_snapshot_transfer_ended(NodeId{left.behind}, {});
   left.group.run_for(500);
   CHECK(left.group.at(left.leader).snapshots.size() == 2);
 }
@@ -635,7 +636,7 @@ TEST_CASE("a snapshot takes the place of the log, and the log goes on behind it 
           "[replica][snapshot]") {
   Left left;
   Replica& replica = left.group.replica(left.behind);
-  REQUIRE(replica.begin_snapshot_install(left.snapshot));
+  REQUIRE(replica.try_begin_snapshot_install(left.snapshot));
   left.write(3);
   CHECK(left.group.at(left.behind).applied.empty());
   CHECK(replica.raft().last_applied() < left.snapshot.last_included_index);
@@ -657,31 +658,31 @@ TEST_CASE("what is ready goes to the disk before a snapshot takes the place of t
   const NodeId other{left.behind % 3 + 1};
   node.replica->receive({other, NodeId{left.behind}, term, heartbeat});
   REQUIRE(node.writes.empty());
-  REQUIRE(node.replica->begin_snapshot_install(left.snapshot));
+  REQUIRE(node.replica->try_begin_snapshot_install(left.snapshot));
   CHECK(node.writes.size() == 1);
 }
 
 TEST_CASE("a snapshot that brings nothing is not taken in", "[replica][snapshot]") {
   Left left;
-  CHECK_FALSE(left.group.replica(left.leader).begin_snapshot_install(left.snapshot));
+  CHECK_FALSE(left.group.replica(left.leader).try_begin_snapshot_install(left.snapshot));
   const std::uint64_t abreast = 6 - left.leader - left.behind;
-  CHECK_FALSE(left.group.replica(abreast).begin_snapshot_install(left.snapshot));
+  CHECK_FALSE(left.group.replica(abreast).try_begin_snapshot_install(left.snapshot));
   Replica& replica = left.group.replica(left.behind);
-  REQUIRE(replica.begin_snapshot_install(left.snapshot));
-  CHECK_FALSE(replica.begin_snapshot_install(left.snapshot));  // it is at it
+  REQUIRE(replica.try_begin_snapshot_install(left.snapshot));
+  CHECK_FALSE(replica.try_begin_snapshot_install(left.snapshot));  // it is at it
   left.install();
-  CHECK_FALSE(replica.begin_snapshot_install(left.snapshot));  // it has it
+  CHECK_FALSE(replica.try_begin_snapshot_install(left.snapshot));  // it has it
   left.group.run_for(500);
   replica.on_disk_failed();
   raft::Snapshot newer = left.snapshot;
   newer.last_included_index = newer.last_included_index + 1'000;
-  CHECK_FALSE(replica.begin_snapshot_install(newer));
+  CHECK_FALSE(replica.try_begin_snapshot_install(newer));
 }
 
 TEST_CASE("a node that installs a snapshot does not stand for election, and then does again",
           "[replica][snapshot]") {
   Left left;
-  REQUIRE(left.group.replica(left.behind).begin_snapshot_install(left.snapshot));
+  REQUIRE(left.group.replica(left.behind).try_begin_snapshot_install(left.snapshot));
   const std::uint64_t abreast = 6 - left.leader - left.behind;
   left.group.cut_off = {NodeId{left.leader}, NodeId{abreast}};
   left.group.run_for(5'000);

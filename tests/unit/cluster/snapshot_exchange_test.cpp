@@ -43,7 +43,7 @@ struct VirtualClock final : Clock {
 
 struct Deaf final : Waiter {
   void on_done(const Outcome&) override {}
-  void on_readable() override {}
+  void on_read_allowed() override {}
   void on_failed(Refusal) override {}
 };
 
@@ -55,7 +55,7 @@ class CountingWriter final : public SnapshotWriter {
   [[nodiscard]] Result<void> write(std::string_view rows) override {
     std::string_view value;
     std::string_view key;
-    while (take_row(rows, key, value)) last_key_ = key;
+    while (take_snapshot_row(rows, key, value)) last_key_ = key;
     return {};
   }
   [[nodiscard]] const std::string& last_key() const override { return last_key_; }
@@ -274,18 +274,19 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
 
   // ---- StoreEvents, on the store's threads
   void on_synced(GroupId group, std::uint64_t write_id) override {
-    if (group == kData) post([this, write_id] { replica_->on_synced(write_id); });
+    if (group == kData) post([this, write_id] { replica_->on_log_write_synced(write_id); });
   }
   void on_applied(GroupId, Index last, std::vector<Outcome> outcomes) override {
     post([this, last, outcomes = std::move(outcomes)] { replica_->on_applied(last, outcomes); });
   }
-  void on_fetched(GroupId, NodeId peer, Term term, std::vector<raft::Entry> entries) override {
+  void on_entries_fetched(GroupId, NodeId peer, Term term,
+                          std::vector<raft::Entry> entries) override {
     post([this, peer, term, entries] { replica_->on_entries_fetched(peer, term, entries); });
   }
   void on_log_cut(GroupId group, Index first_index) override {
     post([this, group, first_index] { exchange_->on_log_compacted(group, first_index); });
   }
-  void on_installed(GroupId group, const MachineState&) override {
+  void on_snapshot_installed(GroupId group, const MachineState&) override {
     post([this, group] { exchange_->on_snapshot_installed(group); });
   }
   void on_storage_failed(std::string) override {}
@@ -699,13 +700,13 @@ TEST_CASE(
   const std::weak_ptr<SnapshotWriter> same = writer;
   site.exchange().on_connection_lost(kData, same.lock(), "the older stream's end, heard late");
   site.pass(70'000);
-  CHECK(site.exchange().is_restoring(kData));
+  CHECK(site.exchange().has_incoming_snapshot(kData));
   site.exchange().on_connection_lost(kData, same.lock(), "the newer one's end");
   writer = nullptr;
   site.pass(50'000);
-  CHECK(site.exchange().is_restoring(kData));
+  CHECK(site.exchange().has_incoming_snapshot(kData));
   site.pass(20'000);
-  CHECK_FALSE(site.exchange().is_restoring(kData));
+  CHECK_FALSE(site.exchange().has_incoming_snapshot(kData));
 }
 
 }  // namespace seshat::snapshot_exchange_test

@@ -42,8 +42,8 @@ struct Voter final : RaftListener {
   Voter(const Cluster& of, const raft::test::Node& its_node, std::set<std::string>& all)
       : cluster(of), node(its_node), reasons(all) {}
 
-  void on_sending(GroupId /*group*/, raft::Message& /*message*/) override {}
-  void on_received(GroupId /*group*/, const raft::Message& message) override {
+  void before_message_sent(GroupId /*group*/, raft::Message& /*message*/) override {}
+  void on_message_received(GroupId /*group*/, const raft::Message& message) override {
     const auto* request = std::get_if<raft::RequestVote>(&message.body);
     if (request == nullptr) return;
     for (const bool may_vote : {true, false}) compare(message, *request, may_vote);

@@ -56,7 +56,7 @@ struct Key {
     REQUIRE(!collection.failed());
     const auto after = collections::decode_tree_header(data);
     if (before && (!after || after->id != before->id)) {
-      batch.put(collections::row_key_prefix(collections::kGarbagePrefix, before->id), "1");
+      batch.put(collections::row_key_prefix(collections::kGarbageMarkerPrefix, before->id), "1");
     }
   }
   [[nodiscard]] bool is_tree() const { return collections::decode_tree_header(data).has_value(); }
@@ -67,7 +67,7 @@ void sweep_all(Key& key, std::size_t most) {
   for (int steps = 0; steps < 10'000; ++steps) {
     std::string garbage;
     for (const auto& [row, value] : key.batch.rows) {
-      if (row[0] == collections::kGarbagePrefix) garbage = row;
+      if (row[0] == collections::kGarbageMarkerPrefix) garbage = row;
     }
     if (garbage.empty()) break;
     collections::GarbageRows found;
@@ -212,12 +212,14 @@ TEST_CASE("scores keep their order as keys", "[collections]") {
   const std::vector<double> scores = {-infinity, -1e300, -2.5, -1,    -5e-324, 0,
                                       5e-324,    1,      1.5,  1e300, infinity};
   for (std::size_t i = 0; i < scores.size(); ++i) {
-    CHECK(collections::score_of(collections::score_member_key(scores[i], "m")) == scores[i]);
+    CHECK(collections::decode_sortable_score(
+              collections::encode_score_and_member(scores[i], "m")) == scores[i]);
     if (i == 0) continue;
-    CHECK(collections::score_member_key(scores[i - 1], "z") <
-          collections::score_member_key(scores[i], "a"));
+    CHECK(collections::encode_score_and_member(scores[i - 1], "z") <
+          collections::encode_score_and_member(scores[i], "a"));
   }
-  CHECK(collections::score_member_key(-0.0, "") == collections::score_member_key(0.0, ""));
+  CHECK(collections::encode_score_and_member(-0.0, "") ==
+        collections::encode_score_and_member(0.0, ""));
 }
 
 TEST_CASE("a sorted set does what an ordered std::set does", "[collections]") {
@@ -252,8 +254,8 @@ TEST_CASE("a sorted set does what an ordered std::set does", "[collections]") {
         scores.erase(member);
       }
       REQUIRE(set.size() == order.size());
-      if (set.collection().member_tree() != nullptr) {
-        REQUIRE(set.collection().member_tree()->size() == order.size());
+      if (set.collection().member_to_score_tree() != nullptr) {
+        REQUIRE(set.collection().member_to_score_tree()->size() == order.size());
       }
     });
     if (order.empty() || step % 20 != 0) continue;
@@ -263,7 +265,7 @@ TEST_CASE("a sorted set does what an ordered std::set does", "[collections]") {
     REQUIRE(ranked.has_value());
     REQUIRE(ranked->rank == static_cast<std::uint64_t>(std::distance(order.begin(), one)));
     const auto after = order.upper_bound({one->first, "\xff"});
-    REQUIRE(set.count_up_to(one->first) ==
+    REQUIRE(set.count_scores_at_most(one->first) ==
             static_cast<std::uint64_t>(std::distance(order.begin(), after)));
   }
 }
@@ -283,7 +285,8 @@ TEST_CASE("everything that a collection leaves behind is swept", "[collections]"
   if (is_whole) {
     const auto header = collections::decode_tree_header(key.data);
     if (header) {
-      key.batch.put(collections::row_key_prefix(collections::kGarbagePrefix, header->id), "1");
+      key.batch.put(collections::row_key_prefix(collections::kGarbageMarkerPrefix, header->id),
+                    "1");
     }
   }
   sweep_all(key, 7);  // so few that it takes many steps

@@ -64,7 +64,7 @@ struct Model {
 
 std::string value_of(std::string_view fields) {
   StreamEntryFields next(fields);
-  REQUIRE(next.count() == 2);
+  REQUIRE(next.field_and_value_count() == 2);
   REQUIRE(next.next() == "field");
   return std::string(next.next());
 }
@@ -75,21 +75,22 @@ void check_pending(Stream& stream, const std::string& name, const ModelGroup& ex
   REQUIRE(group.pending_count() == expected.pending.size());
   REQUIRE(group.consumer_count() == expected.consumers.size());
   auto at = expected.pending.begin();
-  group.visit_pending({}, kMaxStreamId, {}, [&](const StreamId& id, const PendingEntry& entry) {
-    REQUIRE(at != expected.pending.end());
-    REQUIRE(id == at->first);
-    REQUIRE(group.consumer_name(entry.consumer) == at->second.consumer);
-    REQUIRE(entry.delivered_ms == at->second.delivered_ms);
-    REQUIRE(entry.delivery_count == at->second.deliveries);
-    ++at;
-    return true;
-  });
+  group.visit_pending_entries({}, kMaxStreamId, {},
+                              [&](const StreamId& id, const PendingEntry& entry) {
+                                REQUIRE(at != expected.pending.end());
+                                REQUIRE(id == at->first);
+                                REQUIRE(group.consumer_name(entry.consumer) == at->second.consumer);
+                                REQUIRE(entry.delivered_at_ms == at->second.delivered_ms);
+                                REQUIRE(entry.delivery_count == at->second.deliveries);
+                                ++at;
+                                return true;
+                              });
   REQUIRE(at == expected.pending.end());
   for (const auto& expected_consumer : expected.consumers) {
     const std::string& consumer = expected_consumer.first;
     const auto known = group.find_consumer(consumer);
     REQUIRE(known.has_value());
-    REQUIRE(known->seen_ms == expected_consumer.second);
+    REQUIRE(known->seen_at_ms == expected_consumer.second);
     const auto count = std::ranges::count_if(
         expected.pending, [&](const auto& entry) { return entry.second.consumer == consumer; });
     REQUIRE(group.pending_count(known->number) == static_cast<std::uint64_t>(count));
@@ -112,7 +113,7 @@ void check(Key& key, const Model& model) {
                          return true;
                        }));
   REQUIRE(at == model.entries.end());
-  REQUIRE(group_count(stream) == model.groups.size());
+  REQUIRE(consumer_group_count(stream) == model.groups.size());
   for (const auto& [name, group] : model.groups) check_pending(stream, name, group);
   REQUIRE(!stream.failed());
 }
@@ -188,7 +189,8 @@ TEST_CASE("a stream with consumer groups does what a simple model does", "[colle
         const std::uint32_t number = claiming.add_or_touch_consumer(consumer, now_ms);
         group->second.consumers[consumer] = now_ms;
         entry = {consumer, now_ms, entry.deliveries + 1};
-        claiming.put_pending(id, {number, now_ms, entry.deliveries}, claiming.find_pending(id));
+        claiming.put_pending_entry(id, {number, now_ms, entry.deliveries},
+                                   claiming.find_pending_entry(id));
       } else if (below(10) == 0) {
         ConsumerGroup(stream, name).erase();
         model.groups.erase(group);
@@ -220,7 +222,7 @@ TEST_CASE("an append to a large stream writes one page of each level", "[collect
     ConsumerGroup(stream, "group").create_or_update({}, std::nullopt);
   });
   std::size_t pages = 0;
-  for (const auto& [row, value] : key.batch.rows) pages += row[0] == collections::kPagePrefix;
+  for (const auto& [row, value] : key.batch.rows) pages += row[0] == collections::kPageRowPrefix;
   CHECK(pages < kEntries / 40);  // they are full
   std::size_t most = 0;
   for (std::uint64_t i = 1; i <= 100; ++i) {
@@ -257,7 +259,7 @@ TEST_CASE("ids have neighbours up to the ends", "[collections][stream]") {
   CHECK(previous_stream_id(StreamId{2, 0}) == StreamId{1, kMost});
   CHECK(next_stream_id(kMaxStreamId) == std::nullopt);
   CHECK(previous_stream_id(StreamId{}) == std::nullopt);
-  CHECK(text_of(StreamId{1700000000000, 7}) == "1700000000000-7");
+  CHECK(format_stream_id(StreamId{1700000000000, 7}) == "1700000000000-7");
 }
 
 TEST_CASE("damaged streams are reported, and never read beyond their bytes",
@@ -283,11 +285,12 @@ TEST_CASE("damaged streams are reported, and never read beyond their bytes",
         std::uint64_t seen = 0;
         stream.visit({0, 100}, Direction::kForward, [&](const StreamId&, std::string_view fields) {
           StreamEntryFields next(fields);
-          for (std::size_t i = 0; i < next.count(); ++i) seen += next.next().size();
+          for (std::size_t i = 0; i < next.field_and_value_count(); ++i) seen += next.next().size();
           return true;
         });
-        group.visit_pending({}, kMaxStreamId, {},
-                            [&](const StreamId&, const PendingEntry&) { return ++seen < 10'000; });
+        group.visit_pending_entries(
+            {}, kMaxStreamId, {},
+            [&](const StreamId&, const PendingEntry&) { return ++seen < 10'000; });
         CHECK(seen < 10'000);
       }
     }

@@ -53,7 +53,7 @@ struct Fixture {
 };
 
 std::string page_key(std::uint64_t page) {
-  std::string key = collections::row_key_prefix(collections::kPagePrefix, kId);
+  std::string key = collections::row_key_prefix(collections::kPageRowPrefix, kId);
   collections::append_page_number(key, page);
   return key;
 }
@@ -114,7 +114,7 @@ void check_tree(const Fixture& f) {
   };
   std::size_t garbage = 0;
   for (const auto& [key, value] : f.batch.rows) {
-    if (key[0] != collections::kGarbagePrefix) continue;
+    if (key[0] != collections::kGarbageMarkerPrefix) continue;
     ++garbage;
     const std::string_view page = std::string_view(key).substr(collections::kRowKeyPrefixBytes);
     collect(collect, read_big_endian(page));
@@ -162,7 +162,7 @@ TEST_CASE("a tree with keys does what std::map does", "[collections][tree]") {
     const auto lower = model.lower_bound(key);
     REQUIRE(place.rank == static_cast<std::uint64_t>(std::distance(model.begin(), lower)));
     REQUIRE(place.found == model.contains(key));
-    if (place.found) REQUIRE(f.tree.value() == model.at(key));
+    if (place.found) REQUIRE(f.tree.last_found_value() == model.at(key));
     if (step % 10 == 0) check_tree(f);
   }
   using Pairs = std::vector<std::pair<std::string, std::string>>;

@@ -189,19 +189,19 @@ std::vector<Sample> samples() {
   const StoredValue value{ValueType::kString, "value", 1, 2, Index{3}};
   const Operation operation{OperationType::kDelete, 12, {"a", "", "ccc"}};
   const raft::HardState hard_state{Term{3}, NodeId{2}, Index{1}};
-  return {
-      sample("entry", encoded(entry_of(7, 42, "data")), codec::decode_entry),
-      sample("entries", joined(entry_of(7, 42, "data"), entry_of(7, 43, "more")),
-             codec::decode_entries),
-      sample("hard state", codec::encode(hard_state), codec::decode_hard_state),
-      sample("value", encoded(value), read_value),
-      sample("state", codec::encode(MachineState{Index{1}, Term{2}, 3, 4}),
-             codec::decode_machine_state),
-      sample("membership", codec::encode(membership()), codec::decode_membership),
-      sample("shard map", codec::encode(shard_map()), codec::decode_shard_map),
-      sample("identity", codec::encode(NodeIdentity{NodeId{1}, 2, "c"}), codec::decode_identity),
-      sample("operation", codec::encode(operation), read_operation),
-      sample("frame", encoded(full_frame()), codec::decode_frame)};
+  return {sample("entry", encoded(entry_of(7, 42, "data")), codec::decode_entry),
+          sample("entries", joined(entry_of(7, 42, "data"), entry_of(7, 43, "more")),
+                 codec::decode_entries),
+          sample("hard state", codec::encode(hard_state), codec::decode_hard_state),
+          sample("value", encoded(value), read_value),
+          sample("state", codec::encode(MachineState{Index{1}, Term{2}, 3, 4}),
+                 codec::decode_machine_state),
+          sample("membership", codec::encode(membership()), codec::decode_membership),
+          sample("shard map", codec::encode(shard_map()), codec::decode_shard_map),
+          sample("identity", codec::encode(NodeIdentity{NodeId{1}, 2, "c"}),
+                 codec::decode_node_identity),
+          sample("operation", codec::encode(operation), read_operation),
+          sample("frame", encoded(full_frame()), codec::decode_frame)};
 }
 
 const std::string kNewer = bytes_of({0x08, 0x63});  // field 1, the version: 99
@@ -289,13 +289,13 @@ TEST_CASE("hard state, machine state and identity come back", "[codec]") {
   const MachineState state{Index{~0ULL}, Term{2}, 3, 4, Index{11}, joint()};
   CHECK(*codec::decode_machine_state(codec::encode(state)) == state);
   const NodeIdentity identity{NodeId{9}, ~0ULL, std::string(64, 'f')};
-  CHECK(*codec::decode_identity(codec::encode(identity)) == identity);
+  CHECK(*codec::decode_node_identity(codec::encode(identity)) == identity);
   NodeIdentity begun = identity;
   begun.origin = {{{{1}, "a:7379"}, {{9}, std::string(300, 'b')}}, {}};
-  CHECK(*codec::decode_identity(codec::encode(begun)) == begun);
+  CHECK(*codec::decode_node_identity(codec::encode(begun)) == begun);
   begun.origin = {{}, "a:7379"};
   begun.removed = true;
-  CHECK(*codec::decode_identity(codec::encode(begun)) == begun);
+  CHECK(*codec::decode_node_identity(codec::encode(begun)) == begun);
 }
 
 TEST_CASE("rare records come back with their longest texts", "[codec]") {
@@ -305,7 +305,7 @@ TEST_CASE("rare records come back with their longest texts", "[codec]") {
   identity.written_by = "0.5.0";
   const SnapshotMetadata metadata{
       GroupId{1}, {Index{9}, Term{2}, joint(), Index{3}}, membership(), 4, 5, 6, ~7ULL};
-  CHECK(*codec::decode_identity(codec::encode(identity)) == identity);
+  CHECK(*codec::decode_node_identity(codec::encode(identity)) == identity);
   CHECK(*codec::decode_snapshot_metadata(codec::encode(metadata)) == metadata);
 }
 
@@ -413,7 +413,8 @@ TEST_CASE("a newer record is refused with its name, its version and what to do",
   CHECK_THAT(codec::decode_machine_state(kNewer).error().text, StartsWith("MachineState has ver"));
   CHECK_THAT(codec::decode_membership(kNewer).error().text, StartsWith("ClusterMembership has"));
   CHECK_THAT(codec::decode_shard_map(kNewer).error().text, StartsWith("ShardMap has version 99"));
-  CHECK_THAT(codec::decode_identity(kNewer).error().text, StartsWith("NodeIdentity has version"));
+  CHECK_THAT(codec::decode_node_identity(kNewer).error().text,
+             StartsWith("NodeIdentity has version"));
   CHECK_THAT(codec::decode_operation(kNewer).error().text, StartsWith("Operation has version 99"));
 }
 

@@ -71,10 +71,10 @@ TEST_CASE("each version is newer than the one before, and its formats, too", "[f
 }
 
 TEST_CASE("an older release reads newer data only if no format has changed", "[format]") {
-  CHECK(can_read_data_of("1.1.0", "1.0.0"));
-  CHECK_FALSE(can_read_data_of("1.0.0", "1.1.0"));
-  CHECK(can_read_data_of("1.0.0", "1.0.99"));
-  CHECK_FALSE(can_read_data_of("1.0.0", "99.0.0"));
+  CHECK(can_read_data_written_by("1.1.0", "1.0.0"));
+  CHECK_FALSE(can_read_data_written_by("1.0.0", "1.1.0"));
+  CHECK(can_read_data_written_by("1.0.0", "1.0.99"));
+  CHECK_FALSE(can_read_data_written_by("1.0.0", "99.0.0"));
 }
 
 TEST_CASE("docs/compatibility.md lists the formats of every version", "[format]") {

@@ -21,7 +21,7 @@ Pairs taken(std::string_view rows, std::string_view& rest) {
   Pairs pairs;
   std::string_view key;
   std::string_view value;
-  while (take_row(rows, key, value)) pairs.emplace_back(key, value);
+  while (take_snapshot_row(rows, key, value)) pairs.emplace_back(key, value);
   rest = rows;
   return pairs;
 }
@@ -40,7 +40,7 @@ Pairs taken_exactly(std::string_view rows, std::size_t& rest_size_bytes) {
 
 TEST_CASE("a row has the bytes of its description", "[snapshot]") {
   std::string rows;
-  append_row("key", std::string(258, 'v'), rows);
+  append_snapshot_row("key", std::string(258, 'v'), rows);
   CHECK(rows.substr(0, 11) == "\x03\0\0\0\x02\x01\0\0key"s);
   CHECK(rows.size() == 8 + 3 + 258);
 }
@@ -52,7 +52,7 @@ TEST_CASE("rows come back in order: empty, binary, and longer than 16 bits can s
                        {"k", std::string(70'000, '\x80')},
                        {std::string(65'536, 'k'), "v"}};
   std::string rows;
-  for (const auto& [key, value] : pairs) append_row(key, value, rows);
+  for (const auto& [key, value] : pairs) append_snapshot_row(key, value, rows);
   std::string_view rest;
   CHECK((taken(rows, rest) == pairs));
   CHECK(rest.empty());
@@ -60,9 +60,9 @@ TEST_CASE("rows come back in order: empty, binary, and longer than 16 bits can s
 
 TEST_CASE("a row that is cut anywhere is not taken, those before it are", "[snapshot]") {
   std::string rows;
-  append_row("first", "1", rows);
+  append_snapshot_row("first", "1", rows);
   const std::size_t whole = rows.size();
-  append_row("second", "22", rows);
+  append_snapshot_row("second", "22", rows);
   for (std::size_t size = whole + 1; size < rows.size(); ++size) {
     std::size_t rest = 0;
     CHECK((taken_exactly(std::string_view(rows).substr(0, size), rest) == Pairs{{"first", "1"}}));

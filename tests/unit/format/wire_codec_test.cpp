@@ -148,7 +148,8 @@ class Random {
       frame.published.push_back(
           {kind, number(), number(), text(), Index{number()}, GroupId{number()}});
     }
-    if (one_in(2)) frame.encoded.push_back({static_cast<MessageKind>(11 + below(7)), text()});
+    if (one_in(2))
+      frame.encoded.push_back({static_cast<EncodedMessageKind>(11 + below(7)), text()});
     return frame;
   }
 
@@ -274,27 +275,28 @@ std::string nanopb_field(const MachineState& state) {
 
 std::string nanopb_field(const Frame& frame) {
   struct Flat : Frame {
-    std::vector<codec::FlatMessage<std::vector<std::string>, std::optional<raft::Configuration>>>
+    std::vector<
+        codec::WireRaftMessage<std::vector<std::string>, std::optional<raft::Configuration>>>
         messages = {};
     std::vector<std::string> remote_reads{}, remote_replies{}, backup_requests{}, backup_replies{},
         shard_reports{}, sql_reports{}, sql_tunnels{};
   } flat{frame};
   for (const PeerMessage& message : frame.messages) {
-    const codec::FlatMessageView written = codec::detail::flatten_message(message);
+    const codec::WireRaftMessageView written = codec::detail::to_wire_message(message);
     flat.messages.push_back({written});
     for (const raft::Entry& entry : written.entries)
       flat.messages.back().entries.push_back(nanopb_field(std::vector{entry}));
     if (written.configuration != nullptr)
       flat.messages.back().configuration = *written.configuration;
   }
-  const std::map<MessageKind, std::vector<std::string>*> fields = {
-      {MessageKind::kRemoteRead, &flat.remote_reads},
-      {MessageKind::kRemoteReply, &flat.remote_replies},
-      {MessageKind::kBackupRequest, &flat.backup_requests},
-      {MessageKind::kBackupReply, &flat.backup_replies},
-      {MessageKind::kShardReport, &flat.shard_reports},
-      {MessageKind::kSqlReport, &flat.sql_reports},
-      {MessageKind::kSqlTunnel, &flat.sql_tunnels}};
+  const std::map<EncodedMessageKind, std::vector<std::string>*> fields = {
+      {EncodedMessageKind::kRemoteRead, &flat.remote_reads},
+      {EncodedMessageKind::kRemoteReply, &flat.remote_replies},
+      {EncodedMessageKind::kBackupRequest, &flat.backup_requests},
+      {EncodedMessageKind::kBackupReply, &flat.backup_replies},
+      {EncodedMessageKind::kShardReport, &flat.shard_reports},
+      {EncodedMessageKind::kSqlReport, &flat.sql_reports},
+      {EncodedMessageKind::kSqlTunnel, &flat.sql_tunnels}};
   for (const auto& [kind, bytes] : frame.encoded) fields.at(kind)->push_back(bytes);
   return protobuf::encode<proto::Frame>(flat);
 }

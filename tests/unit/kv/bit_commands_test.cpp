@@ -156,7 +156,7 @@ TEST_CASE("LCS agrees with a plain table, also beyond 64 bytes", "[lcs]") {
     for (char& c : a) c = static_cast<char>('a' + random() % 4);
     for (char& c : b) c = static_cast<char>('a' + random() % 4);
     INFO(a + " " + b);
-    const CommonSubsequence common(a, b);
+    const LongestCommonSubsequence common(a, b);
     const std::string text = common.text();
     REQUIRE(common.size() == plain_lcs(a, b));
     REQUIRE(text.size() == common.size());
@@ -170,8 +170,8 @@ TEST_CASE("a thread that must not take long leaves a large LCS to another one", 
   r.run("SET b aaa");
   const auto run = [&](std::vector<std::string_view> args, bool is_urgent) {
     ReadScratch scratch;
-    ReadCall call{r.map, args, 0, scratch, ReadTimes{}};
-    call.first_key = kNoKeyPosition;
+    ReadCall call{r.map, args, 0, scratch, ExpiryCheckTimes{}};
+    call.first_key_position = kNoKeyPosition;
     call.budget.must_finish_quickly = is_urgent;
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp2);
@@ -189,8 +189,8 @@ TEST_CASE("LCS ends if its strings exceed the limit of a transaction", "[lcs][co
   const std::vector<std::string_view> args = {"LCS", "a", "b"};
   for (const std::uint64_t max_read_bytes : {0, 10}) {  // less than the first string, and than both
     ReadScratch scratch;
-    ReadCall call{r.map, args, 0, scratch, ReadTimes{}};
-    call.first_key = kNoKeyPosition;
+    ReadCall call{r.map, args, 0, scratch, ExpiryCheckTimes{}};
+    call.first_key_position = kNoKeyPosition;
     call.budget = {100, max_read_bytes};
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp2);
@@ -201,9 +201,11 @@ TEST_CASE("LCS ends if its strings exceed the limit of a transaction", "[lcs][co
 
 TEST_CASE("LCS refuses strings whose table would be too large", "[lcs]") {
   const std::string large(16 << 20, 'a');
-  CHECK(CommonSubsequence::fits_size_limit(large.substr(0, 11'000), large.substr(0, 11'000)));
-  CHECK_FALSE(CommonSubsequence::fits_size_limit(large.substr(0, 12'000), large.substr(0, 12'000)));
-  CHECK_FALSE(CommonSubsequence::fits_size_limit(large, "a"));
+  CHECK(
+      LongestCommonSubsequence::fits_size_limit(large.substr(0, 11'000), large.substr(0, 11'000)));
+  CHECK_FALSE(
+      LongestCommonSubsequence::fits_size_limit(large.substr(0, 12'000), large.substr(0, 12'000)));
+  CHECK_FALSE(LongestCommonSubsequence::fits_size_limit(large, "a"));
 }
 
 }  // namespace seshat::bit_commands_test

@@ -57,10 +57,10 @@ TEST_CASE("the event loop leaves a large payload to the log entry", "[kv][versio
 
 TEST_CASE("scripts see neither commands nor subcommands of a later version", "[kv][version]") {
   const auto parts = std::to_array<Command>(
-      {{.name = "old|old"}, {.name = "old|new", .first_version = ClusterVersion::k1_1}});
+      {{.name = "old|old"}, {.name = "old|new", .min_cluster_version = ClusterVersion::k1_1}});
   const auto table =
       std::to_array<Command>({{.name = "old", .subcommands = parts},
-                              {.name = "new", .first_version = ClusterVersion::k1_1}});
+                              {.name = "new", .min_cluster_version = ClusterVersion::k1_1}});
   const CommandIndex before({table}, ClusterVersion::k1_0);
   const CommandIndex after({table}, ClusterVersion::k1_1);
   CHECK((before.find("new") == nullptr && before.find("old")->subcommands.size() == 1));

@@ -230,9 +230,9 @@ TEST_CASE("large collections answer as small ones do", "[collections][commands]"
   CHECK(r.run("OBJECT ENCODING s") == "$9 hashtable");
   CHECK(r.run("SINTERCARD 2 s s LIMIT 7") == ":7");
   // Renaming moves no pages; copying gives the copy pages of its own.
-  const std::size_t pages = r.rows(collections::kPagePrefix);
+  const std::size_t pages = r.rows(collections::kPageRowPrefix);
   CHECK(r.run("RENAME z other") == "+OK");
-  CHECK(r.rows(collections::kPagePrefix) == pages);
+  CHECK(r.rows(collections::kPageRowPrefix) == pages);
   CHECK(r.run("COPY other z") == ":1");
   CHECK(r.run("ZREMRANGEBYRANK other 0 -1") == ":2000");
   CHECK(r.run("ZSCORE z member7") == "$1 7");
@@ -340,7 +340,7 @@ TEST_CASE("a collection that is deleted during a read is read again", "[collecti
     const InterruptedMap changing(r.map, 1, [&r] {
       r.run("DEL s");
       std::erase_if(r.map.bytes, [](const auto& row) {  // as the sweep does
-        return row.first[0] == collections::kPagePrefix;
+        return row.first[0] == collections::kPageRowPrefix;
       });
     });
     CHECK(r.read_from(changing, line).empty());
@@ -363,10 +363,10 @@ TEST_CASE("deleting a large collection leaves one row to sweep", "[collections][
     INFO(way);
     Replica r;
     fill(r, "RPUSH", "l", 1000);
-    CHECK(r.rows(collections::kGarbagePrefix) == 0);
+    CHECK(r.rows(collections::kGarbageMarkerPrefix) == 0);
     r.run(way);
-    CHECK(r.rows(collections::kGarbagePrefix) >= 1);
-    CHECK(r.rows(collections::kGarbagePrefix) <= 2);
+    CHECK(r.rows(collections::kGarbageMarkerPrefix) >= 1);
+    CHECK(r.rows(collections::kGarbageMarkerPrefix) <= 2);
   }
 }
 
@@ -389,7 +389,7 @@ TEST_CASE("a page that is only on disk is passed up, and nothing counts",
   fill(r, "ZADD", "z", 1000, true);
   // Without its pages the collection can't be read. The header is still there.
   std::erase_if(r.map.bytes,
-                [](const auto& row) { return row.first[0] == collections::kPagePrefix; });
+                [](const auto& row) { return row.first[0] == collections::kPageRowPrefix; });
   CHECK(r.run("ZSCORE z member5").empty());
   CHECK(r.lookup == Lookup::kFailed);
   r.run("ZADD z 1 new");

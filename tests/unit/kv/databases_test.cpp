@@ -69,10 +69,10 @@ class Replica1 {
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp3);
     ReadScratch scratch;
-    ReadCall call{rows, words, 0, scratch, ReadTimes{time_ms, time_ms}};
-    call.first_key = kNoKeyPosition;
+    ReadCall call{rows, words, 0, scratch, ExpiryCheckTimes{time_ms, time_ms}};
+    call.first_key_position = kNoKeyPosition;
     call.database = database;
-    call.database_number = machine.database_numbers().storage_number(database);
+    call.database_storage_number = machine.database_storage_numbers().storage_number(database);
     REQUIRE(command->read(call, reply) == Lookup::kFound);
     return shown(bytes);
   }
@@ -93,7 +93,7 @@ class Replica1 {
   }
   [[nodiscard]] WatchedKey watch(std::uint32_t database, std::string_view key) const {
     WatchToken token;
-    const std::uint32_t number = machine.database_numbers().storage_number(database);
+    const std::uint32_t number = machine.database_storage_numbers().storage_number(database);
     REQUIRE(read_watch_token(rows, key, {time_ms, time_ms}, token, number) == Lookup::kFound);
     token.database = database;
     return {std::string(key), token};
@@ -146,14 +146,14 @@ TEST_CASE("a row says where it belongs, and so does its row in the expiry index"
     build_value_row_key(number, slot_of("foo"), "foo", row);
     build_expiry_row_key(12'345, row, index_row);
     CHECK(parse_expiry_time_ms(index_row) == 12'345);
-    CHECK(value_row_key_of(index_row) == row);
+    CHECK(expiry_to_value_row_key(index_row) == row);
     const auto place = parse_value_row_key(row);
     REQUIRE(place);
-    CHECK(place->database_number == number);
+    CHECK(place->storage_number == number);
     CHECK(place->slot_copy == 0);
     CHECK(place->key == "foo");
     CHECK(place->slot_and_hash >> 48 == slot_of("foo"));
-    CHECK(row.starts_with(first_row_key_at(number, place->slot_and_hash)));
+    CHECK(row.starts_with(value_row_key_lower_bound(number, place->slot_and_hash)));
   }
   CHECK_FALSE(parse_value_row_key(""));
   CHECK_FALSE(parse_value_row_key("\x10short"));
@@ -194,9 +194,9 @@ TEST_CASE("FLUSHDB empties one database without touching its rows", "[databases]
   Replica1 r;
   r.run(0, "mset a 0 b 0");
   r.run(1, "mset a 1 b 1 c 1");
-  const std::size_t rows = r.rows_of(kValueWithDatabasePrefix);
+  const std::size_t rows = r.rows_of(kDatabaseValueRowPrefix);
   CHECK(r.run(1, "flushdb") == "+OK");
-  CHECK(r.rows_of(kValueWithDatabasePrefix) == rows);
+  CHECK(r.rows_of(kDatabaseValueRowPrefix) == rows);
   CHECK(r.run(1, "get a") == "_");
   CHECK(r.read(1, "keys *") == "*0");
   CHECK(r.counts() == std::vector<std::uint64_t>{2, 0, 0, 0});
@@ -371,7 +371,7 @@ TEST_CASE("SCAN, KEYS and RANDOMKEY see one database", "[databases]") {
       resp::Writer reply(bytes, resp::Protocol::kResp3);
       const Words words = {"scan", cursor, "count", "20"};
       ReadScratch scratch;
-      ReadCall call{r.rows, words, 0, scratch, ReadTimes{}};
+      ReadCall call{r.rows, words, 0, scratch, ExpiryCheckTimes{}};
       call.database = database;
       REQUIRE(key_commands::scan(call, reply) == Lookup::kFound);
       resp::ReplyParser parser;
@@ -404,7 +404,7 @@ TEST_CASE("a part of a database is found between the rows of others", "[database
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp3);
     ReadScratch scratch;
-    ReadCall call{r.rows, words, 0, scratch, ReadTimes{}};
+    ReadCall call{r.rows, words, 0, scratch, ExpiryCheckTimes{}};
     call.database = 2;
     REQUIRE(key_commands::count_keys_in_slot(call, reply) == Lookup::kFound);
     CHECK(bytes == ":10\r\n");
@@ -430,12 +430,12 @@ TEST_CASE("expired keys of all databases are found, but none of those that were 
   r.run(2, "set two 1 PX 50");
   r.run(3, "set three 1 PX 200");
   const std::uint64_t now = r.time_ms;
-  CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 50);
+  CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_at_ms == now + 50);
   r.run(2, "flushdb");
-  CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_ms == now + 100);
+  CHECK(find_expired_keys(r.rows, {{}, now}).next_expiry_at_ms == now + 100);
   const ExpiredKeys found = find_expired_keys(r.rows, {{}, now + 250});
   CHECK(found.keys == Keys{"one", "three"});
-  CHECK(found.next_expiry_ms == now + 300);
+  CHECK(found.next_expiry_at_ms == now + 300);
   r.time_ms += 250;
   std::vector<std::string> numbers;
   r.run(3, "flushdb");  // between the scan and the entry
@@ -455,15 +455,15 @@ TEST_CASE("the numbers of a snapshot count when its rows can be read", "[databas
   KeyValueStateMachine follower;
   REQUIRE(follower.restore(leader.rows));
   follower.on_batch_visible();
-  const std::uint64_t before = follower.database_numbers().seqlock_version();
+  const std::uint64_t before = follower.database_storage_numbers().seqlock_version();
   leader.run(1, "flushdb");
   REQUIRE(follower.restore(leader.rows));
-  CHECK(follower.database_numbers().storage_number(1) == 1);
-  CHECK_FALSE(follower.database_numbers().is_unchanged_since(before));
+  CHECK(follower.database_storage_numbers().storage_number(1) == 1);
+  CHECK_FALSE(follower.database_storage_numbers().is_unchanged_since(before));
   follower.on_batch_visible();
-  CHECK(follower.database_numbers().storage_number(1) == kStandardDatabaseCount);
-  CHECK(follower.database_numbers().is_unchanged_since(
-      follower.database_numbers().seqlock_version()));
+  CHECK(follower.database_storage_numbers().storage_number(1) == kStandardDatabaseCount);
+  CHECK(follower.database_storage_numbers().is_unchanged_since(
+      follower.database_storage_numbers().seqlock_version()));
 }
 
 TEST_CASE("a reader notices a change of the numbers while it reads", "[databases]") {
@@ -472,13 +472,13 @@ TEST_CASE("a reader notices a change of the numbers while it reads", "[databases
   const std::uint64_t before = numbers.seqlock_version();
   CHECK(numbers.storage_number(3) == 3);
   numbers.begin_renumbering(databases);  // nothing changes
-  numbers.publish(databases);
+  numbers.finish_renumbering(databases);
   CHECK(numbers.is_unchanged_since(before));
   databases[3].number = 16;
   numbers.begin_renumbering(databases);
   CHECK_FALSE(numbers.is_unchanged_since(before));
   CHECK_FALSE(numbers.is_unchanged_since(numbers.seqlock_version()));  // not yet
-  numbers.publish(databases);
+  numbers.finish_renumbering(databases);
   CHECK(numbers.storage_number(3) == 16);
   CHECK_FALSE(numbers.is_unchanged_since(before));
   CHECK(numbers.is_unchanged_since(numbers.seqlock_version()));

@@ -169,7 +169,7 @@ TEST_CASE("entries that share a long name need little memory until there are too
       node.add_string("v");
       node.add_integer(4);
     }
-    std::string payload(1, static_cast<char>(backup::kStreamOfRedis5));
+    std::string payload(1, static_cast<char>(backup::kRdbTypeStreamRedis5));
     backup::append_rdb_length(1, payload);
     backup::append_rdb_string(std::string(16, '\0'), payload);
     backup::append_rdb_string(node.serialize(), payload);

@@ -35,7 +35,7 @@ std::vector<Recorded> golden_logs() {
     REQUIRE_FALSE(packed.empty());
     std::string rows(ZSTD_getFrameContentSize(packed.data(), packed.size()), '\0');
     REQUIRE(ZSTD_decompress(rows.data(), rows.size(), packed.data(), packed.size()) == rows.size());
-    for (std::string_view rest = rows, effect, entry; take_row(rest, effect, entry);)
+    for (std::string_view rest = rows, effect, entry; take_snapshot_row(rest, effect, entry);)
       log.push_back({*codec::decode_entry(entry), std::string(effect)});
   }
   return log;
@@ -111,7 +111,8 @@ TEST_CASE("each command is in the log of a release, or names a later version", "
           command.is_write() ||
           (command.is_read() && command.is_allowed_in_transaction(kLastRelease) &&
            !command.has_flag(kNotQueuedInMulti));
-      if (can_be_logged && command.first_version <= kLastRelease && !logged.contains(&command))
+      if (can_be_logged && command.min_cluster_version <= kLastRelease &&
+          !logged.contains(&command))
         without_first_version.push_back(command.name);
     }
   }

@@ -88,7 +88,7 @@ TEST_CASE("a hash ends with its last field, and a copy has times of its own", "[
   CHECK(r.run("HKEYS kept") == "*1 $2 f7");
   CHECK(r.run("OBJECT ENCODING kept") == "$8 listpack");
   CHECK(r.state.key_count == 1);
-  CHECK(r.rows(kExpiryPrefix) == 0);
+  CHECK(r.rows(kExpiryRowPrefix) == 0);
 }
 
 TEST_CASE("a read waits once for the log if a field has expired by the leader's clock",
@@ -100,9 +100,10 @@ TEST_CASE("a read waits once for the log if a field has expired by the leader's 
     std::string bytes;
     resp::Writer reply(bytes, resp::Protocol::kResp2);
     ReadScratch scratch;
-    return kv::find(args)->read({r.map, args, slot_of("h"), scratch,
-                                 ReadTimes{r.state.time_ms, r.state.time_ms + later_ms, is_fresh}},
-                                reply);
+    return kv::find(args)->read(
+        {r.map, args, slot_of("h"), scratch,
+         ExpiryCheckTimes{r.state.time_ms, r.state.time_ms + later_ms, is_fresh}},
+        reply);
   };
   CHECK(read(0, false) == Lookup::kFound);
   CHECK(read(1, false) == Lookup::kExpiryPending);

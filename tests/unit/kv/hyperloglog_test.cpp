@@ -62,7 +62,7 @@ TEST_CASE("the estimate is within 3 standard errors", "[hyperloglog]") {
     HyperLogLog::Registers registers{};
     REQUIRE(HyperLogLogView(counter.bytes()).merge_into(registers));
     INFO(count);
-    const double found = static_cast<double>(estimated_count(registers));
+    const double found = static_cast<double>(estimate_cardinality(registers));
     CHECK(std::abs(found - count) <= 3 * 0.0081 * count + 0.5);
   }
 }
@@ -77,7 +77,8 @@ TEST_CASE("many elements at once lead to the same bytes", "[hyperloglog]") {
     HyperLogLog at_once;
     CHECK(at_once.add_all(std::span(elements).first(count)) == HyperLogLog::UpdateResult::kChanged);
     CHECK(at_once.bytes() == one_by_one.bytes());
-    CHECK(at_once.add_all(std::span(elements).first(count)) == HyperLogLog::UpdateResult::kNone);
+    CHECK(at_once.add_all(std::span(elements).first(count)) ==
+          HyperLogLog::UpdateResult::kUnchanged);
   }
 }
 

@@ -14,10 +14,10 @@
 namespace seshat::key_events_test {
 namespace {
 
-using Expiry = KeyEvents::ExpiryChange;
+using Expiry = KeyEventCollector::ExpiryChange;
 using Names = std::vector<std::string>;
 
-Names names_of(KeyEvents& events) {
+Names names_of(KeyEventCollector& events) {
   Names names;
   for (const KeyEvent& event : events.take_all()) names.push_back(event.name + " " + event.key);
   return names;
@@ -27,12 +27,12 @@ Names names_of(KeyEvents& events) {
 struct Entry {
   explicit Entry(std::vector<std::string_view> its_args, std::string_view classes = "KEA")
       : args(std::move(its_args)) {
-    events.set_enabled_classes(parse_key_event_classes(classes).value());
-    events.begin_entry({1});
+    events.set_enabled_event_classes(parse_key_event_classes(classes).value());
+    events.begin_log_entry({1});
     events.begin_command(args);
   }
   std::vector<std::string_view> args;
-  KeyEvents events;
+  KeyEventCollector events;
 };
 
 // What the command reports if it writes this key, and if it removes it.
@@ -115,7 +115,7 @@ TEST_CASE("every command that writes keys has names for its events", "[keyevents
     const bool is_script = (command.flags & kScripting) != 0;
     if (command.write == nullptr || is_script || without.contains(command.name)) continue;
     INFO(command.name);
-    CHECK(KeyEvents::has_event_names(command.name));
+    CHECK(KeyEventCollector::is_in_event_name_table(command.name));
   }
 }
 
@@ -131,10 +131,10 @@ TEST_CASE("only the classes that were asked for are reported", "[keyevents]") {
 }
 
 TEST_CASE("without K and E nobody wants changes", "[keyevents]") {
-  KeyEvents events;
+  KeyEventCollector events;
   const auto wants = [&](std::string_view classes) {
-    events.set_enabled_classes(parse_key_event_classes(classes).value());
-    events.begin_entry({1});
+    events.set_enabled_event_classes(parse_key_event_classes(classes).value());
+    events.begin_log_entry({1});
     return events.are_notifications_on();
   };
   CHECK_FALSE(wants(""));
@@ -146,12 +146,12 @@ TEST_CASE("an entry that is applied again reports its changes once", "[keyevents
   Entry entry({"set"});
   for (int attempt = 0; attempt < 2; ++attempt) {
     for (const std::uint64_t index : {7, 8}) {
-      entry.events.begin_entry({index});
+      entry.events.begin_log_entry({index});
       entry.events.begin_command(entry.args);
       entry.events.on_key_written(0, "k" + std::to_string(index), false, Expiry::kNoExpiry);
     }
   }
-  entry.events.drop_events_from({8});
+  entry.events.drop_events_from_index({8});
   CHECK(names_of(entry.events) == Names{"set k7"});
 }
 

@@ -101,8 +101,8 @@ TEST_CASE("keys and expiring keys are counted exactly", "[keyspace]") {
   const auto check = [&](std::uint64_t keys, std::uint64_t expiring) {
     CHECK(r.state().key_count == keys);
     CHECK(r.state().expiring_count == expiring);
-    CHECK(r.rows(kValuePrefix) == keys);
-    CHECK(r.rows(kExpiryPrefix) == expiring);
+    CHECK(r.rows(kValueRowPrefix) == keys);
+    CHECK(r.rows(kExpiryRowPrefix) == expiring);
   };
   r.run("set a 1 EX 10");
   check(1, 1);
@@ -145,8 +145,8 @@ TEST_CASE("a key that has expired by the state's time is absent, and its rows ar
   CHECK(r.run("ttl k") == ":-2");
   CHECK(r.run("exists k") == ":0");
   CHECK(r.run("del k") == ":0");
-  CHECK(r.rows(kValuePrefix) == 0);
-  CHECK(r.rows(kExpiryPrefix) == 0);
+  CHECK(r.rows(kValueRowPrefix) == 0);
+  CHECK(r.rows(kExpiryRowPrefix) == 0);
   r.run("set k v PX 100");
   r.time_ms += 100;
   CHECK(r.run("set k w NX GET") == "_");
@@ -173,8 +173,8 @@ TEST_CASE("a read distinguishes keys that are due by the leader's clock from abs
   const auto read = [&](std::uint64_t state_ms, std::uint64_t now_ms) {
     const Words words = {"get", "k"};
     StoredValue value;
-    return ReadCall{r.map, words, slot_of("k"), scratch, ReadTimes{state_ms, now_ms}}.get("k",
-                                                                                          value);
+    return ReadCall{r.map, words, slot_of("k"), scratch, ExpiryCheckTimes{state_ms, now_ms}}.get(
+        "k", value);
   };
   const std::uint64_t due = r.time_ms + 100;
   CHECK(read(due - 1, due - 1) == Lookup::kFound);
@@ -288,7 +288,8 @@ struct Scan {
     resp::Writer reply(bytes, resp::Protocol::kResp3);
     ReadScratch scratch;
     const tests::ScannedMap scanned(map);
-    REQUIRE(key_commands::scan({scanned, args, 0, scratch, ReadTimes{}}, reply) == Lookup::kFound);
+    REQUIRE(key_commands::scan({scanned, args, 0, scratch, ExpiryCheckTimes{}}, reply) ==
+            Lookup::kFound);
     resp::ReplyParser parser;
     REQUIRE(parser.parse(bytes) == resp::Status::kComplete);
     const resp::Value& page = parser.value();
@@ -345,7 +346,7 @@ TEST_CASE("neither SCAN nor KEYS builds a reply without bound", "[scan]") {
   resp::Writer writer(reply, resp::Protocol::kResp2);
   const std::vector<std::string_view> words = {"KEYS", "*"};
   const tests::ScannedMap scanned(map);
-  const ReadCall call{scanned, words, 0, scratch, ReadTimes{}, 1, {}, {1'000'000}};
+  const ReadCall call{scanned, words, 0, scratch, ExpiryCheckTimes{}, 1, {}, {1'000'000}};
   CHECK(key_commands::keys(call, writer) == Lookup::kFound);
   CHECK(reply == "-ERR reply too large: ask for fewer keys, or use SCAN\r\n");
 }
@@ -438,7 +439,7 @@ constexpr Index kNoIndex{~std::uint64_t{0}};
 TEST_CASE("an entry that needs too much memory gets no more", "[keyspace]") {
   tests::MemoryMap map;
   fuzz::DirectBatch batch(map);
-  BudgetedBatch rows(batch, {.memory_bytes = 100});
+  BudgetedBatch rows(batch, {.max_memory_bytes = 100});
   rows.put("a", std::string(60, 'x'));
   CHECK_FALSE(rows.is_over_budget());
   for (const char* key : {"b", "c"}) rows.put(key, std::string(60, 'x'));
@@ -464,7 +465,7 @@ TEST_CASE("a read of many keys has the bounds of many reads", "[keyspace]") {
 
 TEST_CASE("clients that wait do not hear of changes that were undone", "[keyspace][transaction]") {
   Replica1 r;
-  (void)r.machine.ready_key_reports().enable_reporting();
+  (void)r.machine.ready_key_reports().try_enable_reporting();
   (void)apply_all(r, {transaction_of(1, {"rpush list a"}, 10'000)}, {});
   r.machine.on_batch_visible();
   const std::string big = "set big " + std::string(300, 'v');
@@ -564,7 +565,7 @@ TEST_CASE("numbers with a fraction are added as people do it", "[decimal]") {
     const auto a = Decimal::parse(left);
     const auto b = Decimal::parse(right);
     if (!a || !b) return "not a number";
-    const auto total = sum(*a, *b);
+    const auto total = checked_sum(*a, *b);
     return total ? total->to_string() : "not finite";
   };
   CHECK(add("0.1", "0.2") == "0.3");
@@ -618,43 +619,44 @@ TEST_CASE("expired keys are found in the order of their times, up to a limit", "
   };
   using Keys = std::vector<std::string>;
   CHECK(found(0, now + 99).keys.empty());
-  CHECK(found(0, now + 99).next_expiry_ms == now + 100);
+  CHECK(found(0, now + 99).next_expiry_at_ms == now + 100);
   CHECK(found(0, now + 100).keys == Keys{"soon"});
-  CHECK(found(0, now + 100).next_expiry_ms == now + 300);
+  CHECK(found(0, now + 100).next_expiry_at_ms == now + 300);
   CHECK(found(0, now + 300).keys == Keys{"soon", "late"});
-  CHECK(found(0, now + 300).next_expiry_ms == Keyspace::kNeverExpires);
+  CHECK(found(0, now + 300).next_expiry_at_ms == Keyspace::kNeverExpires);
   CHECK(found(now + 101, now + 300).keys == Keys{"late"});
   for (int i = 0; i < 600; ++i) {
     const std::string key = "k" + std::to_string(i);
     r.run(Words{"set", key, "1", "PX", "50"});
   }
-  CHECK(found(0, now + 400).keys.size() == ExpiryScan::kKeysPerLogEntry);
-  CHECK(found(0, now + 400).next_expiry_ms == now + 50);  // of the same moment
-  CHECK(find_expired_keys(AlwaysFailingMap(), {{}, now + 400}).next_expiry_ms == 0);
+  CHECK(found(0, now + 400).keys.size() == ExpiryScanRequest::kKeysPerLogEntry);
+  CHECK(found(0, now + 400).next_expiry_at_ms == now + 50);  // of the same moment
+  CHECK(find_expired_keys(AlwaysFailingMap(), {{}, now + 400}).next_expiry_at_ms == 0);
 }
 
 TEST_CASE("keys that expire are looked for when the time of the next is over", "[expiry]") {
   constexpr std::uint64_t kNow = 1'000'000;
   const ExpiryCursor end{expiry_index_position(kNow + 1), expiry_index_position(kNow + 1)};
   ExpiryScheduler expiry;
-  CHECK(expiry.begin_scan_if_due(0, kNow).value().from ==
+  CHECK(expiry.begin_scan_if_due(0, kNow).value().start_cursor ==
         ExpiryCursor{});                                // a new leader scans first
   CHECK_FALSE(expiry.begin_scan_if_due(10'000, kNow));  // one at a time
   expiry.on_scan_result({{"k"}, kNow + 900, {0}, {}, end});
   expiry.on_done({});
   CHECK_FALSE(expiry.begin_scan_if_due(800, kNow + 800));
   SECTION("its time is over") {
-    CHECK(expiry.begin_scan_if_due(900, kNow + 900).value().from == end);
+    CHECK(expiry.begin_scan_if_due(900, kNow + 900).value().start_cursor == end);
   }
   SECTION("a row was added that scans have passed") {
     expiry.on_index_rows_added(kNow - 5, 1);
     CHECK_FALSE(expiry.begin_scan_if_due(1, kNow + 1));  // not twice in a moment
-    CHECK(expiry.begin_scan_if_due(801, kNow + 801).value().from[0] ==
+    CHECK(expiry.begin_scan_if_due(801, kNow + 801).value().start_cursor[0] ==
           expiry_index_position(kNow - 5));
   }
   SECTION("the node leads again") {
-    expiry.rescan_from_start();
-    CHECK(expiry.begin_scan_if_due(801, kNow + 801).value().from[0] == expiry_index_position(0));
+    expiry.request_full_rescan();
+    CHECK(expiry.begin_scan_if_due(801, kNow + 801).value().start_cursor[0] ==
+          expiry_index_position(0));
   }
 }
 
@@ -676,7 +678,7 @@ TEST_CASE("a scan continues after the keys that were removed, also within a mill
   const std::vector<std::string> second = scan(0);
   CHECK(second.size() == 1024);
   CHECK(std::ranges::find_first_of(second, first) == second.end());
-  expiry.on_failed(Refusal::kUnknown);  // these keys may still be there
+  expiry.on_failed(Refusal::kOutcomeUnknown);  // these keys may still be there
   expiry.on_done({});
   CHECK(scan(1000).front() == second.front());
 }

@@ -10,8 +10,8 @@
 namespace seshat::paged_strings_test {
 namespace {
 
-using collections::kGarbagePrefix;
-using collections::kPagePrefix;
+using collections::kGarbageMarkerPrefix;
+using collections::kPageRowPrefix;
 
 struct Replica : tests::CommandReplica {
   explicit Replica(ClusterVersion version = ClusterVersion::kNewest) {
@@ -23,7 +23,7 @@ struct Replica : tests::CommandReplica {
 struct WatchedMap final : OrderedMap {
   explicit WatchedMap(const OrderedMap& map) : rows(map) {}
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    const Lookup lookup = key[0] == kPagePrefix ? before_page() : Lookup::kFound;
+    const Lookup lookup = key[0] == kPageRowPrefix ? before_page() : Lookup::kFound;
     return lookup == Lookup::kFound ? rows.get(key, value) : lookup;
   }
 
@@ -78,8 +78,8 @@ TEST_CASE("commands reply the same with pages as in 1.0, which has none", "[stri
     INFO("command " << i << ": " << line.substr(0, 80));
     REQUIRE((paged.run(line) == old.run(line)));
   }
-  CHECK(paged.rows(kPagePrefix) > 1000);
-  CHECK(old.rows(kPagePrefix) == 0);
+  CHECK(paged.rows(kPageRowPrefix) > 1000);
+  CHECK(old.rows(kPageRowPrefix) == 0);
 }
 
 TEST_CASE("a comparison reads only the pages that it needs", "[strings]") {
@@ -90,7 +90,7 @@ TEST_CASE("a comparison reads only the pages that it needs", "[strings]") {
   CHECK(r.run("DELEX a IFEQ " + text.substr(1)) == ":0");
   CHECK(r.run("DELIFEQ a " + text) == ":1");
   for (auto& [key, page] : r.map.bytes) {
-    if (key.front() == kPagePrefix && key.back() == 2) page.resize(5000);
+    if (key.front() == kPageRowPrefix && key.back() == 2) page.resize(5000);
   }  // damages the last page
   CHECK(r.run("DELEX b IFEQ 1") == ":0");
   CHECK(r.run("DELIFEQ b 1") == ":0");
@@ -101,7 +101,7 @@ TEST_CASE("a sparse bitmap has rows only where bits are set", "[strings]") {
   Replica r;
   r.run("SETBIT a 500000 1");
   r.run("SETBIT a 3 1");
-  CHECK(r.rows(kPagePrefix) == 2);
+  CHECK(r.rows(kPageRowPrefix) == 2);
   CHECK(r.run("BITCOUNT a") == ":2");
 }
 
@@ -120,9 +120,9 @@ TEST_CASE("pages become garbage when their string ends, and not before", "[strin
   for (const char* line :
        {"SETBIT b 500000 1", "RENAME b a", "EXPIRE a 9", "GETEX a PERSIST", "APPEND a x"})
     r.run(line);
-  CHECK(r.rows(kGarbagePrefix) == 0);
+  CHECK(r.rows(kGarbageMarkerPrefix) == 0);
   r.run(GENERATE("DEL a", "SET a x", "GETDEL a", "BITOP NOT a a", "MOVE a 1", "PEXPIRE a 0"));
-  CHECK(r.rows(kGarbagePrefix) == 1);
+  CHECK(r.rows(kGarbageMarkerPrefix) == 1);
 }
 
 TEST_CASE("a read of pages gives no reply if it can't be trusted", "[strings]") {
@@ -150,7 +150,7 @@ TEST_CASE("a read of pages gives no reply if it can't be trusted", "[strings]") 
 TEST_CASE("a write fails if a page is damaged", "[strings]") {
   Replica r;
   r.run("SETRANGE a 20000 x");
-  r.map.bytes.lower_bound(std::string(1, kPagePrefix))->second.resize(5000);
+  r.map.bytes.lower_bound(std::string(1, kPageRowPrefix))->second.resize(5000);
   r.run(GENERATE("APPEND a x", "SETBIT a 160000 0", "BITFIELD a SET u8 #20000 1", "GETDEL a",
                  "COPY a b"));
   CHECK(r.failed);

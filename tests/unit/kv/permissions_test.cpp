@@ -16,7 +16,7 @@ using Rules = std::vector<std::string_view>;
 
 Permissions permissions_of(const Rules& rules) {
   acl::User user;
-  REQUIRE_FALSE(acl::apply_user_rules(user, rules, make_acl_name_check(kv::commands())));
+  REQUIRE_FALSE(acl::apply_user_rules(user, rules, make_command_name_validator(kv::commands())));
   return {user.selectors, kv::commands()};
 }
 
@@ -27,8 +27,9 @@ std::string answer(const Permissions& permissions, std::string_view line) {
   REQUIRE(command != nullptr);
   const AclCheckResult verdict = permissions.check(*command, args);
   if (verdict.is_allowed()) return "ok";
-  return verdict.denial == DenialReason::kCommand ? "command"
-                                                  : std::string(args[verdict.argument_index]);
+  return verdict.denial_reason == DenialReason::kCommand
+             ? "command"
+             : std::string(args[verdict.argument_index]);
 }
 
 }  // namespace
@@ -177,7 +178,7 @@ TEST_CASE("channels must be allowed, and patterns as they are written", "[permis
     command.name = args[0];
     command.group = "pubsub";
     if (args[0] == "spublish") command.keys = {1, 1, 1, "not_key"};
-    return permissions.check(command, args).denial == DenialReason::kChannel;
+    return permissions.check(command, args).denial_reason == DenialReason::kChannel;
   };
   CHECK_FALSE(denied("publish news:a message"));
   CHECK(denied("publish other message"));

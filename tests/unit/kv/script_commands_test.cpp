@@ -240,7 +240,7 @@ TEST_CASE("a script that reads sees one moment, or a log entry is made", "[scrip
     explicit ChangingMap(tests::MemoryMap& map) : map_(map) {}
     Lookup get(std::string_view key, std::string& value) const override {
       const Lookup lookup = map_.get(key, value);
-      if (key[0] == kValuePrefix && ++reads_ == 1) {
+      if (key[0] == kValueRowPrefix && ++reads_ == 1) {
         map_.set("a", "2");
         map_.set("b", "2");
       }

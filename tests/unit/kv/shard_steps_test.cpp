@@ -41,8 +41,8 @@ TEST_CASE_METHOD(Shard, "CommitSteps lock a key for one transaction, and run its
 
 TEST_CASE_METHOD(Shard, "CommitSteps keep the first decision", "[shards]") {
   CHECK(run(Commit::kAbort, 5).integer == 0);
-  CHECK(run(Commit::kCommit, 5, {"incr", "b"}).detail_as<Outcome::AbortedUntilStamp>() ==
-        Outcome::AbortedUntilStamp{5});
+  CHECK(run(Commit::kCommit, 5, {"incr", "b"}).detail_as<Outcome::AbortCutoffTimestamp>() ==
+        Outcome::AbortCutoffTimestamp{5});
   CHECK(run(Commit::kCommit, 6, {"incr", "b"}).reply == ":1\r\n");
   CHECK(run(Commit::kAbort, 7).integer == 0);
   CHECK(run(Commit::kAbort, 6).integer == 1);
@@ -86,18 +86,18 @@ TEST_CASE_METHOD(Shard, "MoveSteps close no locked key, and nothing after a canc
 
 TEST_CASE_METHOD(Shard, "a recovery warns of keys that only an abandoned shard has", "[shards]") {
   REQUIRE(store.number(2, "b") == 0);
-  const KeySet moved = store.routing().find_group({2})->keys();
+  const KeySet moved = store.routing_table().find_group({2})->owned_keys();
   store.set_keys({2}, {});
-  store.set_keys({3}, store.routing().find_group({3})->keys() + moved);
+  store.set_keys({3}, store.routing_table().find_group({3})->owned_keys() + moved);
   const bool is_abandoned = GENERATE(false, true);
   if (is_abandoned) store.abandon({2});
-  ShardMap map = store.routing().map();
+  ShardMap map = store.routing_table().shard_map();
   RecoveryPlan plan;
   ShardReconciler shards(map, plan);
   const ScannedMap rows(store[2].map);
   REQUIRE(shards.load_and_replay_shard(
       {2}, {&rows, *detail::read_machine_state(rows, kMachineStateRowKey), {}}));
-  REQUIRE(shards.assign_keys());
+  REQUIRE(shards.assign_keys_to_shards());
   CHECK(plan.losses.outdated_keys == (is_abandoned ? moved : KeySet{}));
 }
 

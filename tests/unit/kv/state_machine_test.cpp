@@ -392,14 +392,14 @@ TEST_CASE("changes are reported once, when readers can see them", "[state_machin
     batch.commit();
     machine.on_batch_visible();
   };
-  machine.set_event_classes(parse_key_event_classes("KEA").value());
+  machine.set_enabled_event_classes(parse_key_event_classes("KEA").value());
   apply(false);  // as if a key had not been in memory
   CHECK(told.empty());
   REQUIRE(machine.restore(map));
   apply(true);
   CHECK(told ==
         std::vector<std::string>{"1 set a", "2 set b", "2 expire b", "3 del a", "4 expired b"});
-  machine.set_event_classes(0);
+  machine.set_enabled_event_classes(0);
   MemoryBatch batch(map);
   REQUIRE(machine.apply(batch, {entry(5, set_op("a", "1"))}));
   machine.on_batch_visible();
@@ -419,7 +419,7 @@ std::vector<StateDigest> digests_of(Data& data, const std::vector<raft::Entry>& 
     REQUIRE(data.apply({begin, begin + static_cast<std::ptrdiff_t>(count)}));
     data.machine.on_batch_visible();
   }
-  return data.machine.digests().recent_digests();
+  return data.machine.digest_tracker().recent_digests();
 }
 
 // One entry every 100 ms.
@@ -475,7 +475,7 @@ TEST_CASE("after a restart, a replica has the next whole interval in common with
   (void)digests_of(running, slow_log(1, 70), 1);
   (void)digests_of(restarted, slow_log(1, 70), 1);
   REQUIRE(restarted.machine.restore(restarted.map));
-  CHECK(restarted.machine.digests().recent_digests().empty());
+  CHECK(restarted.machine.digest_tracker().recent_digests().empty());
   const std::vector<StateDigest> all = digests_of(running, slow_log(71, 170), 1);
   const std::vector<StateDigest> found = digests_of(restarted, slow_log(71, 170), 1);
   REQUIRE(all.size() == 4);

@@ -116,8 +116,8 @@ TEST_CASE("a request that waits remembers what $ was", "[streams][commands]") {
   resp::Writer reply(bytes, Protocol::kResp2);
   const tests::Words args = tests::split("XREAD BLOCK 50 STREAMS a none b $ $ 5-1");
   std::vector<std::string> retry_args;
-  ReadCall call{r.map, args, 0, scratch, ReadTimes{}};
-  call.first_key = kNoKeyPosition;
+  ReadCall call{r.map, args, 0, scratch, ExpiryCheckTimes{}};
+  call.first_key_position = kNoKeyPosition;
   call.retry_args = &retry_args;
   const Command* command = kv::find(args);
   REQUIRE(command->read(call, reply) == Lookup::kFound);
@@ -190,7 +190,7 @@ TEST_CASE("replicas have the same rows, whatever the clocks of their nodes say",
     }
   }
   CHECK(one.map.bytes == other.map.bytes);
-  CHECK(one.rows(collections::kPagePrefix) > 10);
+  CHECK(one.rows(collections::kPageRowPrefix) > 10);
 }
 
 TEST_CASE("a large stream is copied and renamed with its groups", "[streams][commands]") {
@@ -221,7 +221,7 @@ TEST_CASE("only what readers wait for wakes them", "[streams][commands]") {
   };
   Replica r;
   ReadyKeyReports gains;
-  (void)gains.enable_reporting();
+  (void)gains.try_enable_reporting();
   std::uint64_t index = 0;
   for (const auto& [line, wakes] : lines) {
     INFO(std::string(line));

@@ -22,7 +22,7 @@ struct Replica {
   // Applies a change and returns the reply.
   std::string change(std::vector<std::string_view> arguments) {
     Operation operation;
-    operation.type = OperationType::kUsers;
+    operation.type = OperationType::kChangeAclUsers;
     operation.arguments = std::move(arguments);
     return apply(operation);
   }
@@ -37,9 +37,9 @@ struct Replica {
   }
   // "alice=on ...", or "alice deleted", for all that has changed.
   std::vector<std::string> changes() {
-    const ChangedUsers changed = machine.user_changes().take_changes();
+    const ChangedUsers changed = machine.user_change_queue().take_changes();
     std::vector<std::string> lines;
-    if (changed.is_full_list) lines.emplace_back("all");
+    if (changed.lists_all_users) lines.emplace_back("all");
     for (const auto& [name, user] : changed.users) {
       lines.push_back(name + (user ? "=" + acl::format_user_rules(*user) : " deleted"));
     }
@@ -86,8 +86,8 @@ TEST_CASE("users are there after a restart, whatever their names are", "[users]"
 
   KeyValueStateMachine restarted;
   REQUIRE(restarted.restore(replica.map));
-  const ChangedUsers users = restarted.user_changes().take_changes();
-  CHECK(users.is_full_list);
+  const ChangedUsers users = restarted.user_change_queue().take_changes();
+  CHECK(users.lists_all_users);
   REQUIRE(users.users.size() == names.size());
   for (const std::string& name : names) {
     CHECK(acl::format_user_rules(*users.users.at(name)) ==
@@ -148,7 +148,7 @@ TEST_CASE("the rules of one user are bounded", "[users]") {
 TEST_CASE("nodes forward only changes of users that a client could have asked for", "[users]") {
   const auto is_proposable = [](std::vector<std::string_view> arguments) {
     Operation operation;
-    operation.type = OperationType::kUsers;
+    operation.type = OperationType::kChangeAclUsers;
     operation.arguments = std::move(arguments);
     return kv::is_proposable(operation, {});
   };

@@ -18,7 +18,8 @@ const std::string kHashOfPw = "30c952fab122c3f9759f02a6d95c3758b246b4fee239957b2
 
 // The error, or what ACL LIST shows.
 std::string after(acl::User& user, const Rules& rules) {
-  const auto error = acl::apply_user_rules(user, rules, make_acl_name_check(kv::commands()));
+  const auto error =
+      acl::apply_user_rules(user, rules, make_command_name_validator(kv::commands()));
   return error ? error->rule + ": " + std::string(error->reason) : acl::format_user_rules(user);
 }
 std::string after(const Rules& rules) {
@@ -133,7 +134,7 @@ TEST_CASE("the rules of a user make the same user again", "[users]") {
 TEST_CASE("a selector may come in several arguments", "[users]") {
   std::size_t unmatched = 0;
   const auto join = [&](const Rules& arguments) {
-    return acl::join_selectors(arguments, unmatched);
+    return acl::merge_selector_arguments(arguments, unmatched);
   };
   CHECK(join({"on", "(+set", "~a*", ")", "+get"}) ==
         std::vector<std::string>{"on", "(+set ~a* )", "+get"});

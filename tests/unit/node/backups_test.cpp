@@ -32,7 +32,7 @@ namespace {
 class TestClock final : public NodeClock {
  public:
   [[nodiscard]] std::uint64_t now_ms() const override { return now; }
-  [[nodiscard]] std::uint64_t wall_ms() const override { return 1'800'000'000'000; }
+  [[nodiscard]] std::uint64_t wall_clock_ms() const override { return 1'800'000'000'000; }
   [[nodiscard]] std::chrono::steady_clock::time_point steady_now() const override { return {}; }
 
   std::uint64_t now = 1;
@@ -107,7 +107,7 @@ struct Host {
   BackupService backups{{*node, clock,
                          [this](std::function<void()> work) { loop.post(std::move(work)); },
                          [this](GroupId, Waiter& waiter) {
-                           refusal ? waiter.on_failed(*refusal) : waiter.on_readable();
+                           refusal ? waiter.on_failed(*refusal) : waiter.on_read_allowed();
                          },
                          [](GroupId, Refusal) { return std::string("CLUSTERDOWN no leader"); },
                          [] { return std::string("cluster"); }}};
@@ -154,7 +154,7 @@ TEST_CASE("a large collection is backed up in several records", "[backup]") {
   batch.put(kMachineStateRowKey, codec::encode(state));
 
   BackupRecordReader frozen(std::make_shared<tests::ScannedMap>(rows));
-  REQUIRE(frozen.read_info());
+  REQUIRE(frozen.load_snapshot_info());
   std::uint64_t found = 0;
   std::size_t records = 0;
   for (std::string piece = *frozen.read_next_chunk(100'000); !piece.empty();
@@ -186,7 +186,7 @@ TEST_CASE("a backup begins with the functions", "[backup]") {
   batch.put(kMachineStateRowKey, codec::encode(MachineState{}));
   rows.set("key", "value");
   BackupRecordReader records(std::make_shared<tests::ScannedMap>(rows));
-  REQUIRE(records.read_info());
+  REQUIRE(records.load_snapshot_info());
   std::vector<std::string> values;
   for (;;) {
     const Result<std::string> piece = records.read_next_chunk(1000);
@@ -211,7 +211,7 @@ TEST_CASE("a backup ends when its client is gone, or idle for a minute", "[backu
   CHECK_THAT(host.problem, StartsWith("ERR busy: 2 backups"));
   host.backups.end_backup(first);
   CHECK(host.begin() != 0);
-  host.clock.now += BackupService::kMaxIdleMs + 1;
+  host.clock.now += BackupService::kClientIdleTimeoutMs + 1;
   host.backups.tick();
   CHECK(host.read(second).empty());
   CHECK_THAT(host.problem, ContainsSubstring("has no backup under way"));

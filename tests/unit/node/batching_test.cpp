@@ -23,7 +23,7 @@ struct Leader {
   void commit() { log.committed = log.last_dispatched; }
   // The end of a turn. True: the waiting entries keep waiting.
   bool should_wait() {
-    const bool should_wait = gathering.should_wait(log, now);
+    const bool should_wait = gathering.should_wait_for_more_writes(log, now);
     if (!should_wait) log.last_dispatched = log.last;
     return should_wait;
   }
@@ -52,14 +52,14 @@ TEST_CASE("where cores are free nothing waits", "[batching]") {
   leader.propose(1);
   CHECK_FALSE(leader.should_wait());
   CHECK_FALSE(leader.gathering.deadline());
-  CHECK(leader.gathering.delayed_rounds() == 0);
+  CHECK(leader.gathering.delayed_round_count() == 0);
 }
 
 TEST_CASE("where they are short, what the first ones ask waits until nearly all have asked",
           "[batching]") {
   Leader leader;
   leader.rounds(50, 500us);
-  CHECK(leader.gathering.delayed_rounds() == 0);
+  CHECK(leader.gathering.delayed_round_count() == 0);
   leader.propose(20);
   CHECK(leader.should_wait());
   leader.propose(26);
@@ -68,7 +68,7 @@ TEST_CASE("where they are short, what the first ones ask waits until nearly all 
   leader.propose(1);
   CHECK_FALSE(leader.should_wait());
   CHECK_FALSE(leader.gathering.deadline());
-  CHECK(leader.gathering.delayed_rounds() == 1);
+  CHECK(leader.gathering.delayed_round_count() == 1);
 }
 
 TEST_CASE("it waits for two rounds' time, and for 5 ms, at most", "[batching]") {

@@ -13,7 +13,7 @@ struct Cluster {
   void begin(std::vector<std::string_view> words = {"mset", "b", "1", "c", "2", "a", "3"}) {
     Operation operation = command_of(std::move(words));
     operation.awaits_locks = true;
-    coordinator.commit(operation, 0, answer);
+    coordinator.try_commit(operation, 0, answer);
   }
   void prepare() { REQUIRE(store[2].commit() + store[3].commit() == 2); }
   std::string values() {
@@ -66,7 +66,7 @@ TEST_CASE_METHOD(Cluster, "Coordinator leaves the outcome open only if the answe
   shard.refuses_outcomes = true;
   shard.commit();
   shard.refuses_outcomes = false;
-  CHECK(answer.refusal == (is_home ? Refusal::kUnknown : Refusal::kNotLeader));
+  CHECK(answer.refusal == (is_home ? Refusal::kOutcomeUnknown : Refusal::kNotLeader));
   CHECK(values() == (is_home ? "123" : "000"));
 }
 

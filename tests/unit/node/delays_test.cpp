@@ -18,7 +18,7 @@ PeerMessage reply(Term term, std::uint64_t round) {
 }  // namespace
 
 TEST_CASE("a node is behind by the age of the first entry that it has not applied", "[metrics]") {
-  ApplyLag lag;
+  ApplyLagTracker lag;
   lag.record_sample(1000, true, Index{100}, Index{100});
   lag.record_sample(1100, true, Index{200}, Index{100});
   lag.record_sample(1200, true, Index{300}, Index{100});
@@ -43,15 +43,15 @@ TEST_CASE("a group is stalled if it has had work for five seconds without a comm
 }
 
 TEST_CASE("a node that returns is behind until it has what was committed before", "[metrics]") {
-  ApplyLag lag;
-  CHECK(lag.lag_ms(1000, Index{10}) == ApplyLag::kUnknownLagMs);
+  ApplyLagTracker lag;
+  CHECK(lag.lag_ms(1000, Index{10}) == ApplyLagTracker::kUnknownLagMs);
   lag.record_sample(1000, true, Index{500}, Index{10});
-  CHECK(lag.lag_ms(1000, Index{10}) == ApplyLag::kUnknownLagMs);
+  CHECK(lag.lag_ms(1000, Index{10}) == ApplyLagTracker::kUnknownLagMs);
   CHECK(lag.lag_ms(1000, Index{500}) == 0);
   lag.record_sample(1100, true, Index{600}, Index{500});
   CHECK(lag.lag_ms(1150, Index{500}) == 50);
   lag.record_sample(1200, false, Index{600}, Index{600});
-  CHECK(lag.lag_ms(1200, Index{600}) == ApplyLag::kUnknownLagMs);
+  CHECK(lag.lag_ms(1200, Index{600}) == ApplyLagTracker::kUnknownLagMs);
 }
 
 TEST_CASE("the first answer to a heartbeat measures the round trip", "[metrics]") {

@@ -17,16 +17,16 @@ struct Leader {
   }
 
   void prepare(std::uint64_t id, std::uint64_t rank, Answer& answer) {
-    queue.propose(StepOperation({.id = {id}, .home = {4}, .rank = rank}, {"incr", "b"}).get(),
-                  answer);
+    queue.append_or_enqueue(
+        StepOperation({.id = {id}, .home = {4}, .rank = rank}, {"incr", "b"}).get(), answer);
   }
   void increment(std::string_view key, Answer& answer) {
     Operation operation = command_of({"incr", key});
     operation.awaits_locks = true;
-    queue.propose(operation, answer);
+    queue.append_or_enqueue(operation, answer);
   }
   void update() {
-    queue.update(true, store[2].applied());
+    queue.recheck_queued_operations(true, store[2].applied());
     store[2].commit();
   }
 
@@ -45,7 +45,7 @@ TEST_CASE_METHOD(Leader, "LockQueue appends in the order of arrival, directly af
   update();
   CHECK((first.is_open() && second.is_open() && !third.is_open()));
   Answer finished;
-  queue.propose(
+  queue.append_or_enqueue(
       StepOperation({.kind = CommitStep::Kind::kFinish, .id = {1}, .is_committed = true}).get(),
       finished);
   update();
@@ -71,7 +71,7 @@ TEST_CASE_METHOD(Leader, "LockQueue ends a wait after its time, or with the lead
   store.pass_ms(1);
   update();
   CHECK(first.is(Outcome::Kind::kRetry));
-  queue.update(false, {});
+  queue.recheck_queued_operations(false, {});
   CHECK(second.refusal == Refusal::kNotLeader);
   CHECK(queue.is_idle());
 }

@@ -36,23 +36,23 @@ struct Moving : MoveHost {
       store[2 + i % 2].commit();
     }
   }
-  [[nodiscard]] State state() const { return sender->report().state; }
+  [[nodiscard]] State state() const { return sender->progress_report().state; }
 
   [[nodiscard]] std::uint64_t now_ms() const override { return store.now_ms(); }
   [[nodiscard]] ClientActivity client_activity() const override { return {}; }
   [[nodiscard]] std::uint64_t rate_limit_mb_per_sec() const override { return 0; }
   [[nodiscard]] bool has_cluster_leader() const override { return true; }
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId) const override { return room; }
-  [[nodiscard]] std::uint64_t estimate_bytes(GroupId, const KeySet&) const override {
+  [[nodiscard]] std::uint64_t estimate_keys_size_bytes(GroupId, const KeySet&) const override {
     return 10'000;
   }
-  [[nodiscard]] ChangeRecorder& change_recorder(GroupId shard) override {
-    return store[shard.value].machine.change_recorder();
+  [[nodiscard]] MoveChangeRecorder& change_recorder(GroupId shard) override {
+    return store[shard.value].machine.move_change_recorder();
   }
   [[nodiscard]] Index applied_index(GroupId shard) const override {
     return store[shard.value].applied();
   }
-  void catch_up(GroupId) override {}
+  void request_catch_up(GroupId) override {}
 
   ShardStore store;
   Move move{.number = 7, .from = {2}, .to = {3}};
@@ -82,7 +82,7 @@ TEST_CASE_METHOD(Moving, "MoveSender copies every write, also if answers are los
 TEST_CASE_METHOD(Moving,
                  "MoveSender gives up two seconds after kClose, even if it has not applied that",
                  "[shards]") {
-  run_until([&] { return sender->report().sent_bytes != 0; });
+  run_until([&] { return sender->progress_report().sent_bytes != 0; });
   for (int i = 0; i < 10'000 && store[2].proposed() == 0; ++i) {
     tick();
     store[3].commit();
@@ -92,7 +92,7 @@ TEST_CASE_METHOD(Moving,
   CHECK(state() == State::kCopying);
   tick(2'001);
   CHECK(state() == State::kFailed);
-  CHECK_FALSE(sender->report().problem.empty());
+  CHECK_FALSE(sender->progress_report().problem.empty());
 }
 
 TEST_CASE_METHOD(Moving, "a MoveSender that is stuck gives way to a new leader", "[shards]") {
@@ -106,17 +106,17 @@ TEST_CASE_METHOD(Moving, "a MoveSender that is stuck gives way to a new leader",
 
 TEST_CASE_METHOD(Moving, "a restarted MoveSender gives up, because it has lost the changes",
                  "[shards]") {
-  run_until([&] { return sender->report().sent_bytes != 0; });
+  run_until([&] { return sender->progress_report().sent_bytes != 0; });
   sender->stop();
   start(2);
   run_until([&] { return state() != State::kCopying; });
-  CHECK(sender->report().problem.ends_with("its sender has restarted"));
+  CHECK(sender->progress_report().problem.ends_with("its sender has restarted"));
 }
 
 TEST_CASE_METHOD(Moving, "MoveSender copies no garbage of other keys", "[shards]") {
   const std::string large(20'000, 'x');
   store.run(2, command_of({"rpush", "b", large, large}));
-  REQUIRE(store.routing().shard_of(0, slot_of("f")) == GroupId{2});
+  REQUIRE(store.routing_table().shard_of(0, slot_of("f")) == GroupId{2});
   for (int i = 0; i < 50; ++i) {
     store.run(2, command_of({"rpush", "f", large, large}));
     store.run(2, command_of({"del", "f"}));
@@ -124,8 +124,8 @@ TEST_CASE_METHOD(Moving, "MoveSender copies no garbage of other keys", "[shards]
   const auto garbage_rows = [&](std::uint64_t shard) {
     int count = 0;
     (void)ScannedMap(store[shard].map)
-        .scan(std::string(1, collections::kGarbagePrefix),
-              std::string(1, collections::kGarbagePrefix + 1),
+        .scan(std::string(1, collections::kGarbageMarkerPrefix),
+              std::string(1, collections::kGarbageMarkerPrefix + 1),
               [&](std::string_view, std::string_view) { return ++count != 0; });
     return count;
   };
@@ -135,7 +135,7 @@ TEST_CASE_METHOD(Moving, "MoveSender copies no garbage of other keys", "[shards]
 }
 
 TEST_CASE_METHOD(Moving, "a source loses its last keys only when it has no decisions", "[shards]") {
-  move.keys = store.routing().find_group({2})->keys();
+  move.keys = store.routing_table().find_group({2})->owned_keys();
   move.keys.databases.clear();
   store.set_keys({2}, move.keys);
   start(1);
@@ -153,8 +153,8 @@ TEST_CASE_METHOD(Moving, "a source loses its last keys only when it has no decis
 TEST_CASE_METHOD(Moving, "an abandoned source that returns deletes its keys", "[shards]") {
   run_until([&] { return state() == State::kComplete; });
   store.abandon({2});
-  std::make_shared<OldRowsReleaser>(MoveTask::Environment{store, *this, waiters, 100}, GroupId{2},
-                                    *store.guard_of(2).ownership, nullptr)
+  std::make_shared<MovedRowsRetentionTask>(MoveTask::Environment{store, *this, waiters, 100},
+                                           GroupId{2}, *store.guard_of(2).ownership, nullptr)
       ->run_next_step();
   store.commit_all();
   CHECK_FALSE(store.guard_of(2).ownership->has_undecided_move());
@@ -164,12 +164,12 @@ TEST_CASE_METHOD(Moving, "an abandoned source that returns deletes its keys", "[
 
 TEST_CASE_METHOD(Moving, "MoveSender checks the room first, and pauses when it runs out",
                  "[shards]") {
-  const auto is_paused = [&] { return sender->report().problem.starts_with("the disks"); };
+  const auto is_paused = [&] { return sender->progress_report().problem.starts_with("the disks"); };
   room = 4'000;
   run_until(is_paused);
   CHECK(store[3].applied() == Index{});
   room = 10'000;
-  run_until([&] { return sender->report().sent_bytes != 0; });
+  run_until([&] { return sender->progress_report().sent_bytes != 0; });
   room = 1;
   run_until(is_paused);
   CHECK(store.number(2, "{b}0") == 1);

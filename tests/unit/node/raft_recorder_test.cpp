@@ -30,23 +30,23 @@ struct Node {
           std::uint64_t write_id = 0) {
     time.us = us;
     if (recorder.is_listening) {
-      recorder.on_event({kind, kGroup, Index{first}, Index{last}, write_id});
+      recorder.on_raft_event({kind, kGroup, Index{first}, Index{last}, write_id});
     }
   }
   void receive(std::uint64_t us, const raft::Message& message) {
     time.us = us;
-    recorder.on_received(kGroup, message);
+    recorder.on_message_received(kGroup, message);
   }
   raft::Message send(std::uint64_t us, raft::Message message) {
     time.us = us;
-    if (recorder.is_listening) recorder.on_sending(kGroup, message);
+    if (recorder.is_listening) recorder.before_message_sent(kGroup, message);
     return message;
   }
 
   void request(std::uint64_t us, RequestEvent::Kind kind, std::uint64_t id,
                std::uint64_t round = 0) {
     time.us = us;
-    recorder.on_request({kind, id, kGroup, round});
+    recorder.on_request_event({kind, id, kGroup, round});
   }
 
   VirtualTime time;
@@ -101,15 +101,15 @@ TEST_CASE("a leader records when each step of an entry happened first", "[traces
   leader.at(60, Kind::kApplied, 0, 8);
   leader.at(70, Kind::kApplied, 0, 9);
   const EntryTimes times = leader.recorder.recorded_times(kGroup, Index{7}, 0);
-  CHECK(times.proposed_us == 10);
-  CHECK(times.write_started_us == 21);
-  CHECK(times.synced_us == 40);
-  CHECK(times.committed_us == 51);
-  CHECK(times.applied_us == 60);
+  CHECK(times.proposed_at_us == 10);
+  CHECK(times.write_started_at_us == 21);
+  CHECK(times.synced_at_us == 40);
+  CHECK(times.committed_at_us == 51);
+  CHECK(times.applied_at_us == 60);
   REQUIRE(times.peers.size() == 1);
-  CHECK((times.peers[0].sent_us == 20 && times.peers[0].answered_us == 50));
-  CHECK(leader.recorder.recorded_times(kGroup, Index{7}, 11).proposed_us == 0);
-  CHECK(leader.recorder.recorded_times(GroupId{0}, Index{7}, 0).proposed_us == 0);
+  CHECK((times.peers[0].sent_at_us == 20 && times.peers[0].answered_at_us == 50));
+  CHECK(leader.recorder.recorded_times(kGroup, Index{7}, 11).proposed_at_us == 0);
+  CHECK(leader.recorder.recorded_times(GroupId{0}, Index{7}, 0).proposed_at_us == 0);
 }
 
 TEST_CASE("a follower reports how long it held and wrote entries, if the leader asks", "[traces]") {
@@ -129,7 +129,8 @@ TEST_CASE("a follower reports how long it held and wrote entries, if the leader 
   CHECK(times_in(reply).sync_us == 700);
   CHECK_FALSE(follower.recorder.is_listening);
   leader.receive(2000, reply);
-  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).peers.at(0).follower.sync_us == 700);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).peers.at(0).follower_times.sync_us ==
+        700);
 }
 
 TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat", "[traces]") {
@@ -143,11 +144,11 @@ TEST_CASE("a read that asks a majority shows which nodes answered its heartbeat"
   leader.receive(30, heard(2, 7));
   leader.request(31, RequestEvent::Kind::kConfirmed, 1, 7);
   leader.request(32, RequestEvent::Kind::kReadMemory, 1);
-  const AnsweredRequest get{.command = "get", .began_us = 9, .ended_us = 40, .is_read = true};
+  const AnsweredRequest get{.command = "get", .began_at_us = 9, .ended_at_us = 40, .is_read = true};
   RequestTimes times = leader.recorder.recorded_times(1, get);
   REQUIRE(times.steps.size() == 2);
   REQUIRE(times.steps[0].peers.size() == 2);
-  CHECK((times.steps[0].peers[0].sent_us == 20 && times.steps[0].peers[0].answered_us == 30));
+  CHECK((times.steps[0].peers[0].sent_at_us == 20 && times.steps[0].peers[0].answered_at_us == 30));
   CHECK_FALSE(times.have_all_peers_replied());
   leader.receive(50, heard(3, 8));
   CHECK(leader.recorder.recorded_times(1, get).have_all_peers_replied());
@@ -196,14 +197,13 @@ TEST_CASE("the recorder keeps a bounded number of events, and none when nobody n
     leader.at(i, Kind::kProposed, i, i);
   }
   leader.recorder.stop_recording();
-  CHECK(leader.recorder.recorded_times(kGroup, Index{1}, 0).proposed_us == 0);
-  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).proposed_us == 2);
-  CHECK(
-      leader.recorder.recorded_times(kGroup, Index{RaftRecorder::kMaxEvents + 1}, 0).proposed_us !=
-      0);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{1}, 0).proposed_at_us == 0);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).proposed_at_us == 2);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{RaftRecorder::kMaxEvents + 1}, 0)
+            .proposed_at_us != 0);
   leader.recorder.stop_recording();
   CHECK_FALSE(leader.recorder.is_listening);
-  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).proposed_us == 0);
+  CHECK(leader.recorder.recorded_times(kGroup, Index{2}, 0).proposed_at_us == 0);
 }
 
 }  // namespace seshat::raft_recorder_test

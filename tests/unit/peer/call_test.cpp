@@ -105,7 +105,7 @@ TEST_CASE("a call reaches a node that knows nobody, and its answer comes back wh
   Answers answers;
   const auto asked = node(1);
   const auto asking = node(7);
-  asking->peers->call(at(asked->peers->port()), join_request(), 5000, answers.take());
+  asking->peers->send_rpc(at(asked->peers->port()), join_request(), 5000, answers.take());
   next_call (*asked)(welcome());
   REQUIRE(answers.wait(1));
   REQUIRE(answers.results()[0]);
@@ -118,9 +118,9 @@ TEST_CASE("answers may come late, from any thread and in another order") {
   Answers second;
   const auto asked = node(1);
   const auto asking = node(7);
-  asking->peers->call(at(asked->peers->port()), join_request(), 5000, first.take());
+  asking->peers->send_rpc(at(asked->peers->port()), join_request(), 5000, first.take());
   const auto answer_first = next_call(*asked);
-  asking->peers->call(at(asked->peers->port()), join_request(), 5000, second.take());
+  asking->peers->send_rpc(at(asked->peers->port()), join_request(), 5000, second.take());
   next_call(*asked, 1)(only(CallStatus::kNotLeader, "kv-3:7379"));
   REQUIRE(second.wait(1));
   CHECK(second.results()[0]->leader_addr == "kv-3:7379");
@@ -134,7 +134,7 @@ TEST_CASE("only the first answer counts") {
   Answers answers;
   const auto asked = node(1);
   const auto asking = node(7);
-  asking->peers->call(at(asked->peers->port()), join_request(), 5000, answers.take());
+  asking->peers->send_rpc(at(asked->peers->port()), join_request(), 5000, answers.take());
   const auto answer = next_call(*asked);
   answer(only(CallStatus::kAccepted));
   answer(only(CallStatus::kRefused));
@@ -147,7 +147,7 @@ TEST_CASE("a call that is not answered ends in time, and a later answer is harml
   const auto asked = node(1);
   const auto asking = node(7);
   const auto start = SteadyClock::now();
-  asking->peers->call(at(asked->peers->port()), join_request(), 300, answers.take());
+  asking->peers->send_rpc(at(asked->peers->port()), join_request(), 300, answers.take());
   const auto answer = next_call(*asked);
   REQUIRE(answers.wait(1));
   CHECK(since(start) >= 290ms);
@@ -162,8 +162,8 @@ TEST_CASE("a node that isn't there is an error that names the address, and comes
   Answers answers;
   const auto asking = node(7);
   const std::string nowhere = at(free_port());
-  asking->peers->call(nowhere, join_request(), 20'000, answers.take());
-  asking->peers->call("no such host:1", join_request(), 20'000, answers.take());
+  asking->peers->send_rpc(nowhere, join_request(), 20'000, answers.take());
+  asking->peers->send_rpc("no such host:1", join_request(), 20'000, answers.take());
   REQUIRE(answers.wait(2));
   CHECK(answers.error(0).find("the request to the node at ") == 0);
   CHECK(answers.error(1).find("the request to the node at ") == 0);
@@ -175,7 +175,7 @@ TEST_CASE("a call to a node that takes nothing any more ends in time", "[waits]"
   const Sink sink;
   const auto asking = node(7);
   const auto start = SteadyClock::now();
-  asking->peers->call(at(sink.port()), join_request(), 400, answers.take());
+  asking->peers->send_rpc(at(sink.port()), join_request(), 400, answers.take());
   REQUIRE(answers.wait(1));
   CHECK(since(start) < 3s);
 }
@@ -186,8 +186,8 @@ TEST_CASE("the end of the channel ends its calls, each with one error, before it
   auto asking = node(7);
   const Sink sink;
   for (int i = 0; i < 5; ++i) {
-    asking->peers->call(at(asked->peers->port()), join_request(), 20'000, answers.take());
-    asking->peers->call(at(sink.port()), join_request(), 20'000, answers.take());
+    asking->peers->send_rpc(at(asked->peers->port()), join_request(), 20'000, answers.take());
+    asking->peers->send_rpc(at(sink.port()), join_request(), 20'000, answers.take());
   }
   static_cast<void>(next_call(*asked, 4));
   const auto start = SteadyClock::now();
@@ -201,7 +201,7 @@ TEST_CASE("a node that ends while it is asked gives an error; a late answer is h
   Answers answers;
   auto asked = node(1);
   const auto asking = node(7);
-  asking->peers->call(at(asked->peers->port()), join_request(), 20'000, answers.take());
+  asking->peers->send_rpc(at(asked->peers->port()), join_request(), 20'000, answers.take());
   const auto answer = next_call(*asked);
   asked->peers.reset();
   REQUIRE(answers.wait(1));
@@ -215,18 +215,18 @@ TEST_CASE("calls that wait for an answer are bounded, and make room when their c
   const auto asked = node(1);
   auto crowd = node(7);
   for (std::size_t i = 0; i < seshat::peer_detail::kMaxIncomingCalls; ++i) {
-    crowd->peers->call(at(asked->peers->port()), join_request(), 20'000, answers.take());
+    crowd->peers->send_rpc(at(asked->peers->port()), join_request(), 20'000, answers.take());
   }
   static_cast<void>(next_call(*asked, seshat::peer_detail::kMaxIncomingCalls - 1));
   const auto asking = node(8);
-  asking->peers->call(at(asked->peers->port()), join_request(), 20'000, one_more.take());
+  asking->peers->send_rpc(at(asked->peers->port()), join_request(), 20'000, one_more.take());
   REQUIRE(one_more.wait(1));
   CHECK(one_more.error().find("too many calls are under way there") != std::string::npos);
   crowd->peers.reset();
   const std::size_t before = asked->events.heard().calls.size();
   bool taken = false;
   for (std::size_t tries = 2; tries < 2000 && !taken; ++tries) {
-    asking->peers->call(at(asked->peers->port()), join_request(), 200, one_more.take());
+    asking->peers->send_rpc(at(asked->peers->port()), join_request(), 200, one_more.take());
     taken =
         asked->events.wait([&](const Heard& heard) { return heard.calls.size() > before; }, 20ms);
   }

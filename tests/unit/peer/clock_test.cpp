@@ -15,7 +15,7 @@ using namespace std::chrono_literals;
 using seshat::PauseIgnoringClock;
 
 TEST_CASE("time between two questions counts, a step of it at most", "[peer]") {
-  const PauseIgnoringClock::Steady::time_point start{};
+  const PauseIgnoringClock::SteadyClock::time_point start{};
   PauseIgnoringClock clock(500, start);
   CHECK(clock.now_ms(start) == 0);
   CHECK(clock.now_ms(start + 400ms) == 400);
@@ -25,14 +25,14 @@ TEST_CASE("time between two questions counts, a step of it at most", "[peer]") {
 }
 
 TEST_CASE("parts of a millisecond are not lost, however often it is asked", "[peer]") {
-  const PauseIgnoringClock::Steady::time_point start{};
+  const PauseIgnoringClock::SteadyClock::time_point start{};
   PauseIgnoringClock clock(500, start);
   for (int i = 1; i <= 1000; ++i) clock.now_ms(start + i * 300us);
   CHECK(clock.now_ms(start + 300ms) == 300);
 }
 
 TEST_CASE("who asks with an older time than another thread sees no time go back", "[peer]") {
-  const PauseIgnoringClock::Steady::time_point start{};
+  const PauseIgnoringClock::SteadyClock::time_point start{};
   PauseIgnoringClock clock(500, start);
   CHECK(clock.now_ms(start + 20ms) == 20);
   CHECK(clock.now_ms(start + 19ms) == 20);

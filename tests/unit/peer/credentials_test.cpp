@@ -76,13 +76,13 @@ TEST_CASE("what gRPC logs of a handshake says who it was, and the same each time
   const GrpcLogLine first = parse_handshake_failure(line("1", "1000"));
   const GrpcLogLine second = parse_handshake_failure(line("2", "2000"));
   CHECK(first.text == second.text);
-  CHECK(first.from == "ipv4:10.0.0.1:1000");
+  CHECK(first.remote_addr == "ipv4:10.0.0.1:1000");
   const GrpcLogLine other =
       parse_handshake_failure("Handshaking failed: UNKNOWN:something new {created_time:3}");
   CHECK(other.text ==
         "refused a node: the TLS handshake failed: Handshaking failed: "
         "UNKNOWN:something new");
-  CHECK(other.from.empty());
+  CHECK(other.remote_addr.empty());
 }
 
 }  // namespace

@@ -71,10 +71,10 @@ TEST_CASE("only a real delivery ends a stall", "[peer]") {
   window.tick(1000);
   window.on_bytes_acked(121, 2000);
   CHECK(window.is_full());
-  CHECK(window.stalled_ms(3000) == 2000);
+  CHECK(window.time_without_ack_ms(3000) == 2000);
   window.on_bytes_acked(120, 3000);
   CHECK_FALSE(window.is_full());
-  CHECK(window.stalled_ms(9000) == 0);
+  CHECK(window.time_without_ack_ms(9000) == 0);
 }
 
 TEST_CASE("waiting entries are merged only if they are consecutive", "[peer]") {

@@ -170,7 +170,7 @@ struct Heard {
   std::vector<Hello> hellos;
   std::vector<std::function<void(HelloReply)>> held;  // answers not given yet
   std::vector<PeerMessage> messages;
-  std::vector<Forwarded> forwarded;
+  std::vector<ForwardedMessage> forwarded;
   std::vector<std::string> encoded;
   std::size_t frames = 0;
   std::map<NodeId, std::set<std::uint64_t>> incarnations;  // that frames came from

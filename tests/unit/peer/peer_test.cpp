@@ -44,7 +44,7 @@ namespace {
 
 using namespace std::chrono_literals;
 using namespace seshat::peer_tests;
-using seshat::Forwarded;
+using seshat::ForwardedMessage;
 using seshat::ForwardedReply;
 using seshat::ForwardedRequest;
 using seshat::Frame;
@@ -109,7 +109,9 @@ TEST_CASE("a peer's queue takes nothing before it is up and keeps nothing afterw
 }
 
 TEST_CASE("a peer's queue is bounded in messages and in bytes, and counts what is lost") {
-  PeerLink link({.max_messages = 2, .max_size_bytes = 8'000, .max_message_size_bytes = 5'000}, 1);
+  PeerLink link(
+      {.max_raft_messages = 2, .max_queued_entry_bytes = 8'000, .max_message_size_bytes = 5'000},
+      1);
   link.on_connected(0);
   CHECK(link.push({GroupId{0}, append(1, 2, 1, std::string(4'000, 'x'))}) ==
         PeerLink::PushResult::kQueued);
@@ -128,13 +130,13 @@ TEST_CASE("a peer's queue is bounded in messages and in bytes, and counts what i
 }
 
 TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quarter of a frame") {
-  PeerLink link({.max_messages = 1,
+  PeerLink link({.max_raft_messages = 1,
                  .max_message_size_bytes = 10'000,
-                 .frame_size_bytes = 8'000,
-                 .max_forwarded = 6},
+                 .target_frame_size_bytes = 8'000,
+                 .max_forwarded_messages = 6},
                 1);
   const auto request = [](std::size_t size) {
-    return Forwarded(ForwardedRequest{1, GroupId{1}, std::string(size, 'x'), 0, {}});
+    return ForwardedMessage(ForwardedRequest{1, GroupId{1}, std::string(size, 'x'), 0, {}});
   };
   CHECK(link.push(request(1)) == PeerLink::PushResult::kDropped);  // not up
   link.on_connected(0);
@@ -165,7 +167,7 @@ TEST_CASE("what is forwarded has a queue and bounds of its own, and up to a quar
 }
 
 TEST_CASE("entries fill a quarter of a frame") {
-  PeerLink link({.frame_size_bytes = 120'000}, 1);
+  PeerLink link({.target_frame_size_bytes = 120'000}, 1);
   link.on_connected(0);
   for (int i = 0; i < 6; ++i) link.push({GroupId{0}, append(1, 2, 1, std::string(6'500, 'x'))});
   std::vector<std::size_t> counts;
@@ -179,7 +181,7 @@ TEST_CASE("entries fill a quarter of a frame") {
 }
 
 TEST_CASE("urgent messages go between the pieces of a large value, and before all other entries") {
-  PeerLink link({.frame_size_bytes = 4'000}, 1);
+  PeerLink link({.target_frame_size_bytes = 4'000}, 1);
   link.on_connected(0);
   const std::string value(2'500, 'x');
   link.push({GroupId{0}, append(1, 2, 1, value)});
@@ -411,7 +413,8 @@ TEST_CASE("several threads send at once, and the messages of each keep their ord
   const Pair pair;
   const auto send = [&](char name) {
     for (std::size_t i = 0; i < kCount; ++i)
-      pair.a->peers->send_now({2}, {MessageKind::kSqlTunnel, name + std::to_string(i)});
+      pair.a->peers->send_encoded_now({2},
+                                      {EncodedMessageKind::kSqlTunnel, name + std::to_string(i)});
   };
   std::thread other(send, 'a');
   send('b');
@@ -509,7 +512,7 @@ TEST_CASE("what gathers between two flushes, or during a write, is one frame") {
 }
 
 TEST_CASE("messages at the queue's bound are lost and counted") {
-  Pair pair({.max_messages = 10});
+  Pair pair({.max_raft_messages = 10});
   for (std::uint64_t i = 1; i <= 25; ++i) pair.a->peers->send({0}, heartbeat(1, 2, i));
   CHECK(pair.a->stats(2).queued_messages == 10);
   CHECK(pair.a->stats(2).dropped_messages == 15);

@@ -24,7 +24,7 @@ std::string sent_text(const std::vector<Published>& parts) {
 }  // namespace
 
 TEST_CASE("a long message is cut into parts, between which other messages go", "[published]") {
-  PeerLink link({.frame_size_bytes = 8'000}, 1);
+  PeerLink link({.target_frame_size_bytes = 8'000}, 1);
   CHECK(link.push(message("lost")) == PeerLink::PushResult::kDropped);  // not up
   link.on_connected(0);
   const std::string text(5'000, 'x');
@@ -43,16 +43,16 @@ TEST_CASE("a long message is cut into parts, between which other messages go", "
 }
 
 TEST_CASE("floods of all other kinds neither drop nor delay a message of SQL", "[published]") {
-  PeerLink link({.max_forwarded = 100, .max_published = 100}, 1);
+  PeerLink link({.max_forwarded_messages = 100, .max_pubsub_messages = 100}, 1);
   link.on_connected(0);
   const std::string text(100'000, 'x');
   const auto flood = [&](const auto& each) {
     while (link.push(each) == PeerLink::PushResult::kQueued) continue;
   };
   flood(message(text));
-  flood(Forwarded(ForwardedRequest{1, GroupId{1}, text, 0, {}}));
-  flood(EncodedMessage{MessageKind::kShardReport, text});
-  const EncodedMessage sql{MessageKind::kSqlTunnel, "SELECT 1"};
+  flood(ForwardedMessage(ForwardedRequest{1, GroupId{1}, text, 0, {}}));
+  flood(EncodedMessage{EncodedMessageKind::kShardReport, text});
+  const EncodedMessage sql{EncodedMessageKind::kSqlTunnel, "SELECT 1"};
   CHECK(link.push(sql) == PeerLink::PushResult::kQueued);
   std::size_t size_bytes = 0;
   CHECK(link.take_next_frame(size_bytes)->encoded.back() == sql);
@@ -62,9 +62,9 @@ TEST_CASE("a large reply keeps its place among its kind, and other kinds overtak
           "[published]") {
   PeerLink link({}, 1);
   link.on_connected(0);
-  const EncodedMessage large{MessageKind::kRemoteReply, std::string(3 << 20, 'x')};
-  const EncodedMessage next{MessageKind::kRemoteReply, "next"};
-  const EncodedMessage other{MessageKind::kSqlReport, "other"};
+  const EncodedMessage large{EncodedMessageKind::kRemoteReply, std::string(3 << 20, 'x')};
+  const EncodedMessage next{EncodedMessageKind::kRemoteReply, "next"};
+  const EncodedMessage other{EncodedMessageKind::kSqlReport, "other"};
   for (const EncodedMessage& each : {large, next, other}) link.push(each);
   peer_detail::FrameAssembler assembly(4 << 20);
   std::vector<EncodedMessage> received;
@@ -80,12 +80,12 @@ TEST_CASE("a large reply keeps its place among its kind, and other kinds overtak
 
 TEST_CASE("the queue of published messages is bounded, and empty after a broken connection",
           "[published]") {
-  PeerLink link({.max_published = 3, .max_published_size_bytes = 1'000}, 1);
+  PeerLink link({.max_pubsub_messages = 3, .max_pubsub_size_bytes = 1'000}, 1);
   link.on_connected(0);
   CHECK(link.push(message(std::string(2'000, 'x'))) ==
         PeerLink::PushResult::kQueued);  // of any size
   CHECK(link.push(message("a")) == PeerLink::PushResult::kDropped);
-  CHECK(link.stats().dropped_published == 1);
+  CHECK(link.stats().dropped_pubsub_messages == 1);
   link.on_disconnected(0);
   link.on_connected(0);
   for (int i = 0; i < 3; ++i) CHECK(link.push(message("a")) == PeerLink::PushResult::kQueued);

@@ -76,7 +76,7 @@ class MemoryReader final : public SnapshotReader {
     SnapshotRows read;
     auto row = after_key.empty() ? rows_.begin() : rows_.upper_bound(after_key);
     for (; row != rows_.end() && read.rows.size() < max_size_bytes; ++row) {
-      seshat::append_row(row->first, row->second, read.rows);
+      seshat::append_snapshot_row(row->first, row->second, read.rows);
       read.last_key = row->first;
     }
     read.is_last_chunk = row == rows_.end();
@@ -107,7 +107,7 @@ class MemoryWriter final : public SnapshotWriter {
     if (calls++ >= gated_after) gate.pass();
     std::string_view key;
     std::string_view value;
-    while (seshat::take_row(bytes, key, value)) {
+    while (seshat::take_snapshot_row(bytes, key, value)) {
       twice = !rows_.emplace(key, value).second || twice;
       last_key_ = key;
     }
@@ -277,7 +277,7 @@ std::string chunk_bytes(std::uint64_t number, std::string rows, bool last = fals
 
 std::string row(std::string_view key) {
   std::string rows;
-  seshat::append_row(key, "value", rows);
+  seshat::append_snapshot_row(key, "value", rows);
   return rows;
 }
 
@@ -312,7 +312,7 @@ TEST_CASE("a snapshot of 12 MB arrives whole, is installed, and the sender hears
   CHECK((writer->rows() == rows));
   CHECK_FALSE(writer->overlapped);
   CHECK_FALSE(reader->overlapped);
-  CHECK(transfer->progress().connections == 1);
+  CHECK(transfer->progress().connection_attempts == 1);
   CHECK(transfer->progress().sent_bytes > 12'000'000);
   const SnapshotOffer offer = nodes.told().offers.at(0);
   CHECK(offer.metadata == offer_of(2, 1, 42).metadata);
@@ -389,7 +389,7 @@ TEST_CASE("installing may take longer than the liveness timeout", "[waits]") {
                                    {.progress_timeout_ms = 1000});
   REQUIRE(nodes.to.events.wait_told([](const auto& told) { return told.held.size() == 1; }));
   CHECK_FALSE(nodes.ends.wait(1, 2500ms));
-  CHECK(transfer->progress().connections == 1);
+  CHECK(transfer->progress().connection_attempts == 1);
   nodes.told().held[0]({Status::kInstalled, "", "", Index{5}, 0});
   REQUIRE(nodes.ends.wait());
   CHECK(nodes.ends.error() == "none");
@@ -426,7 +426,7 @@ TEST_CASE("after a lost connection, a new one continues after the last key", "[w
   CHECK_FALSE(writer->twice);
   CHECK_FALSE(writer->overlapped);
   CHECK_FALSE(reader->overlapped);
-  CHECK(transfer->progress().connections >= 2);
+  CHECK(transfer->progress().connection_attempts >= 2);
   CHECK(reader->bytes < 18'000'000);  // the whole is 12 MB, and a window of it was lost
 }
 
@@ -450,7 +450,7 @@ TEST_CASE("a receiver that restarts gets the rest with the same writer", "[waits
   REQUIRE(nodes.ends.error() == "none");
   CHECK((writer->rows() == rows));
   CHECK_FALSE(writer->twice);
-  CHECK(transfer->progress().connections >= 2);
+  CHECK(transfer->progress().connection_attempts >= 2);
 }
 
 TEST_CASE("a connection that falls silent is noticed and followed by another", "[waits]") {
@@ -464,7 +464,7 @@ TEST_CASE("a connection that falls silent is noticed and followed by another", "
   REQUIRE(nodes.to.events.wait_told([](const auto& told) { return told.offers.size() == 1; }));
   proxy.freeze(true);
   CHECK_FALSE(nodes.ends.wait(1, 1500ms));
-  CHECK(transfer->progress().connections >= 2);
+  CHECK(transfer->progress().connection_attempts >= 2);
   proxy.freeze(false);
   REQUIRE(nodes.ends.wait());
   REQUIRE(nodes.ends.error() == "none");
@@ -501,7 +501,7 @@ TEST_CASE("a slow writer is waited for, and no more than a window is read ahead 
   // Longer than the liveness timeout: the receiver says that it is there.
   CHECK_FALSE(nodes.ends.wait(1, 1500ms));
   CHECK(reader->calls == seshat::peer_detail::kMaxRowBatchesInFlight);
-  CHECK(transfer->progress().connections == 1);
+  CHECK(transfer->progress().connection_attempts == 1);
   writer->gate.open();
   REQUIRE(nodes.ends.wait());
   CHECK(nodes.ends.error() == "none");
@@ -520,7 +520,7 @@ TEST_CASE("a slow reader keeps its connection", "[waits]") {
   const auto transfer = nodes.send(reader);
   REQUIRE(reader->gate.wait_until_blocked());
   CHECK_FALSE(nodes.ends.wait(1, 2500ms));
-  CHECK(transfer->progress().connections == 1);
+  CHECK(transfer->progress().connection_attempts == 1);
   reader->gate.open();
   REQUIRE(nodes.ends.wait());
   CHECK(nodes.ends.error() == "none");

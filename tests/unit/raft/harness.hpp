@@ -467,7 +467,7 @@ class Cluster {
   }
 
   void receive(Node& n, const Message& message) {
-    if (n.listener != nullptr) n.listener->on_received(kGroup, message);
+    if (n.listener != nullptr) n.listener->on_message_received(kGroup, message);
     n.raft->step(clock(n), message);
     check(n);
   }
@@ -511,7 +511,7 @@ class Cluster {
   void hand_out(Node& n, Ready ready) {
     if (n.listener != nullptr) n.listener->on_step(kGroup, *n.raft);
     for (Message& message : ready.messages) {
-      if (n.listener != nullptr) n.listener->on_sending(kGroup, message);
+      if (n.listener != nullptr) n.listener->before_message_sent(kGroup, message);
       check_promise(n, message);
       if (trace != nullptr) *trace += describe(message);
       if (!network) post(message, 0);

@@ -1,4 +1,4 @@
-// What redis.call() does in tests of the interpreter: a map of texts, without a store.
+// What redis.run_command() does in tests of the interpreter: a map of texts, without a store.
 #ifndef SESHAT_TESTS_UNIT_SCRIPT_FAKE_COMMANDS_HPP
 #define SESHAT_TESTS_UNIT_SCRIPT_FAKE_COMMANDS_HPP
 
@@ -14,8 +14,8 @@ namespace seshat::tests {
 
 class FakeCommands final : public script::ScriptHost {
  public:
-  bool call(std::span<const std::string_view> args, resp::Protocol protocol,
-            std::string& reply) override {
+  bool run_command(std::span<const std::string_view> args, resp::Protocol protocol,
+                   std::string& reply) override {
     resp::Writer writer(reply, protocol);
     const std::string name(args[0]);
     if (name == "fail") return false;

@@ -158,7 +158,7 @@ TEST_CASE("a script that needs too much memory is stopped, whatever it catches",
       "table.concat(t)",
   }));
   INFO(body);
-  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == StopReason::kMemoryLimit);
+  CHECK(run(lua, body, {.max_steps = 500'000'000}).stopped == StopReason::kMemoryLimit);
   CHECK(reply_of(lua, "return 1") == ":1\r\n");
 }
 
@@ -166,7 +166,7 @@ TEST_CASE("a script whose reply is too large is stopped", "[script]") {
   Interpreter lua;
   const std::string_view body =
       "local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) end return t";
-  CHECK(run(lua, body, {.steps = 500'000'000}).stopped == StopReason::kReplyTooLarge);
+  CHECK(run(lua, body, {.max_steps = 500'000'000}).stopped == StopReason::kReplyTooLarge);
 }
 
 TEST_CASE("the limit of memory includes what libraries and commands need", "[script]") {
@@ -181,8 +181,8 @@ TEST_CASE("the limit of memory includes what libraries and commands need", "[scr
       "local s, t = ('x'):rep(1e6), {} for i = 1, 20 do t[i] = s end redis.pcall('del', unpack(t))",
   }));
   INFO(body);
-  CHECK(run(lua, body, {.memory_bytes = 8 << 20}).stopped == StopReason::kMemoryLimit);
-  CHECK(run(lua, "return #('x'):rep(3e6)", {.memory_bytes = 8 << 20}).reply == ":3000000\r\n");
+  CHECK(run(lua, body, {.max_memory_bytes = 8 << 20}).stopped == StopReason::kMemoryLimit);
+  CHECK(run(lua, "return #('x'):rep(3e6)", {.max_memory_bytes = 8 << 20}).reply == ":3000000\r\n");
   CHECK(run(lua, body).stopped == StopReason::kNone);
 }
 
@@ -228,7 +228,7 @@ TEST_CASE("a script pays for keys that collide only when their table has grown",
         std::string(kCollidingKeys) +
         "local proxy = setmetatable({}, {__newindex = t}) for i = 1, 16385 do " +
         "local key = with_hash(i * " + factor + ", i) " + store + " end";
-    return run(lua, body, {.steps = 40'000'000}).stopped;
+    return run(lua, body, {.max_steps = 40'000'000}).stopped;
   };
   const std::string store = GENERATE("t[key] = 1", "rawset(t, key, 1)", "proxy[key] = 1");
   INFO(store);
@@ -243,7 +243,7 @@ TEST_CASE("a script pays for every kind of lookup among keys that collide", "[sc
         std::string(kCollidingKeys) + "for i = 1, 300 do t[with_hash(" + hash +
         ", i)] = 1 end local heir = setmetatable({}, {__index = t}) for i = 1, 50000 do " + use +
         " end";
-    REQUIRE(run(lua, body, {.steps = 1'000'000'000}).reply == "$-1\r\n");
+    REQUIRE(run(lua, body, {.max_steps = 1'000'000'000}).reply == "$-1\r\n");
     return lua.used_steps();
   };
   const std::string use = GENERATE("local n = #t", "local x = heir[1]", "unpack(t, 1, 1)",
@@ -312,7 +312,7 @@ TEST_CASE("a function gives the same result, whether its library was just loaded
   Interpreter second;
   std::string problem;
   resp::Writer writer(problem, resp::Protocol::kResp2);
-  const Interpreter::Library* loaded = second.load_library("id", kBody, writer);
+  const Interpreter::LoadedLibrary* loaded = second.load_library("id", kBody, writer);
   REQUIRE(loaded != nullptr);
   REQUIRE(loaded->functions.size() == 1);
   const std::uint64_t steps = second.last_compile_result().steps;
@@ -356,14 +356,14 @@ TEST_CASE("a program finds out early that the system has no room for scripts", "
   rlimit low = before;
   low.rlim_cur = 1;
   REQUIRE(setrlimit(RLIMIT_AS, &low) == 0);
-  const bool has_room = script::reserve_arenas(kMany);
+  const bool has_room = script::try_reserve_arenas(kMany);
   rlimit set{};
   const bool is_set = getrlimit(RLIMIT_AS, &set) == 0 && set.rlim_cur == low.rlim_cur;
   REQUIRE(setrlimit(RLIMIT_AS, &before) == 0);
   if (tests::skips(is_set ? std::nullopt : std::optional("an emulator ignores the limit"))) return;
   CHECK_FALSE(has_room);
 
-  REQUIRE(script::reserve_arenas(1));
+  REQUIRE(script::try_reserve_arenas(1));
   REQUIRE(setrlimit(RLIMIT_AS, &low) == 0);
   const script::Arena arena;
   REQUIRE(setrlimit(RLIMIT_AS, &before) == 0);

@@ -47,7 +47,7 @@ Session session_of(std::uint64_t id, bool authenticated) {
 struct Client {
   explicit Client(const std::string& password = "")
       : connection(host, resp::Limits{}, session_of(7, password.empty())) {
-    access().password = password;
+    access().default_user_password = password;
     server().sessions = {&connection.session()};
   }
   [[nodiscard]] FixedServer& server() { return host.fixed_server; }
@@ -72,7 +72,7 @@ struct Client {
   }
   // What the server does when a pause has begun or ended.
   std::string go_on() {
-    connection.on_pause_changed();
+    connection.resume_paused_requests();
     return got();
   }
 
@@ -222,7 +222,8 @@ TEST_CASE("with a password, authenticated clients on any machine can change memb
   CHECK_THAT(client.ask("SESHAT.LEAVE 3"), StartsWith("-DENIED "));
   CHECK(client.ask("AUTH default anything") == "+OK\r\n");
   CHECK_THAT(client.ask("SESHAT.LEAVE 3"), StartsWith("-DENIED "));
-  client.server().access.password = "s3cret";  // who was in stays in, and has not said it
+  client.server().access.default_user_password =
+      "s3cret";  // who was in stays in, and has not said it
   CHECK_THAT(client.ask("SESHAT.LEAVE 3"), StartsWith("-DENIED "));
   CHECK(client.ask("AUTH s3cret") == "+OK\r\n");
   CHECK(client.ask("SESHAT.LEAVE 3") == "+OK\r\n");
@@ -370,7 +371,7 @@ TEST_CASE("a pause holds commands back in their order, and none is lost or done 
   CHECK(client.go_on() == "");  // it is not over yet
   CHECK(client.connection.is_paused());
   CHECK(client.db.proposed.empty());
-  client.server().access.unpause();
+  client.server().access.unpause_clients();
   CHECK(client.go_on() == "");
   REQUIRE(client.db.proposed.size() == 1);
   client.db.apply_next();
@@ -383,7 +384,7 @@ TEST_CASE("CLIENT PAUSE WRITE holds back writes and the requests after them", "[
   CHECK(client.ask("GET k\r\nPING") == "$-1\r\n+PONG\r\n");
   CHECK(client.ask("SET k v\r\nGET k") == "");
   CHECK(client.db.proposed.empty());
-  client.server().access.unpause();
+  client.server().access.unpause_clients();
   CHECK(client.go_on() == "");
   CHECK(client.db.proposed.size() == 1);
 }
@@ -417,7 +418,7 @@ TEST_CASE("CLIENT PAUSE and UNPAUSE answer as Redis", "[access]") {
   CHECK(client.ask("CLIENT PAUSE 1 x") == "-ERR CLIENT PAUSE mode must be WRITE or ALL\r\n");
   CHECK(client.ask("CLIENT PAUSE 1 ALL y") ==
         "-ERR unknown subcommand or wrong number of arguments for 'PAUSE'. Try CLIENT HELP.\r\n");
-  CHECK_FALSE(client.server().access.is_paused());
+  CHECK_FALSE(client.server().access.are_clients_paused());
   CHECK(client.ask("CLIENT UNPAUSE") == "+OK\r\n");
 }
 
@@ -442,7 +443,7 @@ TEST_CASE("WAIT continues after an earlier request was refused", "[access]") {
   CHECK(client.ask("GET k\r\nSET k v\r\nWAIT 1 0") == "");
   client.db.fail_next_read(Refusal::kTimeout);
   client.turn();
-  client.db.fail_next(Refusal::kUnknown);
+  client.db.fail_next(Refusal::kOutcomeUnknown);
   CHECK_THAT(client.got(), EndsWith("\r\n:1\r\n"));
 }
 
@@ -527,7 +528,7 @@ TEST_CASE("passwords in requests are not in the slow log", "[access]") {
 TEST_CASE("LATENCY lists slow events in the layout of Redis", "[access]") {
   Client client;
   CHECK_THAT(client.ask("LATENCY DOCTOR"), ContainsSubstring("disabled"));
-  client.server().stats.latency.threshold_ms = 5;
+  client.server().stats.latency_monitor.threshold_ms = 5;
   CHECK(client.ask("LATENCY LATEST") == "*0\r\n");
   client.server().tick_us = 6000;
   client.ask("ECHO a");  // one of the fast ones
@@ -563,11 +564,11 @@ TEST_CASE("MONITOR shows requests that run, but none of administrators", "[acces
   client.ask("PING");
   CHECK(client.ask("MONITOR") == "+OK\r\n");
   CHECK(client.ask("MONITOR") == "+OK\r\n");
-  CHECK(client.server().monitor.watchers == std::vector<std::uint64_t>{7});
+  CHECK(client.server().monitor_feed.client_ids == std::vector<std::uint64_t>{7});
   CHECK_THAT(client.ask("CLIENT INFO"), ContainsSubstring(" flags=O "));
   client.ask("CONFIG SET requirepass s3cret\r\nGET\r\nNOSUCH\r\nECHO hi");
   const std::string from = "+1700000000.123456 [0 10.0.0.9:50000] ";
-  CHECK(client.server().monitor.take_lines() ==
+  CHECK(client.server().monitor_feed.take_lines() ==
         from + "\"CLIENT\" \"INFO\"\r\n" + from + "\"ECHO\" \"hi\"\r\n");
   client.ask("RESET");
   CHECK_FALSE(client.connection.session().is_monitor);
@@ -582,7 +583,7 @@ TEST_CASE("each request is counted once, however it ends", "[access]") {
   client.server().stats.append_command_stats(stats);
   CHECK_THAT(stats, ContainsSubstring("cmdstat_get:calls=1,"));  // the other waits for SET a
   CHECK_THAT(stats, !ContainsSubstring("cmdstat_set:calls=2"));
-  client.db.fail_next(Refusal::kUnknown);
+  client.db.fail_next(Refusal::kOutcomeUnknown);
   client.db.applied[kFirstDataGroup] = client.db.last_index;
   client.db.read_next();
   client.got();
@@ -675,7 +676,7 @@ TEST_CASE("COMMAND LIST filters as Redis does", "[access]") {
 TEST_CASE("flags and categories of the commands of operators are those of Redis", "[access]") {
   Client client;
   const auto words = [](std::string_view name) {
-    const Command* command = find_by_full_name(all_commands(), name);
+    const Command* command = find_command_by_full_name(all_commands(), name);
     std::string text;
     for (const auto flag : command_info::detail::flag_names(*command))
       text += std::string(flag) + " ";

@@ -53,7 +53,7 @@ TEST_CASE("default is the only user; if no password is set, any password is acce
   };
   CHECK(admits("default", "anything"));
   CHECK_FALSE(admits("bob", "anything"));
-  access.password = "s3cret";
+  access.default_user_password = "s3cret";
   CHECK(admits("default", "s3cret"));
   CHECK_FALSE(admits("default", ""));
   CHECK_FALSE(admits("bob", "s3cret"));
@@ -69,9 +69,9 @@ TEST_CASE("protected mode refuses clients on other machines while no password is
   CHECK_FALSE(access.is_denied_by_protected_mode("[::1]:50000", "[::1]:6379"));
   CHECK_FALSE(access.is_denied_by_protected_mode("10.0.0.1:50000",
                                                  "10.0.0.1:6379"));  // this machine's own address
-  access.password = "s3cret";
+  access.default_user_password = "s3cret";
   CHECK_FALSE(access.is_denied_by_protected_mode("10.0.0.2:50000", "10.0.0.1:6379"));
-  access.password.clear();
+  access.default_user_password.clear();
   access.protected_mode = false;
   CHECK_FALSE(access.is_denied_by_protected_mode("10.0.0.2:50000", "10.0.0.1:6379"));
 }
@@ -89,19 +89,19 @@ TEST_CASE("a host can't be dressed up as this machine", "[access]") {
 TEST_CASE("of two pauses the wider and the longer holds, as in Redis", "[access]") {
   AccessControl access;
   CHECK_FALSE(access.is_command_paused(true));
-  access.pause(AccessControl::PauseMode::kWrites, 500, 100);
+  access.pause_clients(AccessControl::PauseMode::kWrites, 500, 100);
   CHECK(access.is_command_paused(true));
   CHECK_FALSE(access.is_command_paused(false));
-  access.pause(AccessControl::PauseMode::kAll, 300, 100);
+  access.pause_clients(AccessControl::PauseMode::kAll, 300, 100);
   CHECK(access.is_command_paused(false));
   CHECK(access.paused_until_ms() == 500);
-  access.pause(AccessControl::PauseMode::kWrites, 400, 200);
+  access.pause_clients(AccessControl::PauseMode::kWrites, 400, 200);
   CHECK(access.is_command_paused(false));
   CHECK(access.paused_until_ms() == 500);
-  access.pause(AccessControl::PauseMode::kWrites, 700, 600);  // the ones before are over
+  access.pause_clients(AccessControl::PauseMode::kWrites, 700, 600);  // the ones before are over
   CHECK_FALSE(access.is_command_paused(false));
   CHECK(access.paused_until_ms() == 700);
-  access.unpause();
+  access.unpause_clients();
   CHECK_FALSE(access.is_command_paused(true));
 }
 
@@ -234,15 +234,15 @@ TEST_CASE("latency has a sample a second, of 160 seconds, and remembers the long
   latency.add("command", 1, 20'000);
   latency.add("command", 1, 15'000);
   latency.add("command", 1, 30'999);
-  const auto& events = latency.events();
+  const auto& events = latency.history_by_event();
   REQUIRE(events.at("command").samples.size() == 1);
   CHECK(events.at("command").samples.back().took_ms == 30);
   for (std::uint64_t second = 2; second < 400; ++second) latency.add("command", second, 10'000);
   CHECK(events.at("command").samples.size() == LatencyMonitor::kMaxSamples);
   CHECK(events.at("command").samples.back().at_secs == 399);
   CHECK(events.at("command").max_ms == 30);
-  CHECK(latency.reset_event("command"));
-  CHECK_FALSE(latency.reset_event("command"));
+  CHECK(latency.reset_event_history("command"));
+  CHECK_FALSE(latency.reset_event_history("command"));
 }
 
 // ---- CONFIG SET ---------------------------------------------------------------------------------
@@ -289,16 +289,16 @@ TEST_CASE("reloading a configuration changes only the settings that differ in it
   now.log.level = LogLevel::kDebug;
   now.node.threads = at_start.node.threads + 1;
   const ReloadResult read = merge_reloaded_config(at_start, at_start, now, live);
-  CHECK(read.live.client.timeout == 77);
-  CHECK(read.live.client.slowlog_max_entries == 6);
-  CHECK(read.live.log.level == LogLevel::kDebug);
-  CHECK(read.live.node.threads == at_start.node.threads);
-  CHECK(read.changed.size() == 2);
-  REQUIRE(read.keys_needing_restart.size() == 1);
-  CHECK(read.keys_needing_restart.front()->path == "node.threads");
-  const ReloadResult again = merge_reloaded_config(at_start, now, now, read.live);
-  CHECK(again.changed.empty());
-  CHECK(again.keys_needing_restart.size() == 1);
+  CHECK(read.effective_config.client.timeout == 77);
+  CHECK(read.effective_config.client.slowlog_max_entries == 6);
+  CHECK(read.effective_config.log.level == LogLevel::kDebug);
+  CHECK(read.effective_config.node.threads == at_start.node.threads);
+  CHECK(read.changed_settings.size() == 2);
+  REQUIRE(read.settings_needing_restart.size() == 1);
+  CHECK(read.settings_needing_restart.front()->path == "node.threads");
+  const ReloadResult again = merge_reloaded_config(at_start, now, now, read.effective_config);
+  CHECK(again.changed_settings.empty());
+  CHECK(again.settings_needing_restart.size() == 1);
 }
 
 TEST_CASE("CONFIG GET shows settings of the start, with later changes", "[access]") {
@@ -319,7 +319,7 @@ TEST_CASE("CONFIG GET shows settings of the start, with later changes", "[access
 TEST_CASE("statistics start again where CONFIG RESETSTAT is asked for, the peak of memory does not",
           "[access]") {
   ServerStats stats;
-  stats.sample(10'000);
+  stats.sample_rates_and_memory(10'000);
   const std::uint64_t peak_bytes = stats.used_memory_peak_bytes;
   CHECK(peak_bytes > 0);
   stats.commands_processed = stats.bytes_read = stats.longest_iteration_us = 7;
@@ -355,18 +355,18 @@ TEST_CASE("limits on the memory of clients are set and shown as in Redis", "[acc
   CHECK_FALSE(change_live_settings(
       config,
       Words{"maxmemory-clients", "50%", "client-output-buffer-limit", "normal 1gb 32MB 60"}));
-  CHECK(max_client_memory_bytes(config) == 500ULL << 20);
+  CHECK(max_total_client_memory_bytes(config) == 500ULL << 20);
   CHECK(shown("maxmemory-clients") == "50%");
   CHECK(shown("client-output-buffer-limit") ==
         "normal 1073741824 33554432 60 pubsub 33554432 8388608 60");
   // One request has to fit.
   CHECK_FALSE(change_live_settings(config, Words{"maxmemory-clients", "1"}));
-  CHECK(max_client_memory_bytes(config) == 3 * config.limits.max_request_size_bytes);
+  CHECK(max_total_client_memory_bytes(config) == 3 * config.limits.max_request_size_bytes);
   CHECK_FALSE(change_live_settings(
       config, Words{"maxmemory-clients", "0", "client-output-buffer-limit", "normal 0 0 0"}));
-  CHECK(max_client_memory_bytes(config) == 0);
-  CHECK(output_limits(config).normal.hard_bytes == 0);
-  CHECK(output_limits(config).pubsub.hard_bytes == 32U << 20);  // it was not named
+  CHECK(max_total_client_memory_bytes(config) == 0);
+  CHECK(output_buffer_limits(config).normal.hard_bytes == 0);
+  CHECK(output_buffer_limits(config).pubsub.hard_bytes == 32U << 20);  // it was not named
   CHECK_FALSE(change_live_settings(config, Words{"client-output-buffer-limit", "pubsub 1mb 0 0"}));
   CHECK(shown("client-output-buffer-limit") == "normal 0 0 0 pubsub 1048576 0 0");
   for (const char* wrong : {"x", "-1", "101%", "1tb", "99999999999999999999"}) {
@@ -415,7 +415,7 @@ TEST_CASE("a request that is answered later is logged as one that is answered at
   const std::string longer(129, 'x');
   for (const Words& args : {Words{"ping"}, Words{"set", "", longer}, Words(32, "k"),
                             Words(40, longer), Words{"acl", "setuser", "ann", ">secret"}}) {
-    CHECK(SavedArguments(args).format_for_log() == format_arguments_for_log(args));
+    CHECK(SlowLogArguments(args).format_for_log() == format_arguments_for_log(args));
   }
 }
 

@@ -28,7 +28,7 @@ class Node final : public ConnectionHost {
   [[nodiscard]] ServerControl& control() override { return server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
   void schedule_connection(std::uint64_t) override {}
-  void reload_acl_users() override;
+  void on_acl_users_changed() override;
 
   tests::MachineStore db;
   tests::FixedServer server;
@@ -58,7 +58,7 @@ struct Client {
     std::string replies;
     do {
       input.erase(0, connection.process_input(input));
-      for (std::string block; !connection.output().empty(); replies += block) {
+      for (std::string block; !connection.peek_output().empty(); replies += block) {
         connection.take_output(block);
       }
     } while (node.db.commit() != 0 || (!input.empty() && connection.can_process_input()));
@@ -70,10 +70,10 @@ struct Client {
   std::string input;
 };
 
-void Node::reload_acl_users() {
+void Node::on_acl_users_changed() {
   ChangedUsers changed = db.take_changed_users();
   if (changed.empty()) return;
-  server.access.users.apply_cluster_changes(std::move(changed), all_commands());
+  server.access.users.apply_cluster_user_changes(std::move(changed), all_commands());
   for (Client* client : clients) client->connection.refresh_permissions();
 }
 
@@ -133,7 +133,7 @@ TEST_CASE("a user that was deleted and created again is another one", "[acl]") {
   const auto id_after = [&](std::vector<std::optional<acl::User>> states) {
     for (auto& state : states) changes.record_change("bob", std::move(state));
     changes.publish();
-    users.apply_cluster_changes(changes.take_changes(), all_commands());
+    users.apply_cluster_user_changes(changes.take_changes(), all_commands());
     return users.find("bob")->id;
   };
   const std::uint64_t id = id_after({acl::User{}});
@@ -166,7 +166,7 @@ TEST_CASE("a password of the default user is needed by new clients", "[acl]") {
   CHECK(client.ask("PING\r\nAUTH x\r\nAUTH pw\r\nPING") ==
         "-NOAUTH Authentication required.\r\n"
         "-WRONGPASS invalid username-password pair or user is disabled.\r\n+OK\r\n+PONG\r\n");
-  node.server.access.password = "of this node";
+  node.server.access.default_user_password = "of this node";
   Client other(node);
   CHECK(other.ask("AUTH pw\r\nAUTH 'of this node'") == "+OK\r\n+OK\r\n");
   CHECK(admin.ask("ACL SETUSER default off") == "+OK\r\n");
@@ -184,7 +184,7 @@ TEST_CASE("wrong changes get the errors of Redis, and nothing is proposed", "[ac
   CHECK(client.ask("ACL SETUSER \"a b\"") ==
         "-ERR Usernames can't contain spaces or null characters\r\n");
   CHECK(client.ask("ACL FOO") == "-ERR unknown subcommand 'FOO'. Try ACL HELP.\r\n");
-  CHECK(node.db.machine.user_changes().take_changes().empty());
+  CHECK(node.db.machine.user_change_queue().take_changes().empty());
 }
 
 TEST_CASE("the log contains no password", "[acl]") {
@@ -195,9 +195,9 @@ TEST_CASE("the log contains no password", "[acl]") {
   for (const auto& [key, value] : node.db.map.bytes) CHECK(value.find("s3cret") == value.npos);
   std::vector<std::string> arguments;
   const std::vector<std::string_view> args = {"acl", "setuser", "alice", ">s3cret", "<other"};
-  REQUIRE(
-      acl_commands::prepare_user_change(args, node.server.access.users, all_commands(), arguments)
-          .empty());
+  REQUIRE(acl_commands::try_build_user_change_args(args, node.server.access.users, all_commands(),
+                                                   arguments)
+              .empty());
   for (const std::string& argument : arguments) {
     CHECK((argument.find("s3cret") == argument.npos && argument.find("other") == argument.npos));
   }
@@ -259,8 +259,8 @@ TEST_CASE("ACL LOG counts what was refused", "[acl]") {
   const AclLog& log = node.server.access.acl_log;
   const auto entry = [&](std::size_t number) {
     const AclLog::Entry& one = log.entries().at(number);
-    return std::string(one.reason) + " " + std::string(one.context) + " " + one.object + " " +
-           one.user + " " + std::to_string(one.count);
+    return std::string(one.reason) + " " + std::string(one.context) + " " + one.denied_object +
+           " " + one.user + " " + std::to_string(one.count);
   };
   REQUIRE(log.entries().size() == 5);
   CHECK(entry(0) == "auth toplevel AUTH u2 1");
@@ -293,15 +293,15 @@ TEST_CASE("ACL LOG keeps only the beginning of what a client has sent", "[acl]")
   const std::string sent(1'000'000, 'a');
   log.add({"auth", "toplevel", sent, sent, "", 1});
   const AclLog::Entry& entry = log.entries().front();
-  CHECK(entry.object.capacity() < 10'000);
+  CHECK(entry.denied_object.capacity() < 10'000);
   CHECK(entry.user.capacity() < 10'000);
 }
 
-// Until a new node has the data of its cluster (see Users::restrict_until_loaded()).
+// Until a new node has the data of its cluster (see Users::restrict_until_users_loaded()).
 TEST_CASE("a new node tells newcomers about itself, and nothing else", "[acl]") {
   Node node;
   AccessControl& access = node.server.access;
-  access.users.restrict_until_loaded(all_commands());
+  access.users.restrict_until_users_loaded(all_commands());
   Client client(node);
   CHECK(client.ask("PING") == "+PONG\r\n");
   for (const char* request : {"GET a", "SET a 1", "MULTI", "MONITOR", "SUBSCRIBE a", "CONFIG GET *",
@@ -316,15 +316,15 @@ TEST_CASE("a new node tells newcomers about itself, and nothing else", "[acl]") 
 TEST_CASE("requests of newcomers wait if the node will know its users soon", "[acl]") {
   Node node;
   AccessControl& access = node.server.access;
-  access.users.restrict_until_loaded(all_commands());
-  access.awaits_users = true;
+  access.users.restrict_until_users_loaded(all_commands());
+  access.should_wait_for_acl_users = true;
   Client client(node);
   CHECK(client.ask("PING\r\nGET a") == "+PONG\r\n");
   CHECK(client.connection.is_paused());
-  access.awaits_users = false;
+  access.should_wait_for_acl_users = false;
   access.users.mark_cluster_users_loaded();
-  client.connection.on_users_loaded();
-  client.connection.on_pause_changed();
+  client.connection.recheck_login_after_acl_load();
+  client.connection.resume_paused_requests();
   CHECK(client.ask("PING") == "$-1\r\n+PONG\r\n");
 }
 
@@ -332,8 +332,8 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
   Node node;
   AccessControl& access = node.server.access;
   const auto come_in = [&](std::string_view password, std::string_view rule) {
-    access.password = password;
-    access.users.restrict_until_loaded(all_commands());
+    access.default_user_password = password;
+    access.users.restrict_until_users_loaded(all_commands());
     Client client(node);
     client.ask("AUTH default s3cret");
     acl::User user = acl::default_user();
@@ -341,9 +341,9 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
     CHECK_FALSE(acl::apply_user_rules(user, rules));
     ChangedUsers changed;
     changed.users.emplace("default", user);
-    access.users.apply_cluster_changes(changed, all_commands());
+    access.users.apply_cluster_user_changes(changed, all_commands());
     access.users.mark_cluster_users_loaded();
-    client.connection.on_users_loaded();
+    client.connection.recheck_login_after_acl_load();
     const std::string reply = client.ask("DBSIZE");
     node.clients.clear();
     node.server.sessions.clear();
@@ -393,7 +393,7 @@ TEST_CASE("a script may do only what its user may do", "[acl]") {
   CHECK(run("'select', '1'") == no_call);
   CHECK(run("'publish', 'a', 'message'") == no_call);
   const AclLog::Entry& logged = node.server.access.acl_log.entries().front();
-  CHECK((logged.context == "lua" && logged.reason == "command" && logged.object == "eval"));
+  CHECK((logged.context == "lua" && logged.reason == "command" && logged.denied_object == "eval"));
   CHECK(client.ask("RESET\r\nGET b") == "+RESET\r\n" + bulk("1"));
   CHECK(run("'get', 'b'") == bulk("1"));
 }

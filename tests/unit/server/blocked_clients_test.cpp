@@ -102,7 +102,7 @@ TEST_CASE("BLPOP returns an element that is there, and waits for one that is not
   CHECK(node.ask(0, "RPUSH q c") == ":1");
   CHECK(node.got(1) == "*2 $1 q $1 c");
   CHECK(node.ask(0, "EXISTS q") == ":0");
-  CHECK(node.host.blocked.count() == 0);
+  CHECK(node.host.blocked.blocked_request_count() == 0);
 }
 
 TEST_CASE("the client that has waited longest gets the first element", "[blocking]") {
@@ -263,7 +263,7 @@ TEST_CASE("clients that wait for each other's element keep waiting during an ele
   CHECK(node.ask(2, "BRPOPLPUSH q p 0").empty());
   node.host.db.refusal = Refusal::kNoQuorum;
   node.host.blocked.wake_for_proposed_write(0, "p");
-  CHECK(node.host.blocked.count() == 2);
+  CHECK(node.host.blocked.blocked_request_count() == 2);
 }
 
 TEST_CASE("a waiting client gets null when its timeout has passed", "[blocking]") {
@@ -305,7 +305,7 @@ TEST_CASE("an element stays if the client that waited for it has gone", "[blocki
   CHECK(node.ask(1, "BLPOP q 0").empty());
   CHECK(node.ask(2, "BLPOP q 0").empty());
   node.connection(1).on_disconnected();
-  CHECK(node.connection(1).is_idle());
+  CHECK(node.connection(1).are_all_requests_answered());
   node.connection(2).on_input_eof();  // it only reads on
   CHECK(node.got(2) == "*-1");
   CHECK(node.ask(0, "RPUSH q a") == ":1");
@@ -392,7 +392,7 @@ TEST_CASE("CLIENT UNBLOCK ends the wait of a client", "[blocking]") {
   CHECK(node.got(1) == "*-1");
   CHECK_FALSE(node.host.blocked.unblock_client(2, UnblockReason::kTimeout));
   CHECK(node.ask(1, "BLPOP q 0").empty());
-  CHECK(node.host.blocked.unblock_client(2, UnblockReason::kUnblocked));
+  CHECK(node.host.blocked.unblock_client(2, UnblockReason::kClientUnblockError));
   CHECK(node.got(1) == "-UNBLOCKED client unblocked via CLIENT UNBLOCK");
 }
 
@@ -401,7 +401,7 @@ TEST_CASE("a node that stops refuses waiting clients", "[blocking]") {
   CHECK(node.ask(1, "BLPOP q 0").empty());
   node.host.blocked.stop();
   CHECK(node.got(1) == "-CLUSTERDOWN this node is stopping; nothing was done");
-  CHECK(node.connection(1).is_idle());
+  CHECK(node.connection(1).are_all_requests_answered());
 }
 
 TEST_CASE("the other blocking commands reply as those that do not block", "[blocking]") {

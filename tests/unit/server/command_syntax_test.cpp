@@ -15,7 +15,7 @@
 namespace seshat::command_docs {
 namespace {
 
-std::string usage(std::string_view syntax) { return usage_of(parse_syntax(syntax)); }
+std::string usage(std::string_view syntax) { return format_usage(parse_syntax(syntax)); }
 
 // The words that a client writes for an argument: the fewest, and whether there may be more.
 struct Words {
@@ -23,13 +23,13 @@ struct Words {
   bool may_be_more = false;
 };
 
-Words words_of(const std::vector<Argument>& arguments);
+Words words_of(const std::vector<ArgumentSpec>& arguments);
 
-Words words_of(const Argument& argument) {
+Words words_of(const ArgumentSpec& argument) {
   Words words = words_of(argument.arguments);
   if (argument.type == "oneof") {
     std::vector<std::size_t> choices;
-    for (const Argument& choice : argument.arguments) {
+    for (const ArgumentSpec& choice : argument.arguments) {
       choices.push_back(std::max<std::size_t>(1, words_of(choice).fewest));
     }
     const auto [fewest, most] = std::ranges::minmax(choices);
@@ -39,13 +39,13 @@ Words words_of(const Argument& argument) {
   }
   if (!argument.token.empty() && argument.type != "pure-token") ++words.fewest;
   if (argument.is_optional) words.fewest = 0;
-  words.may_be_more = words.may_be_more || argument.is_optional || argument.is_multiple;
+  words.may_be_more = words.may_be_more || argument.is_optional || argument.is_repeatable;
   return words;
 }
 
-Words words_of(const std::vector<Argument>& arguments) {
+Words words_of(const std::vector<ArgumentSpec>& arguments) {
   Words all;
-  for (const Argument& argument : arguments) {
+  for (const ArgumentSpec& argument : arguments) {
     const Words words = words_of(argument);
     all.fewest += words.fewest;
     all.may_be_more = all.may_be_more || words.may_be_more;
@@ -63,7 +63,7 @@ int arity_of(const Command& command) {
 }  // namespace
 
 TEST_CASE("an argument has the type that its name tells, or the one that is given", "[syntax]") {
-  const std::vector<Argument> arguments = parse_syntax("key value increment increment=double");
+  const std::vector<ArgumentSpec> arguments = parse_syntax("key value increment increment=double");
   REQUIRE(arguments.size() == 4);
   CHECK((arguments[0].name == "key" && arguments[0].type == "key"));
   CHECK((arguments[1].name == "value" && arguments[1].type == "string"));
@@ -72,7 +72,7 @@ TEST_CASE("an argument has the type that its name tells, or the one that is give
 }
 
 TEST_CASE("a token stands alone or before its argument", "[syntax]") {
-  const std::vector<Argument> arguments = parse_syntax("[REPLACE@3.0.0] [DB destination-db]");
+  const std::vector<ArgumentSpec> arguments = parse_syntax("[REPLACE@3.0.0] [DB destination-db]");
   REQUIRE(arguments.size() == 2);
   CHECK((arguments[0].name == "replace" && arguments[0].type == "pure-token"));
   CHECK((arguments[0].token == "REPLACE" && arguments[0].since == "3.0.0"));
@@ -81,14 +81,14 @@ TEST_CASE("a token stands alone or before its argument", "[syntax]") {
 }
 
 TEST_CASE("a group is a choice if it has a bar, and a block otherwise", "[syntax]") {
-  const std::vector<Argument> arguments =
+  const std::vector<ArgumentSpec> arguments =
       parse_syntax("[when@7.0.0: NX | EX seconds] (pair: a b) ...");
   REQUIRE(arguments.size() == 2);
   CHECK((arguments[0].name == "when" && arguments[0].type == "oneof"));
   CHECK((arguments[0].arguments.size() == 2 && arguments[0].is_optional));
-  CHECK((arguments[0].since == "7.0.0" && !arguments[0].is_multiple));
+  CHECK((arguments[0].since == "7.0.0" && !arguments[0].is_repeatable));
   CHECK((arguments[1].name == "pair" && arguments[1].type == "block"));
-  CHECK((arguments[1].arguments.size() == 2 && arguments[1].is_multiple));
+  CHECK((arguments[1].arguments.size() == 2 && arguments[1].is_repeatable));
 }
 
 TEST_CASE("people read usage without names of groups and versions", "[syntax]") {

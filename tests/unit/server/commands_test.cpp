@@ -33,7 +33,7 @@ struct Client {
   std::string ask(const Words& words) {
     std::string out;
     resp::Writer errors(out, session.protocol);
-    const Command* command = check_request(words, limits, session, errors);
+    const Command* command = lookup_and_validate_command(words, limits, session, errors);
     if (command == nullptr) return out;
     if (command->local == nullptr) return "(" + std::string(command->name) + ")";
     command->local(LocalCall{*command, words, session, server, out});
@@ -368,7 +368,7 @@ TEST_CASE("CLIENT SETNAME and SETINFO keep a name, CLIENT GETNAME and LIST show 
   CHECK(client.ask("CLIENT SETINFO lib-ver 8") == "+OK\r\n");
   client.session.id = 5;
   client.session.connected_at_ms = 90'000;
-  client.session.last_active_ms = 98'000;
+  client.session.last_active_at_ms = 98'000;
   client.server.sessions = {&client.session};
   for (const char* line : {"CLIENT LIST", "CLIENT INFO"}) {
     CHECK_THAT(client.ask(line), ContainsSubstring(" name=me age=10 idle=2 flags=N db=0 "));
@@ -429,7 +429,7 @@ TEST_CASE("COMMAND INFO of a subcommand names its container", "[commands]") {
 
 TEST_CASE("flags and categories are those of Redis 7.0.15", "[commands]") {
   const auto words = [](std::string_view name) {
-    const Command* command = find_by_full_name(all_commands(), name);
+    const Command* command = find_command_by_full_name(all_commands(), name);
     std::string text;
     for (const auto flag : command_info::detail::flag_names(*command))
       text += std::string(flag) + " ";
@@ -462,7 +462,7 @@ TEST_CASE("categories that do not follow from groups and flags are those of Redi
           "[commands]") {
   using Names = std::vector<std::string_view>;
   const auto of = [](std::string_view name) {
-    return acl_categories_of(*find_by_full_name(all_commands(), name));
+    return acl_categories_of(*find_command_by_full_name(all_commands(), name));
   };
   CHECK(of("eval") == Names{"@slow", "@scripting"});
   CHECK(of("fcall") == Names{"@slow", "@scripting"});
@@ -559,7 +559,7 @@ TEST_CASE("CLUSTER KEYSLOT, MYID and INFO answer as Redis", "[commands]") {
              "cluster_size:1\r\ncluster_current_epoch:7\r\ncluster_my_epoch:7\r\n"
              "cluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n"
              "total_cluster_links_buffer_limit_exceeded:0\r\n"));
-  client.server.shown.ok = false;
+  client.server.shown.has_any_leader = false;
   CHECK_THAT(client.ask("CLUSTER INFO"), ContainsSubstring("cluster_state:fail\r\n"));
 }
 
@@ -596,9 +596,9 @@ TEST_CASE("with many shards, another master stands in for an unknown leader", "[
   auto& shards = client.server.shown.shards;
   shards[0].slots = {{0, 99}};
   shards.push_back({{{100, 16383}}, {}, false, {NodeId{2}}});
-  shards[0].is_placed = shards[1].is_placed = true;
+  shards[0].is_on_selected_nodes = shards[1].is_on_selected_nodes = true;
   const resp::Value range = client.reply("CLUSTER SLOTS").elements.at(1);
-  CHECK(range.elements.at(2).elements.at(2).text == cluster_node_name(shards[0].leader));
+  CHECK(range.elements.at(2).elements.at(2).text == redis_cluster_node_name(shards[0].leader));
   CHECK(range.elements.size() == 4);
   REQUIRE(client.ask("CLIENT SETINFO LIB-NAME node-redis") == "+OK\r\n");
   CHECK(client.reply("CLUSTER SLOTS").elements.at(1).elements.size() == 3);
@@ -750,11 +750,11 @@ TEST_CASE("scripts describe their commands as the server does", "[commands]") {
     command.kind = CommandKind::kLocal;
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
-    command_info::describe_command(command, reply);
+    command_info::write_command_info(command, reply);
     return out;
   };
   permissions_detail::for_each_command(script_commands::kKeylessCommands, [&](const Command& own) {
-    const Command* const of_server = find_by_full_name(all_commands(), own.name);
+    const Command* const of_server = find_command_by_full_name(all_commands(), own.name);
     REQUIRE(of_server != nullptr);
     CHECK(described(own) == described(*of_server));
   });

@@ -32,7 +32,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] ServerControl& control() override { return fixed_server; }
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
   void schedule_connection(std::uint64_t) override { attention = true; }
-  [[nodiscard]] bool has_free_memory() const override { return memory_is_there; }
+  [[nodiscard]] bool is_under_client_memory_limit() const override { return memory_is_there; }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return longest_reply; }
 
   MemoryStore db;
@@ -71,7 +71,7 @@ struct Client {
   std::string got() {
     turn();
     std::string got;
-    for (std::string block; !connection.output().empty(); got += block) {
+    for (std::string block; !connection.peek_output().empty(); got += block) {
       connection.take_output(block);
     }
     return got;
@@ -99,7 +99,7 @@ TEST_CASE("local commands and reads from memory are answered immediately", "[con
   client.db.memory.set("k", "v");
   client.send("PING\r\nGET k\r\nGET x\r\n");
   CHECK(client.got() == "+PONG\r\n$1\r\nv\r\n$-1\r\n");
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
 }
 
 TEST_CASE("a pipeline that keeps the event loop busy lets other clients have a turn",
@@ -190,7 +190,7 @@ TEST_CASE("a write is answered when it is applied", "[connection]") {
   Client client;
   client.send("SET k v\r\nDEL k j\r\n");
   CHECK(client.got().empty());
-  CHECK_FALSE(client.connection.is_idle());
+  CHECK_FALSE(client.connection.are_all_requests_answered());
   REQUIRE(client.db.proposed.size() == 2);
   client.db.apply_next();
   client.db.apply_next({Outcome::Kind::kInteger, 2});
@@ -326,13 +326,13 @@ TEST_CASE("an immediate refusal gets the error text for its slot", "[connection]
   client.db.has_lease = false;
   client.send("SET foo v\r\nGET foo\r\nDEL a b\r\n");
   CHECK(client.got() == "-REFUSED 12182 1\r\n-REFUSED 12182 1\r\n-REFUSED 15495 1\r\n");
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
 }
 
 TEST_CASE("a write that failed is nothing that later reads wait for", "[connection]") {
   Client client;
   client.send("SET k v\r\n");
-  client.db.fail_next(Refusal::kUnknown);
+  client.db.fail_next(Refusal::kOutcomeUnknown);
   client.db.applied[kFirstDataGroup] = client.db.last_index;
   CHECK(client.send("GET k\r\n").got() == "-REFUSED 7629 6\r\n$-1\r\n");
 }
@@ -341,7 +341,7 @@ TEST_CASE("an unknown outcome ends the connection after the replies before it, i
           "[connection]") {
   Session session = Client::session_of(7);
   session.closes_on_unknown_outcome = true;
-  const Refusal refusal = GENERATE(Refusal::kUnknown, Refusal::kTimeout, Refusal::kNoQuorum);
+  const Refusal refusal = GENERATE(Refusal::kOutcomeUnknown, Refusal::kTimeout, Refusal::kNoQuorum);
   const bool is_unknown = refusal != Refusal::kNoQuorum;
   Client client(session);
   client.send("SET a 1\r\nSET b 2\r\nSET c 3\r\nPING\r\n");
@@ -349,7 +349,7 @@ TEST_CASE("an unknown outcome ends the connection after the replies before it, i
   client.db.fail_next(refusal);
   client.db.apply_next();
   CHECK(client.got() == (is_unknown ? "+OK\r\n" : "+OK\r\n-REFUSED 3300 2\r\n+OK\r\n+PONG\r\n"));
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
   CHECK(client.connection.is_closing() == is_unknown);
 }
 
@@ -357,7 +357,7 @@ TEST_CASE("a read waits for the later write, whatever became of the one before i
           "[connection]") {
   Client client;
   client.send("SET k 1\r\nSET k 2\r\n");
-  client.db.fail_next(Refusal::kUnknown);
+  client.db.fail_next(Refusal::kOutcomeUnknown);
   client.send("GET k\r\n");
   REQUIRE(client.db.reads.size() == 1);
   CHECK(client.db.reads[0].after == client.db.proposed[0].index);
@@ -405,7 +405,7 @@ TEST_CASE("if a part of FLUSHALL fails, its outcome is unknown", "[connection]")
   client.db.fail_next(Refusal::kTimeout);
   client.db.apply_next();
   CHECK(client.got() ==
-        "-REFUSED 0 " + std::to_string(static_cast<int>(Refusal::kUnknown)) + "\r\n");
+        "-REFUSED 0 " + std::to_string(static_cast<int>(Refusal::kOutcomeUnknown)) + "\r\n");
 }
 
 TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outcome open",
@@ -441,9 +441,9 @@ TEST_CASE("a client may leave while parts of its request are under way", "[conne
   client.send("FLUSHDB\r\n");
   client.db.apply_next();
   client.connection.on_disconnected();
-  CHECK_FALSE(client.connection.is_idle());
+  CHECK_FALSE(client.connection.are_all_requests_answered());
   client.db.apply_next();
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
 }
 
 TEST_CASE("on a full disk, only commands that add data are refused", "[connection]") {
@@ -629,10 +629,10 @@ TEST_CASE("QUIT is answered after earlier requests, and later ones are ignored",
   client.send("SET k v\r\nQUIT\r\nSET k w\r\n");
   CHECK(client.db.proposed.size() == 1);
   CHECK(client.connection.is_closing());
-  CHECK_FALSE(client.connection.is_idle());
+  CHECK_FALSE(client.connection.are_all_requests_answered());
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n+OK\r\n");
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
 }
 
 TEST_CASE("broken RESP is answered in its place, then the connection ends", "[connection]") {
@@ -657,10 +657,10 @@ TEST_CASE("answers after the client has disconnected are discarded", "[connectio
   client.send("SET a 1\r\nSET b 2\r\n");
   client.connection.on_disconnected();
   client.db.apply_next();
-  CHECK_FALSE(client.connection.is_idle());  // somebody still holds a Waiter
-  client.db.fail_next(Refusal::kUnknown);
+  CHECK_FALSE(client.connection.are_all_requests_answered());  // somebody still holds a Waiter
+  client.db.fail_next(Refusal::kOutcomeUnknown);
   CHECK(client.got().empty());
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
   CHECK_FALSE(client.connection.can_process_input());
 }
 
@@ -671,13 +671,13 @@ TEST_CASE("what would be forwarded waits for a leader, and keeps its order", "[c
   Client client;
   AccessControl& access = client.host.fixed_server.access;
   client.db.forwards_what_is_not_redirected = true;
-  access.awaits_leader = true;
+  access.should_wait_for_leader = true;
   client.send("PING\r\n" + write + "\r\nPING\r\n");
   CHECK_THAT(client.got(), StartsWith("+PONG\r\n") && !EndsWith("+PONG\r\n+PONG\r\n"));
   CHECK(client.db.proposed.empty());
   CHECK(client.connection.is_paused());
-  access.awaits_leader = false;
-  client.connection.on_pause_changed();
+  access.should_wait_for_leader = false;
+  client.connection.resume_paused_requests();
   client.turn();
   REQUIRE(client.db.proposed.size() == 1);
   client.db.apply_next({Outcome::Kind::kNone});
@@ -688,14 +688,14 @@ TEST_CASE("a client that can be redirected waits for a leader only to learn its 
           "[connection]") {
   Client client;
   client.db.forwards_what_is_not_redirected = true;
-  client.host.fixed_server.access.awaits_leader = true;
+  client.host.fixed_server.access.should_wait_for_leader = true;
   client.send("CLUSTER SLOTS\r\nDEL k\r\nSENTINEL GET-MASTER-ADDR-BY-NAME m\r\n");
   CHECK(client.db.proposed.size() == 1);
   (void)client.got();
   client.db.apply_next({Outcome::Kind::kInteger, 1});
   CHECK(client.got() == ":1\r\n");
-  client.host.fixed_server.access.awaits_leader = false;
-  client.connection.on_pause_changed();
+  client.host.fixed_server.access.should_wait_for_leader = false;
+  client.connection.resume_paused_requests();
   CHECK(client.got() == "*2\r\n$8\r\n10.0.0.2\r\n$4\r\n6380\r\n");
 }
 
@@ -709,11 +709,11 @@ TEST_CASE("a forwarded read is repeated if it reached a node that no longer lead
   client.send("GET k\r\n");
   SECTION("another one is known already") { client.db.fail_next_read(Refusal::kNotLeader); }
   SECTION("an election is under way") {
-    access.awaits_leader = true;
+    access.should_wait_for_leader = true;
     client.db.fail_next_read(Refusal::kNotLeader);
     client.db.tick();
     CHECK(client.db.reads.empty());
-    access.awaits_leader = false;
+    access.should_wait_for_leader = false;
     client.db.tick();
   }
   client.db.finish_disk_reads();  // what was posted
@@ -761,7 +761,7 @@ TEST_CASE("a write is not repeated if it may have happened", "[connection]") {
   Client client;
   client.db.forwards_what_is_not_redirected = true;
   client.send("INCR k\r\n");
-  client.db.fail_next(Refusal::kUnknown);
+  client.db.fail_next(Refusal::kOutcomeUnknown);
   client.db.finish_disk_reads();
   CHECK(client.db.proposed.empty());
   CHECK_THAT(client.got(), StartsWith("-REFUSED "));
@@ -809,7 +809,7 @@ TEST_CASE("a write is not repeated if a later one may have been executed", "[con
   client.db.forwards_what_is_not_redirected = true;
   client.send("SET a 1\r\nSET a 2\r\n");
   client.db.fail_next(Refusal::kNotLeader);
-  GENERATE(false, true) ? client.db.fail_next(Refusal::kUnknown) : client.db.apply_next({});
+  GENERATE(false, true) ? client.db.fail_next(Refusal::kOutcomeUnknown) : client.db.apply_next({});
   client.db.tick();
   CHECK(client.db.proposed.empty());
   CHECK_THAT(client.got(), StartsWith("-REFUSED "));
@@ -855,7 +855,7 @@ TEST_CASE("a node that stops refuses at once, and hangs up on clients that can't
   const std::string got = client.got();
   CHECK((got.find("-REFUSED ") != std::string::npos) == asks);
   CHECK(client.connection.is_closing() != asks);
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
 }
 
 TEST_CASE("a read that waits for a leader ends with its client", "[connection]") {
@@ -863,11 +863,11 @@ TEST_CASE("a read that waits for a leader ends with its client", "[connection]")
   client.db.forwards_what_is_not_redirected = true;
   client.db.has_lease = false;
   client.send("WATCH k\r\n");
-  client.host.fixed_server.access.awaits_leader = true;
+  client.host.fixed_server.access.should_wait_for_leader = true;
   client.db.fail_next_read(Refusal::kNotLeader);
-  CHECK_FALSE(client.connection.is_idle());
+  CHECK_FALSE(client.connection.are_all_requests_answered());
   client.connection.on_disconnected();
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
 }
 
 // ---- Bounds -------------------------------------------------------------------------------------
@@ -928,7 +928,7 @@ TEST_CASE("reads that wait are bounded by the replies they may bring", "[connect
     while (!client.db.reads.empty()) client.db.read_next();  // all are answered at once
     size_bytes += client.got().size();
   }
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
   CHECK(size_bytes == 1000 * (65'536 + 10));
 }
 
@@ -942,7 +942,7 @@ TEST_CASE("a client that has disconnected leaves no output in memory", "[connect
   while (!client.db.reads.empty()) client.db.read_next();
   CHECK(client.connection.memory_bytes() > 40 * 65'536);
   client.connection.on_disconnected();
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
   CHECK(client.connection.memory_bytes() < 100);
 }
 
@@ -961,7 +961,7 @@ TEST_CASE("a client that does not read its replies is read from all the same, an
   CHECK(client.input.empty());
   CHECK(client.connection.output_bytes() >= kRepliesBytes);
   CHECK(client.got().size() == kRepliesBytes);
-  client.connection.release_spare_memory();
+  client.connection.free_spare_memory();
   CHECK(client.connection.output_bytes() < 100);
 }
 
@@ -1145,10 +1145,10 @@ TEST_CASE("administration commands are answered when the cluster has carried the
   CHECK(client.db.administered[1].request == AdminRequest{AdminAction::kPromote, NodeId{4}, false});
   client.db.finish_admin(call_reply(CallStatus::kAccepted));
   CHECK(client.got() == "+OK\r\n");
-  CHECK_FALSE(client.connection.is_idle());
+  CHECK_FALSE(client.connection.are_all_requests_answered());
   client.db.finish_admin(call_reply(CallStatus::kRefused, "node 4 is no member"));
   CHECK(client.got() == "-ERR node 4 is no member\r\n+PONG\r\n");
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
 }
 
 TEST_CASE("an answer that comes before administer() returns keeps its place", "[connection]") {
@@ -1164,9 +1164,9 @@ TEST_CASE("administration continues after its client has disconnected", "[connec
   Administrator client;
   client.send("SESHAT.TRANSFER-LEADER 2\r\n");
   client.connection.on_disconnected();
-  CHECK_FALSE(client.connection.is_idle());  // so that the server keeps it
+  CHECK_FALSE(client.connection.are_all_requests_answered());  // so that the server keeps it
   client.db.finish_admin(call_reply(CallStatus::kAccepted));
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
   CHECK(client.got().empty());
 }
 
@@ -1178,9 +1178,9 @@ TEST_CASE("a backup ends with its connection, also if it had not begun yet", "[c
   client.send("SESHAT.BACKUP BEGIN\r\n");
   CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5});
   client.connection.on_disconnected();
-  CHECK_FALSE(client.connection.is_idle());
+  CHECK_FALSE(client.connection.are_all_requests_answered());
   client.db.begin_next_backup(6);
-  CHECK(client.connection.is_idle());
+  CHECK(client.connection.are_all_requests_answered());
   CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5, 6});
 }
 
@@ -1300,7 +1300,7 @@ TEST_CASE("every request gets one reply, in order, whatever Raft and the disk do
       client.db.has_lease = random() % 2 == 0;
       client.db.memory.answer = random() % 3 == 0 ? Lookup::kNotInMemory : Lookup::kFound;
       if (action == 0 && !client.db.proposed.empty()) client.db.apply_next();
-      if (action == 1 && !client.db.proposed.empty()) client.db.fail_next(Refusal::kUnknown);
+      if (action == 1 && !client.db.proposed.empty()) client.db.fail_next(Refusal::kOutcomeUnknown);
       if (action == 2 && !client.db.reads.empty()) client.db.read_next();
       if (action == 3) client.db.finish_disk_reads();
       const std::vector<std::string> lines = {"SET k v", "GET k", "EXISTS k", "PING", "NOSUCH"};
@@ -1310,7 +1310,8 @@ TEST_CASE("every request gets one reply, in order, whatever Raft and the disk do
     };
     for (int step = 0; step < 200; ++step) act(random() % 8);
     for (int step = 0; step < 5000 && !client.input.empty(); ++step) act(random() % 4);
-    for (int step = 0; step < 5000 && !client.connection.is_idle(); ++step) act(random() % 4);
+    for (int step = 0; step < 5000 && !client.connection.are_all_requests_answered(); ++step)
+      act(random() % 4);
     const std::string got = client.got();
     std::size_t at = 0;
     for (std::uint64_t i = 0; i < sent; ++i) {  // each echo is there, after the one before it
@@ -1326,10 +1327,10 @@ TEST_CASE("a command is refused until the cluster has its first version", "[conn
   Session session;
   ReplyQueue<Request> replies;
   InFlightRequests requests(client.host, session, replies);
-  Executor executor(requests);
+  RequestExecutor executor(requests);
   const std::vector<std::string_view> args = {"INCR", "n"};
   Command newer = *kv::find(args);
-  newer.first_version = ClusterVersion::k1_1;
+  newer.min_cluster_version = ClusterVersion::k1_1;
   client.db.version = ClusterVersion::k1_0;
   executor.execute(newer, args);
   CHECK(client.db.proposed.empty());

@@ -38,7 +38,7 @@ class CountingOwner final : public EventLoop::Owner {
     if (on_tick) on_tick();
   }
   [[nodiscard]] std::uint64_t tick_interval_ms() const override { return kTickMs; }
-  [[nodiscard]] bool is_done() const override { return done && waiting == 0; }
+  [[nodiscard]] bool should_exit_loop() const override { return done && waiting == 0; }
   [[nodiscard]] bool is_stopping() const override { return done; }
 
   std::atomic<int> waiting{0};
@@ -66,7 +66,7 @@ TEST_CASE("work of several threads is all taken, and iterations never overlap", 
     threads.emplace_back([&, wakes = i == 0] {
       for (int item = 0; item < kItems; ++item) {
         ++owner.waiting;
-        wakes ? loop.wake() : loop.run_or_wake();
+        wakes ? loop.wake() : loop.run_or_delegate_iteration();
       }
       if (--running == 0) owner.done = true;
       loop.schedule_iteration();
@@ -93,7 +93,7 @@ TEST_CASE("a thread that brings work runs the iteration itself while the loop wa
     while (!ran_here && std::chrono::steady_clock::now() < deadline) {
       std::this_thread::sleep_for(std::chrono::milliseconds(1));
       ++owner.waiting;
-      loop.run_or_wake();
+      loop.run_or_delegate_iteration();
       while (owner.waiting != 0) std::this_thread::yield();
       ran_here = owner.worker == std::this_thread::get_id();
     }
@@ -109,14 +109,14 @@ TEST_CASE("before run() and after it, work stays with the loop's thread", "[even
   CountingOwner owner;
   EventLoop loop(owner, kTickMs);
   ++owner.waiting;
-  std::thread([&] { loop.run_or_wake(); }).join();
+  std::thread([&] { loop.run_or_delegate_iteration(); }).join();
   CHECK(owner.taken == 0);
   owner.done = true;
   loop.run();
   CHECK(owner.taken == 1);
   CHECK(owner.worker == std::this_thread::get_id());
   ++owner.waiting;
-  std::thread([&] { loop.run_or_wake(); }).join();
+  std::thread([&] { loop.run_or_delegate_iteration(); }).join();
   CHECK(owner.taken == 1);
 }
 

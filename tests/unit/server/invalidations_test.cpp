@@ -61,7 +61,7 @@ class Node final : public ConnectionHost, private InvalidationSender::Host {
   std::string got(std::uint64_t client) {
     std::string text;
     std::string block;
-    while (!clients_[client - 1].connection.output().empty()) {
+    while (!clients_[client - 1].connection.peek_output().empty()) {
       clients_[client - 1].connection.take_output(block);
       for (const char c : block) {
         if (c != '\n') text += c == '\r' ? ' ' : c;
@@ -77,7 +77,7 @@ class Node final : public ConnectionHost, private InvalidationSender::Host {
     return got(client);
   }
   void resume(std::uint64_t client) {
-    clients_[client - 1].connection.on_pause_changed();
+    clients_[client - 1].connection.resume_paused_requests();
     clients_[client - 1].turn();
   }
   void disconnect(std::uint64_t client) { clients_[client - 1].connection.on_disconnected(); }
@@ -131,12 +131,12 @@ TEST_CASE("a client is told once that a key it has read has changed", "[tracking
 
 TEST_CASE("CLIENT TRACKING waits for entries whose changes go unreported", "[tracking]") {
   Node node;
-  node.db.machine.change_reports().begin_batch();
+  node.db.machine.changed_key_reports().begin_batch();
   node.send(1, "CLIENT TRACKING ON");
   node.send(1, "GET k");
   CHECK(node.got(1).empty());
   CHECK(node.server.tracked_keys.awaits_key_change_reports);
-  node.db.machine.change_reports().publish_batch_report(Index{1});
+  node.db.machine.changed_key_reports().publish_batch_report(Index{1});
   node.resume(1);
   CHECK(node.got(1) == "+OK _");
 }
@@ -204,9 +204,9 @@ TEST_CASE("a client must not cache the reply to a read that could wait", "[track
 TEST_CASE("changes are reported only while a client tracks keys", "[tracking]") {
   Node node;
   const auto is_reported = [&] {
-    node.db.machine.change_reports().begin_batch();
-    const bool listens = node.db.machine.change_reports().is_reporting_batch();
-    node.db.machine.change_reports().publish_batch_report(Index{1});
+    node.db.machine.changed_key_reports().begin_batch();
+    const bool listens = node.db.machine.changed_key_reports().should_report_batch();
+    node.db.machine.changed_key_reports().publish_batch_report(Index{1});
     return listens;
   };
   CHECK_FALSE(is_reported());
@@ -228,7 +228,7 @@ TEST_CASE("scripts count as reads of the keys that they read", "[tracking]") {
 
 TEST_CASE("a key that has changed while its script ran must not be cached", "[tracking]") {
   TrackedKeys tracked;
-  const std::uint64_t before = tracked.change_clock();
+  const std::uint64_t before = tracked.change_epoch();
   ChangedKeys changed;
   changed.add("changed", Index{1});
   tracked.invalidate_keys(changed, [](const auto&, const auto&) {});
@@ -354,7 +354,7 @@ TEST_CASE("CLIENT TRACKING refuses what does not fit together", "[tracking]") {
   CHECK_THAT(node.ask(1, "CLIENT TRACKING ON OPTOUT"),
              StartsWith("-ERR You can't switch OPTIN/OPTOUT"));
   CHECK(node.ask(1, "RESET") == "+RESET");
-  CHECK(node.server.tracked_keys.clients().empty());
+  CHECK(node.server.tracked_keys.tracking_client_ids().empty());
 }
 
 }  // namespace seshat::invalidations_test

@@ -54,9 +54,9 @@ class Caller {
   // Connects `peer`, and returns the socket on the side of that thread.
   [[nodiscard]] ClientPtr accept(Tcp::socket& peer, std::size_t which = 0) {
     peer.connect(acceptor_.local_endpoint());
-    Tcp::socket accepted = acceptor_.accept(loop(which).context());
+    Tcp::socket accepted = acceptor_.accept(loop(which).io_context());
     accepted.non_blocking(true);
-    loop(which).add_client();
+    loop(which).increment_client_count();
     return std::make_shared<ClientSocket>(std::move(accepted));
   }
   void read(const ClientPtr& client, std::size_t which = 0) {

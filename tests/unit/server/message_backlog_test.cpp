@@ -23,7 +23,7 @@ struct Server {
   }
   [[nodiscard]] int finish() {
     int turns = 0;
-    for (; backlog.is_busy(); ++turns) backlog.begin_iteration();
+    for (; backlog.must_queue_messages(); ++turns) backlog.resume_delivery();
     return turns;
   }
 
@@ -43,15 +43,15 @@ struct Server {
 TEST_CASE("a message is sent at once while patterns take little time", "[pubsub]") {
   Server server(2);
   CHECK(server.backlog.count_receivers({"news", "one"}) == 1);
-  CHECK(server.backlog.deliver({server.slow_channel, "two"}) == 2);
+  CHECK(server.backlog.deliver_or_enqueue({server.slow_channel, "two"}) == 2);
   CHECK(server.sent == Texts{"two", "two"});
-  CHECK_FALSE(server.backlog.is_busy());
+  CHECK_FALSE(server.backlog.must_queue_messages());
 }
 
 TEST_CASE("slow patterns take several turns, and later messages wait behind them", "[pubsub]") {
   Server server(12);
-  CHECK(server.backlog.deliver({server.slow_channel, "first"}) < 6);
-  CHECK(server.backlog.deliver({"news", "second"}) == 1);
+  CHECK(server.backlog.deliver_or_enqueue({server.slow_channel, "first"}) < 6);
+  CHECK(server.backlog.deliver_or_enqueue({"news", "second"}) == 1);
   CHECK(server.sent.size() < 6);
   CHECK(server.finish() >= 2);
   Texts expected(12, "first");
@@ -61,7 +61,7 @@ TEST_CASE("slow patterns take several turns, and later messages wait behind them
 
 TEST_CASE("many messages for many patterns take several turns", "[pubsub]") {
   Server server(100);
-  for (int i = 0; i < 5000; ++i) (void)server.backlog.deliver({"news", "text"});
+  for (int i = 0; i < 5000; ++i) (void)server.backlog.deliver_or_enqueue({"news", "text"});
   CHECK(server.sent.size() < 5000);
   CHECK(server.finish() >= 1);
   CHECK(server.sent.size() == 5000);
@@ -69,10 +69,10 @@ TEST_CASE("many messages for many patterns take several turns", "[pubsub]") {
 
 TEST_CASE("messages beyond the bound of the backlog are lost, and counted", "[pubsub]") {
   Server server(5);
-  (void)server.backlog.deliver({server.slow_channel, "first"});
+  (void)server.backlog.deliver_or_enqueue({server.slow_channel, "first"});
   const std::string large(MessageBacklog::kMaxBytes / 2, 'x');
-  for (int i = 0; i < 3; ++i) (void)server.backlog.deliver({"news", large});
-  CHECK(server.backlog.take_lost_count() == 1);
+  for (int i = 0; i < 3; ++i) (void)server.backlog.deliver_or_enqueue({"news", large});
+  CHECK(server.backlog.take_dropped_message_count() == 1);
   (void)server.finish();
   CHECK(server.sent.size() == 5 + 2);
 }

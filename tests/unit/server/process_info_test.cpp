@@ -27,19 +27,19 @@ TEST_CASE("kilobytes have two decimal places", "[info]") {
 
 TEST_CASE("a rate covers the last one or two seconds, and is 0 without samples", "[info]") {
   process_info::RateMeter rate;
-  CHECK(rate.per_sec(5, 7) == 0);
+  CHECK(rate.rate_per_sec(5, 7) == 0);
   rate.sample(1000, 0);
-  CHECK(rate.per_sec(1000, 50) == 0);
-  CHECK(rate.per_sec(1500, 50) == 100);
+  CHECK(rate.rate_per_sec(1000, 50) == 0);
+  CHECK(rate.rate_per_sec(1500, 50) == 100);
   for (std::uint64_t ms = 1010; ms <= 11'000; ms += 10) rate.sample(ms, ms);  // 1000 a second
-  CHECK(rate.per_sec(11'000, 11'000) == 1000);
+  CHECK(rate.rate_per_sec(11'000, 11'000) == 1000);
   for (std::uint64_t ms = 11'010; ms <= 13'000; ms += 10) rate.sample(ms, 11'000);
-  CHECK(rate.per_sec(13'000, 11'000) == 0);  // it has been calm for longer than it looks back
-  CHECK(rate.per_sec(12'900, 12'000) > 0);
+  CHECK(rate.rate_per_sec(13'000, 11'000) == 0);  // it has been calm for longer than it looks back
+  CHECK(rate.rate_per_sec(12'900, 12'000) > 0);
 }
 
 TEST_CASE("used memory is part of the resident memory, and never above the peak", "[info]") {
-  const seshat::ProcessMemory now = seshat::process_memory();
+  const seshat::ProcessMemoryUsage now = seshat::process_memory_usage();
   CHECK(now.used_bytes > 0);
   CHECK(now.used_bytes <= now.resident_bytes);
   std::string text;
@@ -58,7 +58,7 @@ TEST_CASE("memory whose use is not known counts as fragmentation", "[info]") {
                        ContainsSubstring("mem_fragmentation_bytes:0\r\n") &&
                        ContainsSubstring("used_memory_overhead:0\r\n"));
   text.clear();
-  const std::uint64_t half_bytes = seshat::process_memory().used_bytes / 2;
+  const std::uint64_t half_bytes = seshat::process_memory_usage().used_bytes / 2;
   process_info::append_memory_section(
       text, {.startup_bytes = half_bytes / 2, .clients_bytes = half_bytes / 2});
   const std::string field = "mem_fragmentation_ratio:";

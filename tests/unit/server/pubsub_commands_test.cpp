@@ -52,11 +52,11 @@ class Node final : public ConnectionHost {
   // As server/clients.hpp does it.
   std::size_t deliver(const PublishedMessage& message) {
     std::size_t receivers = 0;
-    server.subscriptions.match(message, [&](const auto* pattern, const auto& ids) {
+    server.subscriptions.visit_all_receivers(message, [&](const auto* pattern, const auto& ids) {
       for (const std::uint64_t id : ids) {
         Connection& connection = client(id).connection();
         connection.send_push_message(std::make_shared<const std::string>(
-            encode_message(message, pattern, connection.session().protocol)));
+            encode_pubsub_message(message, pattern, connection.session().protocol)));
         ++receivers;
       }
     });
@@ -91,7 +91,7 @@ std::string Client::receive() {
     input_.erase(0, used);
   } while (used > 0 && !input_.empty());
   std::string received;
-  for (std::string block; !connection_.output().empty(); received += block) {
+  for (std::string block; !connection_.peek_output().empty(); received += block) {
     connection_.take_output(block);
   }
   return received;
@@ -202,7 +202,7 @@ TEST_CASE("a subscription waits until other nodes send their messages", "[pubsub
   CHECK(client.connection().is_paused());
   CHECK(node.server.subscriptions.empty());
   node.server.hears_others = true;
-  client.connection().on_pause_changed();
+  client.connection().resume_paused_requests();
   CHECK_THAT(client.receive(), StartsWith("*3\r\n$9\r\nsubscribe\r\n"));
 }
 
@@ -229,7 +229,7 @@ TEST_CASE("a transaction that was not executed sends no message", "[pubsub]") {
     node.db.apply_next({kind});
   }
   (void)client.send("MULTI\r\nSET k v\r\nPUBLISH a hi\r\nEXEC\r\n");
-  node.db.fail_next(Refusal::kUnknown);
+  node.db.fail_next(Refusal::kOutcomeUnknown);
   (void)client.send("MULTI\r\nPUBLISH a hi\r\nDISCARD\r\n");
   CHECK(node.server.published.empty());
 }
@@ -264,7 +264,7 @@ TEST_CASE("a transaction that subscribes waits until the other nodes send their 
   node.server.hears_others = false;
   CHECK(client.send("EXEC\r\n").empty());
   node.server.hears_others = true;
-  client.connection().on_pause_changed();
+  client.connection().resume_paused_requests();
   CHECK(client.receive().starts_with("*1\r\n"));
 }
 
@@ -352,7 +352,7 @@ TEST_CASE("channels and patterns have limits", "[pubsub]") {
     resp::append_command(request, args);
     return node.client(client).send(request).substr(0, 21);
   };
-  const std::string longest(kMaxChannelBytes, 'a');
+  const std::string longest(kMaxChannelNameBytes, 'a');
   const std::string slow = "*[" + std::string(60'000, 'b') + "]";
   CHECK(ask(1, {"SUBSCRIBE", "a", longest + "a"}) == "-ERR channel too larg");
   CHECK(ask(1, {"PUBLISH", longest + "a", "hi"}) == "-ERR channel too larg");

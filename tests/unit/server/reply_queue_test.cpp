@@ -35,7 +35,7 @@ std::string sent(Queue& queue) {
 TEST_CASE("a message does not wait for replies that are not complete", "[replies]") {
   Queue queue;
   QueuedReply& slow = add(queue, "slow ");
-  queue.add_message(text_of("message "));
+  queue.add_push_message(text_of("message "));
   CHECK(sent(queue) == "message |");
   queue.complete(slow);
   CHECK(sent(queue) == "slow |");
@@ -45,16 +45,16 @@ TEST_CASE("messages follow the confirmation of their subscription", "[replies]")
   Queue queue;
   QueuedReply& slow = add(queue, "slow ");
   QueuedReply& confirmation = add(queue, "subscribed ");
-  queue.set_message_barrier(confirmation);
+  queue.hold_messages_behind(confirmation);
   queue.complete(confirmation);
   QueuedReply& later = add(queue, "later ");
-  queue.add_message(text_of("one "));
-  queue.add_message(text_of("two "));
+  queue.add_push_message(text_of("one "));
+  queue.add_push_message(text_of("two "));
   CHECK(sent(queue).empty());
   CHECK(queue.output_bytes() >= 8);
   queue.complete(slow);
   CHECK(sent(queue) == "slow subscribed one two |");
-  queue.add_message(text_of("three "));
+  queue.add_push_message(text_of("three "));
   CHECK(sent(queue) == "three |");
   queue.complete(later);
   CHECK(sent(queue) == "later |");
@@ -64,17 +64,17 @@ TEST_CASE("messages follow the confirmation of their subscription", "[replies]")
 TEST_CASE("short messages are sent together, and long ones without a copy", "[replies]") {
   Queue queue;
   queue.output_buffer() = "reply ";
-  queue.add_message(text_of("short "));
-  const SharedText large = text_of(std::string(Queue::kMaxCopiedBytes + 1, 'x'));
-  queue.add_message(large);
-  queue.add_message(text_of("a "));
-  queue.add_message(text_of("b "));
+  queue.add_push_message(text_of("short "));
+  const SharedText large = text_of(std::string(Queue::kMaxCoalescedBytes + 1, 'x'));
+  queue.add_push_message(large);
+  queue.add_push_message(text_of("a "));
+  queue.add_push_message(text_of("b "));
   queue.output_buffer() += "c ";
-  CHECK(queue.take_shared_output() == nullptr);
+  CHECK(queue.take_large_shared_message() == nullptr);
   std::string block;
   queue.take_output(block);
   CHECK(block == "reply short ");
-  CHECK(queue.take_shared_output() == large);
+  CHECK(queue.take_large_shared_message() == large);
   queue.take_output(block);
   CHECK(block == "a b c ");
   CHECK(queue.peek_output().empty());
@@ -85,14 +85,14 @@ TEST_CASE("messages for a slow client cost it no memory but a reference", "[repl
   constexpr std::size_t kMessages = 1000;
   Queue queue;
   const SharedText message = text_of(std::string(1000, 'x'));
-  for (std::size_t i = 0; i < kMessages; ++i) queue.add_message(message);
+  for (std::size_t i = 0; i < kMessages; ++i) queue.add_push_message(message);
   CHECK(queue.output_bytes() >= kMessages * message->size());
   CHECK(queue.memory_bytes() < kMessages * message->size() / 5);
-  CHECK(queue.output_bytes() - queue.shared_message_bytes() < 3 * Queue::kMaxCopiedBytes);
+  CHECK(queue.output_bytes() - queue.shared_message_bytes() < 3 * Queue::kMaxCoalescedBytes);
   std::size_t sent_bytes = 0;
   for (std::string block; !queue.peek_output().empty(); sent_bytes += block.size()) {
     queue.take_output(block);
-    CHECK(block.size() <= Queue::kMaxCopiedBytes);
+    CHECK(block.size() <= Queue::kMaxCoalescedBytes);
   }
   CHECK(sent_bytes == kMessages * message->size());
   CHECK(message.use_count() == 1);
@@ -100,13 +100,13 @@ TEST_CASE("messages for a slow client cost it no memory but a reference", "[repl
 
 TEST_CASE("a client that has gone holds no messages", "[replies]") {
   Queue queue;
-  const SharedText message = text_of(std::string(Queue::kMaxCopiedBytes + 1, 'x'));
-  queue.add_message(message);
+  const SharedText message = text_of(std::string(Queue::kMaxCoalescedBytes + 1, 'x'));
+  queue.add_push_message(message);
   QueuedReply& confirmation = add(queue, "subscribed ");
-  queue.set_message_barrier(confirmation);
-  queue.add_message(message);
+  queue.hold_messages_behind(confirmation);
+  queue.add_push_message(message);
   queue.discard_output();
-  queue.add_message(message);
+  queue.add_push_message(message);
   CHECK(message.use_count() == 1);
   queue.complete(confirmation);
   CHECK(queue.empty());

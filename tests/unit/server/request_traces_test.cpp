@@ -25,36 +25,36 @@ struct Node {
   Node() { traces.set_recorder(recorder); }
   // A request that writes nothing. Returns whether it was traced.
   bool run(std::uint64_t took_us, std::uint64_t asked_id = 0) {
-    const std::size_t before = traces.recent().size();
+    const std::size_t before = traces.recent_traces().size();
     const TraceHandle traced =
         traces.is_enabled() || asked_id != 0 ? traces.maybe_begin_trace(asked_id) : TraceHandle{};
     const std::uint64_t began_us = time.us;
     time.us += took_us;
     if (traced) {
-      traces.end_trace(traced, {.command = "get", .began_us = began_us, .ended_us = time.us},
-                       time.us);
+      traces.on_request_answered(
+          traced, {.command = "get", .began_at_us = began_us, .ended_at_us = time.us}, time.us);
     }
     traces.finish_pending_traces(time.us);
-    return traces.recent().size() != before;
+    return traces.recent_traces().size() != before;
   }
 
   VirtualTime time;
   RaftRecorder recorder{[this] { return time(); }, NodeId{1}};
-  RequestTraces traces;
+  RequestTracer traces;
 };
 
 // A write of 1000 us on node 1, with peers 2 and 3, of which the latter has not answered.
 std::vector<TraceStep> steps_of_write() {
   EntryTimes times;
-  times.proposed_us = 5030;
-  times.write_started_us = 5110;
-  times.synced_us = 5800;
-  times.committed_us = 5700;
-  times.applied_us = 5900;
+  times.proposed_at_us = 5030;
+  times.write_started_at_us = 5110;
+  times.synced_at_us = 5800;
+  times.committed_at_us = 5700;
+  times.applied_at_us = 5900;
   times.peers = {{NodeId{2}, 5100, 5700, {500, 400}}, {NodeId{3}, 5105}};
   return build_trace_steps({.command = "set",
-                            .began_us = 5000,
-                            .ended_us = 6000,
+                            .began_at_us = 5000,
+                            .ended_at_us = 6000,
                             .group = GroupId{1},
                             .index = Index{9}},
                            NodeId{1}, {times});
@@ -63,7 +63,7 @@ std::vector<TraceStep> steps_of_write() {
 // A request on node 1 that took from 5000 to 6000 us.
 std::vector<TraceStep> steps_of_request(std::string_view command, std::vector<RequestStep> steps) {
   return build_trace_steps(
-      {.command = command, .began_us = 5000, .ended_us = 6000, .is_read = command == "get"},
+      {.command = command, .began_at_us = 5000, .ended_at_us = 6000, .is_read = command == "get"},
       NodeId{1}, {{}, std::move(steps)});
 }
 
@@ -141,11 +141,11 @@ TEST_CASE("the leader's steps of a forwarded request stay within the time until 
 
 TEST_CASE("times that are missing or contradict each other do not break the sum", "[traces]") {
   EntryTimes times;
-  times.proposed_us = 90;
-  times.committed_us = 500;  // after the end
+  times.proposed_at_us = 90;
+  times.committed_at_us = 500;  // after the end
   times.peers = {{NodeId{2}, 120, 130, {4'000'000, 4'000'000}}};
-  const std::vector<TraceStep> steps =
-      build_trace_steps({.command = "set", .began_us = 100, .ended_us = 200}, NodeId{1}, {times});
+  const std::vector<TraceStep> steps = build_trace_steps(
+      {.command = "set", .began_at_us = 100, .ended_at_us = 200}, NodeId{1}, {times});
   std::uint64_t sum_us = 0;
   for (const TraceStep& step : steps) sum_us += step.depth == 1 ? step.took_us : 0;
   CHECK(sum_us == 100);
@@ -171,9 +171,9 @@ TEST_CASE("nothing is traced by default, one in N or slow requests if set", "[tr
 
 TEST_CASE("a client that asks gets a trace, with the id that it was given", "[traces]") {
   Node node;
-  const std::uint64_t id = node.traces.new_id();
+  const std::uint64_t id = node.traces.new_trace_id();
   CHECK(node.run(10, id));
-  CHECK(node.traces.recent().front().id == id);
+  CHECK(node.traces.recent_traces().front().id == id);
   CHECK_FALSE(node.traces.is_enabled());
   CHECK_FALSE(node.recorder.is_listening);
 }
@@ -185,36 +185,36 @@ TEST_CASE("a peer that does not answer delays the trace of a write, but not fore
   raft::AppendEntries append;
   append.entries.emplace_back().index = Index{9};
   raft::Message message{NodeId{1}, NodeId{2}, Term{1}, append};
-  node.recorder.on_sending(GroupId{1}, message);
-  node.traces.end_trace(traced,
-                        {.command = "set",
-                         .began_us = node.time.us,
-                         .ended_us = node.time.us,
-                         .group = GroupId{1},
-                         .index = Index{9}},
-                        node.time.us);
+  node.recorder.before_message_sent(GroupId{1}, message);
+  node.traces.on_request_answered(traced,
+                                  {.command = "set",
+                                   .began_at_us = node.time.us,
+                                   .ended_at_us = node.time.us,
+                                   .group = GroupId{1},
+                                   .index = Index{9}},
+                                  node.time.us);
   node.traces.finish_pending_traces(node.time.us);
-  node.traces.finish_pending_traces(node.time.us + RequestTraces::kPeerTimeoutUs - 1);
-  CHECK(node.traces.has_pending());
-  node.traces.finish_pending_traces(node.time.us + RequestTraces::kPeerTimeoutUs);
-  CHECK_FALSE(node.traces.has_pending());
-  CHECK(node.traces.recent().size() == 1);
+  node.traces.finish_pending_traces(node.time.us + RequestTracer::kPeerTimeoutUs - 1);
+  CHECK(node.traces.has_pending_traces());
+  node.traces.finish_pending_traces(node.time.us + RequestTracer::kPeerTimeoutUs);
+  CHECK_FALSE(node.traces.has_pending_traces());
+  CHECK(node.traces.recent_traces().size() == 1);
 }
 
 TEST_CASE("the number of samples in a second is bounded", "[traces]") {
   Node node;
   node.traces.set_sampling(1, 0);
   std::uint64_t traced = 0;
-  for (std::uint64_t i = 0; i < 2 * RequestTraces::kMaxTracesPerSecond; ++i) {
+  for (std::uint64_t i = 0; i < 2 * RequestTracer::kMaxTracesPerSecond; ++i) {
     const TraceHandle wanted = node.traces.maybe_begin_trace(0);
-    node.traces.end_trace(wanted,
-                          {.command = "get", .began_us = node.time.us, .ended_us = node.time.us},
-                          node.time.us);
+    node.traces.on_request_answered(
+        wanted, {.command = "get", .began_at_us = node.time.us, .ended_at_us = node.time.us},
+        node.time.us);
   }
   node.traces.on_complete = [&](const RequestTrace&) { ++traced; };
   node.traces.finish_pending_traces(node.time.us);
-  CHECK(traced == RequestTraces::kMaxTracesPerSecond);
-  CHECK(node.traces.recent().size() <= RequestTraces::kMaxRecentTraces);
+  CHECK(traced == RequestTracer::kMaxTracesPerSecond);
+  CHECK(node.traces.recent_traces().size() <= RequestTracer::kMaxRecentTraces);
 }
 
 TEST_CASE("OTLP: one resource for each node, and spans that name their parents", "[traces]") {

@@ -22,8 +22,8 @@
 namespace seshat::socket_watch_test {
 namespace {
 
-using seshat::Readiness;
 using seshat::SocketInterest;
+using seshat::SocketReadiness;
 using seshat::WatchedSocket;
 using Tcp = asio::ip::tcp;
 using SocketPtr = std::shared_ptr<WatchedSocket>;
@@ -34,24 +34,25 @@ class Loop {
  public:
   [[nodiscard]] SocketPtr accept(Tcp::socket& peer) {
     peer.connect(acceptor_.local_endpoint());
-    Tcp::socket accepted = acceptor_.accept(watch.context());
+    Tcp::socket accepted = acceptor_.accept(watch.io_context());
     accepted.non_blocking(true);
     return std::make_shared<WatchedSocket>(std::move(accepted));
   }
 
   // Sleeps until something is told of a socket, and returns that.
-  [[nodiscard]] std::map<WatchedSocket*, Readiness> next() {
-    std::map<WatchedSocket*, Readiness> told;
+  [[nodiscard]] std::map<WatchedSocket*, SocketReadiness> next() {
+    std::map<WatchedSocket*, SocketReadiness> told;
     while (told.empty()) {
       REQUIRE(io.run_one_for(std::chrono::seconds(20)) == 1);
-      watch.take([&](WatchedSocket& socket, const Readiness& now) { told[&socket] = now; });
+      watch.take_ready_sockets(
+          [&](WatchedSocket& socket, const SocketReadiness& now) { told[&socket] = now; });
     }
     return told;
   }
 
   // Until it does; what else is told is of no interest.
   void await_bytes(const SocketPtr& socket) {
-    REQUIRE_FALSE(watch.await(*socket, SocketInterest::kReadable));
+    REQUIRE_FALSE(watch.watch_socket(*socket, SocketInterest::kReadable));
     while (!next()[socket.get()].is_readable) {
     }
   }
@@ -78,9 +79,9 @@ std::string read_all(WatchedSocket& socket) {
 }  // namespace
 
 #if defined(__linux__)
-#define ALL_WATCHES seshat::AsioWatch, seshat::EpollWatch
+#define ALL_WATCHES seshat::AsioSocketPoller, seshat::EpollSocketPoller
 #else
-#define ALL_WATCHES seshat::AsioWatch
+#define ALL_WATCHES seshat::AsioSocketPoller
 #endif
 
 TEMPLATE_TEST_CASE("the loop is woken for bytes from before the wait, and for later ones",
@@ -103,11 +104,11 @@ TEMPLATE_TEST_CASE("a closed socket is not reported while a child process has a 
   const SocketPtr closed = loop.accept(peer);
   const SocketPtr other = loop.accept(other_peer);
   const Tcp::socket copy(loop.io, Tcp::v4(), ::dup(closed->socket.native_handle()));
-  REQUIRE_FALSE(loop.watch.await(*closed, SocketInterest::kReadable));
-  loop.watch.forget(*closed);
+  REQUIRE_FALSE(loop.watch.watch_socket(*closed, SocketInterest::kReadable));
+  loop.watch.unwatch_socket(*closed);
   closed->socket.close();
   asio::write(other_peer, asio::buffer(std::string_view("x")));
-  REQUIRE_FALSE(loop.watch.await(*other, SocketInterest::kReadable));
+  REQUIRE_FALSE(loop.watch.watch_socket(*other, SocketInterest::kReadable));
   CHECK_FALSE(loop.next().contains(closed.get()));
 }
 
@@ -120,7 +121,7 @@ TEMPLATE_TEST_CASE("of many sockets, only those that are ready are reported", "[
   for (std::size_t i = 0; i < kSockets; ++i) {
     peers.emplace_back(loop.io);
     sockets.push_back(loop.accept(peers.back()));
-    REQUIRE_FALSE(loop.watch.await(*sockets.back(), SocketInterest::kReadable));
+    REQUIRE_FALSE(loop.watch.watch_socket(*sockets.back(), SocketInterest::kReadable));
     if (i % 2 == 0) asio::write(peers.back(), asio::buffer(std::string_view("x")));
   }
   std::map<WatchedSocket*, int> heard;
@@ -142,7 +143,7 @@ TEMPLATE_TEST_CASE("the loop is woken when a socket can be written to again", "[
   std::size_t sent = 0;
   while (!error) sent += socket->socket.write_some(asio::buffer(much), error);
   REQUIRE(error == asio::error::would_block);
-  REQUIRE_FALSE(loop.watch.await(*socket, SocketInterest::kWritable));
+  REQUIRE_FALSE(loop.watch.watch_socket(*socket, SocketInterest::kWritable));
   std::string taken(sent, '\0');
   asio::read(peer, asio::buffer(taken));
   while (!loop.next()[socket.get()].is_writable) {
@@ -172,8 +173,8 @@ TEMPLATE_TEST_CASE("nothing is heard of a socket that is closed, and it is let g
   Tcp::socket other(loop.io);
   SocketPtr closed = loop.accept(peer);
   const SocketPtr open = loop.accept(other);
-  REQUIRE_FALSE(loop.watch.await(*closed, SocketInterest::kReadable));
-  REQUIRE_FALSE(loop.watch.await(*open, SocketInterest::kReadable));
+  REQUIRE_FALSE(loop.watch.watch_socket(*closed, SocketInterest::kReadable));
+  REQUIRE_FALSE(loop.watch.watch_socket(*open, SocketInterest::kReadable));
   asio::write(peer, asio::buffer(std::string_view("nobody reads this")));
   asio::write(other, asio::buffer(std::string_view("x")));
   closed->socket.close();

@@ -23,9 +23,11 @@ using Receiver = std::pair<std::uint64_t, std::string>;
 std::vector<Receiver> receivers(const Subscriptions& subscriptions, std::string_view channel,
                                 bool is_sharded = false) {
   std::vector<Receiver> found;
-  subscriptions.match({channel, "text", is_sharded}, [&](const std::string* pattern, auto& ids) {
-    for (const std::uint64_t id : ids) found.emplace_back(id, pattern ? *pattern : "");
-  });
+  subscriptions.visit_all_receivers({channel, "text", is_sharded},
+                                    [&](const std::string* pattern, auto& ids) {
+                                      for (const std::uint64_t id : ids)
+                                        found.emplace_back(id, pattern ? *pattern : "");
+                                    });
   std::ranges::sort(found);
   return found;
 }
@@ -114,11 +116,11 @@ TEST_CASE("the names of one kind are listed in order, also if they are removed i
 TEST_CASE("subscribers receive an array in RESP2 and a push in RESP3", "[pubsub]") {
   const PublishedMessage message{"news", "hello"};
   const std::string pattern = "n*";
-  CHECK(encode_message(message, nullptr, resp::Protocol::kResp2) ==
+  CHECK(encode_pubsub_message(message, nullptr, resp::Protocol::kResp2) ==
         "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nhello\r\n");
-  CHECK(encode_message(message, &pattern, resp::Protocol::kResp3) ==
+  CHECK(encode_pubsub_message(message, &pattern, resp::Protocol::kResp3) ==
         ">4\r\n$8\r\npmessage\r\n$2\r\nn*\r\n$4\r\nnews\r\n$5\r\nhello\r\n");
-  CHECK(encode_message({"news", "", true}, nullptr, resp::Protocol::kResp3) ==
+  CHECK(encode_pubsub_message({"news", "", true}, nullptr, resp::Protocol::kResp3) ==
         ">3\r\n$8\r\nsmessage\r\n$4\r\nnews\r\n$0\r\n\r\n");
 }
 

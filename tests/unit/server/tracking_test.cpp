@@ -65,7 +65,7 @@ TEST_CASE("a prefix stands for all keys that begin with it", "[tracking]") {
                         const std::vector<std::string_view>& prefixes) {
     const ClientTracking before = tracking;
     tracking.mode = ClientTracking::Mode::kBroadcast;
-    REQUIRE(add_prefixes(prefixes, tracking).empty());
+    REQUIRE(try_add_bcast_prefixes(prefixes, tracking).empty());
     tracked.update_client_options(client, before, tracking);
   };
   ClientTracking seven;
@@ -75,13 +75,13 @@ TEST_CASE("a prefix stands for all keys that begin with it", "[tracking]") {
   want(8, eight, {"a:"});
   want(8, eight, {"b"});
   want(9, nine, {});
-  CHECK(tracked.clients() == std::set<std::uint64_t>{7, 8, 9});
+  CHECK(tracked.tracking_client_ids() == std::set<std::uint64_t>{7, 8, 9});
   const Lines lines = told_by(tracked, {"a", "a:1", "a:2", "b", "c"});
   CHECK(std::set<std::string>(lines.begin(), lines.end()) ==
         std::set<std::string>{"a:1 a:2: 7 8", "b: 8", "a a:1 a:2 b c: 9"});
   tracked.disable_tracking(9, nine);
   tracked.disable_tracking(8, eight);
-  CHECK(tracked.clients() == std::set<std::uint64_t>{7});
+  CHECK(tracked.tracking_client_ids() == std::set<std::uint64_t>{7});
   CHECK(told_by(tracked, {"a:1", "b"}) == Lines{"a:1: 7"});
   CHECK(tracked.prefix_count() == 1);
 }
@@ -103,24 +103,24 @@ TEST_CASE("clients that cache too many keys are told to forget some", "[tracking
 
 TEST_CASE("the writer of an entry is known until its changes were reported", "[tracking]") {
   TrackedKeys tracked;
-  tracked.record_entry_writer(GroupId{1}, Index{5}, 7);
-  CHECK(tracked.is_entry_writer(GroupId{1}, Index{5}, 7));
-  CHECK_FALSE(tracked.is_entry_writer(GroupId{1}, Index{5}, 8));
-  CHECK_FALSE(
-      tracked.is_entry_writer(GroupId{1}, Index{}, 7));  // several entries have changed the key
-  tracked.clear_entry_writers();
-  CHECK_FALSE(tracked.is_entry_writer(GroupId{1}, Index{5}, 7));
+  tracked.record_log_entry_writer(GroupId{1}, Index{5}, 7);
+  CHECK(tracked.did_client_write_log_entry(GroupId{1}, Index{5}, 7));
+  CHECK_FALSE(tracked.did_client_write_log_entry(GroupId{1}, Index{5}, 8));
+  CHECK_FALSE(tracked.did_client_write_log_entry(GroupId{1}, Index{},
+                                                 7));  // several entries have changed the key
+  tracked.clear_log_entry_writers();
+  CHECK_FALSE(tracked.did_client_write_log_entry(GroupId{1}, Index{5}, 7));
 }
 
 TEST_CASE("listen() returns whether all later changes will be reported", "[tracking]") {
-  ChangeReports reports;
+  ChangedKeyReports reports;
   reports.begin_batch();
-  CHECK_FALSE(reports.enable_reporting());
+  CHECK_FALSE(reports.try_enable_reporting());
   reports.publish_batch_report(Index{1});
-  CHECK(reports.enable_reporting());
+  CHECK(reports.try_enable_reporting());
   reports.begin_batch();
-  REQUIRE(reports.is_reporting_batch());
-  CHECK(reports.enable_reporting());
+  REQUIRE(reports.should_report_batch());
+  CHECK(reports.try_enable_reporting());
   reports.batch_report().add("a", Index{2});
   reports.publish_batch_report(Index{2});
   CHECK(reports.take_reports_up_to(Index{1}).empty());
@@ -130,12 +130,12 @@ TEST_CASE("listen() returns whether all later changes will be reported", "[track
 
 TEST_CASE("nothing is reported while nobody needs it, and nothing is lost afterwards",
           "[tracking]") {
-  ChangeReports reports;
-  REQUIRE(reports.enable_reporting());
+  ChangedKeyReports reports;
+  REQUIRE(reports.try_enable_reporting());
   reports.begin_batch();
   reports.batch_report().add("a", Index{1});
   reports.disable_reporting();
-  REQUIRE(reports.enable_reporting());  // this batch is still reported
+  REQUIRE(reports.try_enable_reporting());  // this batch is still reported
   reports.publish_batch_report(Index{1});
   CHECK(reports.take_reports_up_to(Index{1}).keys() == ChangedKeys::Keys{{"a", Index{1}}});
 
@@ -144,10 +144,10 @@ TEST_CASE("nothing is reported while nobody needs it, and nothing is lost afterw
   reports.publish_batch_report(Index{2});
   reports.disable_reporting();
   reports.begin_batch();
-  CHECK_FALSE(reports.is_reporting_batch());
-  CHECK_FALSE(reports.enable_reporting());
+  CHECK_FALSE(reports.should_report_batch());
+  CHECK_FALSE(reports.try_enable_reporting());
   reports.publish_batch_report(Index{3});
-  CHECK(reports.enable_reporting());
+  CHECK(reports.try_enable_reporting());
   CHECK(reports.take_reports_up_to(Index{3}).empty());
 }
 
@@ -174,18 +174,18 @@ TEST_CASE("so many changes that they need much memory count as a change of every
 
 TEST_CASE("messages are a push in RESP3, and of a channel in RESP2", "[tracking]") {
   const StaleKeys keys{{{"a", Index{5}}, {"b", Index{5}}}};
-  CHECK(encode_invalidation(&keys, InvalidationForm::kPush) ==
+  CHECK(encode_invalidation(&keys, InvalidationEncoding::kPush) ==
         ">2\r\n$10\r\ninvalidate\r\n*2\r\n$1\r\na\r\n$1\r\nb\r\n");
-  CHECK(encode_invalidation(nullptr, InvalidationForm::kPush) ==
+  CHECK(encode_invalidation(nullptr, InvalidationEncoding::kPush) ==
         ">2\r\n$10\r\ninvalidate\r\n_\r\n");
-  CHECK(encode_invalidation(nullptr, InvalidationForm::kChannel) ==
+  CHECK(encode_invalidation(nullptr, InvalidationEncoding::kChannel) ==
         "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n$-1\r\n");
 }
 
 TEST_CASE("the prefixes of a client must not overlap", "[tracking]") {
   ClientTracking tracking;
   const auto add = [&](const std::vector<std::string_view>& prefixes) {
-    return add_prefixes(prefixes, tracking);
+    return try_add_bcast_prefixes(prefixes, tracking);
   };
   CHECK(add({"a:", "b:"}).empty());
   CHECK_THAT(add({"a:1"}), ContainsSubstring("'a:1' overlaps with an existing prefix 'a:'."));
@@ -199,9 +199,9 @@ TEST_CASE("the prefixes of a client must not overlap", "[tracking]") {
 
 TEST_CASE("repeating BCAST without a prefix takes no more memory", "[tracking]") {
   ClientTracking tracking;
-  REQUIRE(add_prefixes({}, tracking).empty());
+  REQUIRE(try_add_bcast_prefixes({}, tracking).empty());
   const std::size_t memory_bytes = tracking.memory_bytes;
-  REQUIRE(add_prefixes({}, tracking).empty());
+  REQUIRE(try_add_bcast_prefixes({}, tracking).empty());
   CHECK(tracking.memory_bytes == memory_bytes);
 }
 
@@ -209,9 +209,10 @@ TEST_CASE("a client may have only so many prefixes", "[tracking]") {
   ClientTracking tracking;
   for (std::size_t i = 0; i < ClientTracking::kMaxPrefixes; ++i) {
     const std::string prefix = std::to_string(i) + ":";
-    REQUIRE(add_prefixes(std::vector<std::string_view>{prefix}, tracking).empty());
+    REQUIRE(try_add_bcast_prefixes(std::vector<std::string_view>{prefix}, tracking).empty());
   }
-  CHECK(add_prefixes(std::vector<std::string_view>{"a"}, tracking).starts_with("ERR too many"));
+  CHECK(try_add_bcast_prefixes(std::vector<std::string_view>{"a"}, tracking)
+            .starts_with("ERR too many"));
 }
 
 }  // namespace seshat::tracking_test

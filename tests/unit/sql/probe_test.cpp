@@ -5,11 +5,11 @@
 
 TEST_CASE("a commit that is logged just before the disk hangs does not hide a blocked probe",
           "[sql]") {
-  seshat::postgres::HealthProbe::WaitTimer wait;
+  seshat::postgres::HealthProbe::HangTimer wait;
   wait.begin(1'000, "it completes no commit");
-  wait.note_progress(1'010);
+  wait.record_progress(1'010);
   CHECK(wait.age_ms(7'010) == 6'000);
   wait.is_blocked = false;
-  wait.note_progress(8'000);
+  wait.record_progress(8'000);
   CHECK(wait.age_ms(20'000) == 0);
 }

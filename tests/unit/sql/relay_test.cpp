@@ -60,7 +60,7 @@ std::string read_all(Socket& socket) {
 
 TEST_CASE("a client that sends everything and closes its half before it reads gets all replies",
           "[sql]") {
-  sql_server::RelayLoops loops;
+  sql_server::RelayEventLoopPool loops;
   const bool is_quick = GENERATE(true, false);
   const Relay::ForwardingChecks replies{[=](std::string_view) { return is_quick; },
                                         [](std::string_view&) { return true; }};
@@ -83,7 +83,7 @@ TEST_CASE("a client that sends everything and closes its half before it reads ge
 TEST_CASE("a reply that waits for its check delays no other client, and passes only if allowed",
           "[sql]") {
   const bool is_allowed = GENERATE(true, false);
-  sql_server::RelayLoops loops;
+  sql_server::RelayEventLoopPool loops;
   asio::io_context& loop = loops.next_loop();
   std::promise<void> waits;
   std::promise<bool> verdict;

@@ -17,10 +17,10 @@ TEST_CASE("a history file says where each earlier timeline ends", "[sql]") {
 }
 
 TEST_CASE("a record skips the header of each page that it enters", "[sql]") {
-  CHECK(record_end(8000, 192) == 8192);
-  CHECK(record_end(8000, 193) == 8192 + 24 + 1);
-  CHECK(record_end(8192, 10) == 8192 + 24 + 10);
-  CHECK(record_end(kWalSegmentBytes - 8, 10) == kWalSegmentBytes + 40 + 2);
+  CHECK(wal_record_end_lsn(8000, 192) == 8192);
+  CHECK(wal_record_end_lsn(8000, 193) == 8192 + 24 + 1);
+  CHECK(wal_record_end_lsn(8192, 10) == 8192 + 24 + 10);
+  CHECK(wal_record_end_lsn(kWalSegmentBytes - 8, 10) == kWalSegmentBytes + 40 + 2);
 }
 
 }  // namespace

@@ -15,8 +15,8 @@ constexpr RandomId kSecond = 22;
 // Pieces 0 and 1 have the WAL from 100 to 120.
 WalMetadata two_pieces() {
   WalMetadata log;
-  log.record_append({0, kFirst, 1, 100, std::string(10, 'a'), TimelineStart{{kDatabase}}});
-  log.record_append({1, kFirst, 1, 110, std::string(10, 'b')});
+  log.update_after_append({0, kFirst, 1, 100, std::string(10, 'a'), TimelineStart{{kDatabase}}});
+  log.update_after_append({1, kFirst, 1, 110, std::string(10, 'b')});
   log.is_established = true;
   return log;
 }
@@ -34,7 +34,7 @@ TEST_CASE("after a fork, the WAL of the old primary does not count", "[sql]") {
   WalMetadata log = two_pieces();
   CHECK_FALSE(log.can_append(fork_at(kWalSegmentBytes + 1)));
   REQUIRE(log.can_append(fork_at(119)));
-  log.record_append(fork_at(119));
+  log.update_after_append(fork_at(119));
   CHECK(log.can_append({3, kSecond, 2, 120, "d"}));
   CHECK_FALSE(log.can_append({3, kFirst, 1, 120, "d"}));
 }
@@ -53,7 +53,7 @@ TEST_CASE("an old primary is rewound only if the log has its timeline", "[sql]")
   const LocalCopyMetadata never_logged{LocalCopyMetadata::Kind::kPrimary, kDatabase, 33, 2};
   CHECK(eligible_role(old_primary, log) == CopyRole::kPrimary);
   CHECK(eligible_role(never_logged, log) == CopyRole::kPrimary);
-  log.record_append(fork_at(120));
+  log.update_after_append(fork_at(120));
   CHECK(eligible_role(old_primary, log) == CopyRole::kFormerPrimary);
   CHECK(eligible_role(never_logged, log) == CopyRole::kNone);
 }

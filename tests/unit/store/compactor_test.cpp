@@ -36,9 +36,11 @@ struct Rows {
   }
   [[nodiscard]] StoreGroup& group() const { return *groups.find(kData); }
   [[nodiscard]] rocksdb::ColumnFamilyHandle* family() const {
-    return &group().data.current()->column_family();
+    return &group().data.current_generation()->column_family();
   }
-  [[nodiscard]] const OrderedMap& map() const { return group().data.current()->disk_view(); }
+  [[nodiscard]] const OrderedMap& map() const {
+    return group().data.current_generation()->blocking_disk_view();
+  }
 
   void put(const std::string& row, const std::string& value) const {
     REQUIRE(database.db().Put({}, family(), row, value).ok());
@@ -58,7 +60,7 @@ struct Rows {
     flush();
   }
   [[nodiscard]] DeadBytesEstimate estimate(
-      const DeadDatabaseTracker::DatabaseNumbers& numbers = {}) const {
+      const EmptiedDatabaseTracker::DatabaseStorageNumbers& numbers = {}) const {
     return estimate_dead_bytes(database.db(), *family(), numbers);
   }
   [[nodiscard]] CompactionPicker picker(std::uint64_t max_step_bytes) const {
@@ -69,7 +71,7 @@ struct Rows {
   [[nodiscard]] Result<void> compact_all() {
     std::optional<Result<void>> result;
     compactor.compact_all([&](const Result<void>& done) { result = done; });
-    while (!result) compactor.run_once();
+    while (!result) compactor.run_compaction_round();
     return *result;
   }
   [[nodiscard]] std::uint64_t skipped_rows() const {
@@ -96,12 +98,12 @@ TEST_CASE("no step exceeds its limit, although tombstones overlap all of the dat
   };
   for (int i = 0; i < 4000; i += 100) {
     rows.write(i, i + 100, 1000);
-    while (const auto step = rows.picker(kLimitBytes).next_step()) run(*step);
+    while (const auto step = rows.picker(kLimitBytes).pick_next_step()) run(*step);
   }
   CHECK(rows.picker(kLimitBytes).level_0_table_count() < 3);
   rows.write(0, 3000, 0);
-  const FullCompaction full = rows.picker(kLimitBytes).plan_full_compaction();
-  while (const auto step = rows.picker(kLimitBytes).next_step(full)) run(*step);
+  const FullCompactionPlan full = rows.picker(kLimitBytes).plan_full_compaction();
+  while (const auto step = rows.picker(kLimitBytes).pick_next_step(full)) run(*step);
   CHECK(rows.estimate().table_bytes < 1'100'000);
   CHECK(rows.estimate().tombstone_count == 0);
   std::string value;
@@ -134,10 +136,10 @@ TEST_CASE("on a low disk, the space of a single deleted key returns", "[store]")
   Rows rows;
   rows.write(0, 1000, 1000);
   rows.erase(row_of(7));
-  CHECK_FALSE(rows.compactor.run_once());
+  CHECK_FALSE(rows.compactor.run_compaction_round());
   const std::uint64_t before_bytes = rows.estimate().table_bytes;
   rows.disk.set_free_space(100 * kMb);
-  REQUIRE(eventually([&] { return rows.compactor.run_once(); }));
+  REQUIRE(eventually([&] { return rows.compactor.run_compaction_round(); }));
   CHECK(rows.estimate().table_bytes < before_bytes - 900);
 }
 
@@ -174,7 +176,7 @@ TEST_CASE("writes slow down while level 0 grows, but never stop", "[store]") {
   const Rows rows;
   const auto delay_ms = [&](std::uint64_t tables) {
     rows.group().level_0_table_count = tables;
-    return StoreCompactor::apply_delay_for(rows.group(), 640'000).count() / 1000;
+    return StoreCompactor::apply_throttle_delay(rows.group(), 640'000).count() / 1000;
   };
   CHECK(delay_ms(31) == 0);
   CHECK(delay_ms(32) == 10);
@@ -194,7 +196,7 @@ TEST_CASE("a call of SCAN steps over a limited number of tombstones, and misses 
   for (int i = 0; i < 40'000; ++i) rows.erase(row_of(i, static_cast<std::uint32_t>(i % 4)));
   for (int i = 0; i < 5; ++i) rows.put(row_of(i, database), value);
   ReadScratch scratch;
-  ReadCall call{rows.map(), {}, 0, scratch, ReadTimes{}};
+  ReadCall call{rows.map(), {}, 0, scratch, ExpiryCheckTimes{}};
   call.database = database;
   key_commands::ScanOptions options{.count = 2};
   key_commands::ScanPage page{0, {}};
@@ -211,10 +213,10 @@ TEST_CASE("a call of SCAN steps over a limited number of tombstones, and misses 
 TEST_CASE("tombstones are compacted when scans have wasted enough time on them", "[store]") {
   Rows rows;
   rows.write(0, 12'000, 0);
-  CHECK_FALSE(rows.compactor.run_once());
+  CHECK_FALSE(rows.compactor.run_compaction_round());
   for (int i = 0; i < 10; ++i)
     REQUIRE(rows.map().scan("\x10", "\x11", [](auto, auto) { return true; }) == Lookup::kFound);
-  REQUIRE(eventually([&] { return rows.compactor.run_once(); }));
+  REQUIRE(eventually([&] { return rows.compactor.run_compaction_round(); }));
   CHECK(rows.estimate().tombstone_count == 0);
 }
 
@@ -247,18 +249,18 @@ TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]")
   PageSweeper sweeper;
   for (std::uint64_t number = 0; number < 200; ++number) {
     for (std::uint64_t page = 0; page < (number == 0 ? 5 * kMaxRowsPerSweep : 1); ++page) {
-      std::string row = collections::row_key_prefix(collections::kPagePrefix, {7, 0, number});
+      std::string row = collections::row_key_prefix(collections::kPageRowPrefix, {7, 0, number});
       collections::append_page_number(row, page);
       rows.put(row, "page");
     }
     const std::string garbage =
-        collections::row_key_prefix(collections::kGarbagePrefix, {7, 0, number});
+        collections::row_key_prefix(collections::kGarbageMarkerPrefix, {7, 0, number});
     rows.put(garbage, "1");
     RowTable written;
     if (number != 0) written.put(garbage, "1");  // the first one is from before a restart
-    sweeper.track_deletion_markers(*rows.group().data.current(), written);
+    sweeper.track_deletion_markers(*rows.group().data.current_generation(), written);
     while (sweeper.has_work())
-      REQUIRE(sweeper.sweep_one_batch(rows.database, *rows.group().data.current()).ok());
+      REQUIRE(sweeper.sweep_one_batch(rows.database, *rows.group().data.current_generation()).ok());
   }
   CHECK(rows.skipped_rows() < 1'000);
   REQUIRE(rows.compact_all());

@@ -41,15 +41,15 @@ MachineState emptied() {
 }
 
 std::string page_row(std::uint32_t number) {
-  std::string row = collections::row_key_prefix(collections::kPagePrefix, {7, number, 1});
+  std::string row = collections::row_key_prefix(collections::kPageRowPrefix, {7, number, 1});
   collections::append_page_number(row, 1);
   return row;
 }
 
-bool removes(const DeadDatabaseTracker& databases, std::string_view row) {
+bool removes(const EmptiedDatabaseTracker& databases, std::string_view row) {
   std::string value;
   std::string skip_until;
-  return store_detail::DeadRowsFilter(databases.database_numbers())
+  return store_detail::EmptiedDatabaseFilter(databases.storage_numbers())
              .FilterV2(0, {row.data(), row.size()}, rocksdb::CompactionFilter::ValueType::kValue,
                        {}, &value, &skip_until) == rocksdb::CompactionFilter::Decision::kRemove;
 }
@@ -58,24 +58,24 @@ bool removes(const DeadDatabaseTracker& databases, std::string_view row) {
 
 TEST_CASE("a row names the number of its database, or belongs to none", "[store]") {
   for (const std::uint32_t number : {0U, 1U, 70'000U}) {
-    CHECK(store_detail::database_number_of_row(value_row(number)) == number);
-    CHECK(store_detail::database_number_of_row(index_row(number)) == number);
+    CHECK(store_detail::storage_number_of_row(value_row(number)) == number);
+    CHECK(store_detail::storage_number_of_row(index_row(number)) == number);
   }
-  CHECK_FALSE(store_detail::database_number_of_row(kMachineStateRowKey));
-  CHECK_FALSE(store_detail::database_number_of_row(std::string(1, kLastRemovalRowPrefix) + "ab"));
-  CHECK_FALSE(store_detail::database_number_of_row("\x7f a kind of row that comes later"));
-  CHECK_FALSE(store_detail::database_number_of_row("\x11short"));
-  CHECK_FALSE(store_detail::database_number_of_row(""));
+  CHECK_FALSE(store_detail::storage_number_of_row(kMachineStateRowKey));
+  CHECK_FALSE(store_detail::storage_number_of_row(std::string(1, kLastRemovalRowPrefix) + "ab"));
+  CHECK_FALSE(store_detail::storage_number_of_row("\x7f a kind of row that comes later"));
+  CHECK_FALSE(store_detail::storage_number_of_row("\x11short"));
+  CHECK_FALSE(store_detail::storage_number_of_row(""));
 }
 
 TEST_CASE("compactions remove the rows of a database that was emptied, and no others", "[store]") {
-  DeadDatabaseTracker databases;
-  CHECK_FALSE(databases.database_numbers().has_dead_numbers());
+  EmptiedDatabaseTracker databases;
+  CHECK_FALSE(databases.storage_numbers().has_dead_numbers());
   databases.update_from_durable_state(MachineState{});
-  CHECK_FALSE(databases.database_numbers().has_dead_numbers());
+  CHECK_FALSE(databases.storage_numbers().has_dead_numbers());
   CHECK_FALSE(removes(databases, value_row(1)));
   databases.update_from_durable_state(emptied());
-  CHECK(databases.database_numbers().has_dead_numbers());
+  CHECK(databases.storage_numbers().has_dead_numbers());
   CHECK(removes(databases, value_row(1)));
   CHECK(removes(databases, index_row(1)));
   for (const std::uint32_t number :
@@ -87,9 +87,9 @@ TEST_CASE("compactions remove the rows of a database that was emptied, and no ot
 }
 
 TEST_CASE("a frozen state keeps the rows of databases that are emptied later", "[store]") {
-  DeadDatabaseTracker databases;
+  EmptiedDatabaseTracker databases;
   databases.update_from_durable_state(MachineState{});
-  auto hold = databases.pause_cleanup();
+  auto hold = databases.pause_row_cleanup();
   databases.update_from_durable_state(emptied());
   CHECK_FALSE(removes(databases, value_row(1)));
   hold.reset();
@@ -99,13 +99,13 @@ TEST_CASE("a frozen state keeps the rows of databases that are emptied later", "
 
 TEST_CASE("dead rows disappear from tables on disk", "[store]") {
   const tests::TemporaryDir dir;
-  const auto databases = std::make_shared<DeadDatabaseTracker>();
+  const auto databases = std::make_shared<EmptiedDatabaseTracker>();
   rocksdb::Options options;
   options.create_if_missing = true;
-  options.compaction_filter_factory = store_detail::dead_rows_filter_factory(databases);
+  options.compaction_filter_factory = store_detail::emptied_database_filter_factory(databases);
   std::unique_ptr<rocksdb::DB> db;
   const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, dir / "db", opened); };
-  REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
+  REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
   const auto keys = [&] {
     std::vector<std::string> keys;
     const std::unique_ptr<rocksdb::Iterator> row(db->NewIterator({}));

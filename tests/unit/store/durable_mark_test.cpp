@@ -33,7 +33,7 @@ TEST_CASE("the bytes of a mark are those of the worked example", "[durable_mark]
   MemoryDisk disk;
   const auto env = disk.env();
   auto mark = SyncedSequenceFile::open(*env, kPath);
-  REQUIRE((mark && mark->advance(300)));
+  REQUIRE((mark && mark->advance_to(300)));
   const std::string content = disk.content(kPath);
   const std::string slot = content.substr(4096);
   const std::string expected(
@@ -47,7 +47,7 @@ TEST_CASE("a mark never goes back", "[durable_mark]") {
   MemoryDisk disk;
   const auto env = disk.env();
   auto mark = SyncedSequenceFile::open(*env, kPath);
-  REQUIRE((mark->advance(10) && mark->advance(7)));
+  REQUIRE((mark->advance_to(10) && mark->advance_to(7)));
   CHECK(mark->sequence() == 10);
   REQUIRE(mark->sync());
   CHECK(mark_on(disk) == 10);
@@ -69,7 +69,7 @@ TEST_CASE(
         REQUIRE(mark);
         while (!disk.is_off()) {
           ++written;
-          REQUIRE(mark->advance(written));
+          REQUIRE(mark->advance_to(written));
           if (written % 3 == 0) REQUIRE(mark->sync());
           if (written % 3 == 0 && !disk.is_off()) synced = written;
         }
@@ -88,7 +88,7 @@ TEST_CASE("a mark without a readable slot is refused, one slot is enough", "[dur
   const auto env = disk.env();
   {
     auto mark = SyncedSequenceFile::open(*env, kPath);
-    REQUIRE((mark->advance(5) && mark->sync() && mark->advance(6)));
+    REQUIRE((mark->advance_to(5) && mark->sync() && mark->advance_to(6)));
   }
   std::string content = disk.content(kPath);
   const std::size_t newer = content.compare(12, 1, "\x06") == 0 ? 0 : 4096;
@@ -106,10 +106,10 @@ TEST_CASE("a failed write or sync of the mark is an error that names it", "[dura
   MemoryDisk disk;
   const auto env = disk.env();
   auto mark = SyncedSequenceFile::open(*env, kPath);
-  REQUIRE(mark->advance(1));
+  REQUIRE(mark->advance_to(1));
   disk.set_hook(
       [](DiskOperation, const std::string&) { return rocksdb::IOStatus::IOError("bad"); });
-  const auto advanced = mark->advance(2);
+  const auto advanced = mark->advance_to(2);
   const auto synced = mark->sync();
   REQUIRE_FALSE(advanced);
   REQUIRE_FALSE(synced);

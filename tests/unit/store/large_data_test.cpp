@@ -246,7 +246,8 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   REQUIRE(database.open([](const std::string&) {}));
   StoreGroups groups;
   groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database, nullptr));
-  rocksdb::ColumnFamilyHandle& data = groups.find(kData)->data.current()->column_family();
+  rocksdb::ColumnFamilyHandle& data =
+      groups.find(kData)->data.current_generation()->column_family();
   rocksdb::DB& db = database.db();
   StoreCompactor compactor(database, groups, [] { return false; });
   const auto add_tables = [&](int count) {
@@ -262,11 +263,11 @@ TEST_CASE("level 0 of large data is merged when lookups have wasted enough time"
   for (int round = 1; round <= 2; ++round) {  // without a next level, and with one
     add_tables(3);
     read_absent_keys();
-    CHECK_FALSE(compactor.run_once());
+    CHECK_FALSE(compactor.run_compaction_round());
     add_tables(1);
-    CHECK_FALSE(compactor.run_once());
+    CHECK_FALSE(compactor.run_compaction_round());
     read_absent_keys();
-    CHECK(compactor.run_once());
+    CHECK(compactor.run_compaction_round());
     CHECK(eventually([&] {
       std::string count;
       return db.GetProperty(&data, "rocksdb.num-files-at-level0", &count) && count == "0";
@@ -278,8 +279,8 @@ TEST_CASE("a store without writes frees its write buffers", "[waits][long]") {
   MemoryDisk disk;
   Node node(disk);
   node.append(kData, write(1, entries(1, 1, 200, 50'000)));
-  REQUIRE(eventually([&] { return node->stats().write_buffers_bytes > 9'000'000; }));
-  CHECK(eventually([&] { return node->stats().write_buffers_bytes < 2'000'000; }));
+  REQUIRE(eventually([&] { return node->stats().memtable_bytes > 9'000'000; }));
+  CHECK(eventually([&] { return node->stats().memtable_bytes < 2'000'000; }));
 }
 
 }  // namespace

@@ -120,7 +120,7 @@ TEST_CASE("dead tables of a log are dropped without rewriting live entries",
   options.compaction_filter_factory = store_detail::obsolete_log_filter_factory(floor);
   std::unique_ptr<rocksdb::DB> db;
   const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, dir / "db", opened); };
-  REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
+  REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
   REQUIRE((db->Put({}, "1", std::string(100'000, 'v')).ok() && db->Flush({}).ok()));
   REQUIRE((db->Put({}, "2", "dead").ok() && db->Put({}, "3", "live").ok() && db->Flush({}).ok()));
   floor->advance_to("3");
@@ -179,9 +179,9 @@ TEST_CASE("a log that was cut needs a seshat that knows rows of several entries"
   }
   with_database(*disk.env(), [](rocksdb::DB& db, const auto& handles) {
     std::string base;
-    auto* const family = handles[store_detail::kDataState];
+    auto* const family = handles[store_detail::kDataRaftState];
     REQUIRE(db.Get(rocksdb::ReadOptions(), family, "base", &base).ok());
-    CHECK(base.substr(0, 2) == std::string{'\x08', static_cast<char>(kBaselineRecordVersion)});
+    CHECK(base.substr(0, 2) == std::string{'\x08', static_cast<char>(kFirstReleaseRecordVersion)});
   });
 }
 
@@ -205,7 +205,7 @@ TEST_CASE("a log that begins after what was applied is refused (class 16)", "[st
   }
   SECTION("the log was cut too far") {
     codec::encode(raft::Entry{Term{1}, Index{25}, raft::EntryType::kNoOp, nullptr}, bytes);
-    tamper(*env, store_detail::kDataState, "base", bytes);
+    tamper(*env, store_detail::kDataRaftState, "base", bytes);
     CHECK_THAT(why_not(disk), ContainsSubstring("begins at entry 26"));
   }
 }

@@ -23,7 +23,7 @@ struct OpenDatabase {
     // A quarter of what is left when RocksDB has taken its own are opened at the start: two tables.
     options.max_open_files = 20;
     const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, path, opened); };
-    REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
+    REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
   }
   [[nodiscard]] ColumnFamilyMap map(ReadTier from) const {
     return {*db, *db->DefaultColumnFamily(), from};
@@ -75,17 +75,18 @@ TEST_CASE("a batch reads its changes first, then the buffer, newest table first,
   for (int i = 0; i < 5; ++i) rows.put(key(i), "cached");
   RowCache cache(64 << 20);
   WriteBehindBuffer buffer;
-  const BufferedMap map(buffer, cache,
-                        ColumnFamilyMap());  // it has no family: nothing may be read from there
+  const CachedColumnFamilyMap map(
+      buffer, cache,
+      ColumnFamilyMap());  // it has no family: nothing may be read from there
   cache.on_rows_written(rows);
 
   RowTable buffered;
   buffered.put(key(1), "frozen");
-  buffer.merge_changes(buffered, Index{1});
+  buffer.add_batch(buffered, Index{1});
   REQUIRE(buffer.freeze_active_rows());
   buffered.put(key(2), "active");
   buffered.find_or_add_tombstone(key(3)).mark_deleted();
-  buffer.merge_changes(buffered, Index{2});
+  buffer.add_batch(buffered, Index{2});
 
   RowTable changes;
   StoreBatch batch(buffer, map, changes);

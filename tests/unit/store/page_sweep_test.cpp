@@ -26,12 +26,12 @@ class PageMachine final : public StateMachine {
     const collections::CollectionId id{7, 1, 5};
     for (const raft::Entry& entry : entries) {
       for (std::uint32_t page = 1; *entry.data == "make" && page <= kPages; ++page) {
-        std::string row = collections::row_key_prefix(collections::kPagePrefix, id);
+        std::string row = collections::row_key_prefix(collections::kPageRowPrefix, id);
         collections::append_page_number(row, page);
         batch.put(row, "page");
       }
       if (*entry.data == "drop") {
-        batch.put(collections::row_key_prefix(collections::kGarbagePrefix, id), "1");
+        batch.put(collections::row_key_prefix(collections::kGarbageMarkerPrefix, id), "1");
       }
       batch.put(kMachineStateRowKey, codec::encode(MachineState{entry.index, entry.term}));
     }
@@ -60,8 +60,8 @@ TEST_CASE("pages of a deleted collection disappear from disk", "[store]") {
   const auto rows_on_disk = [&] {
     std::uint64_t rows = 0;
     read_disk(**store, kData, [&](const OrderedMap& map) {
-      const std::string end(1, collections::kGarbagePrefix + 1);
-      CHECK(map.scan(std::string(1, collections::kPagePrefix), end,
+      const std::string end(1, collections::kGarbageMarkerPrefix + 1);
+      CHECK(map.scan(std::string(1, collections::kPageRowPrefix), end,
                      [&](std::string_view, std::string_view) { return ++rows != 0; }) ==
             Lookup::kFound);
     });

@@ -71,7 +71,7 @@ StoreOptions options_on(rocksdb::Env& env) { return options_for("/data", &env); 
 
 Result<StoppedNodeSummary> examine(MemoryDisk& disk) {
   const auto env = disk.env();
-  return OfflineRecovery::examine(options_on(*env));
+  return OfflineRecovery::examine_data_dir(options_on(*env));
 }
 
 Result<StoppedNodeSummary> recover(MemoryDisk& disk) {
@@ -129,7 +129,7 @@ TEST_CASE("looking at a survivor changes no file", "[store][recover]") {
   CHECK(node->last_index == Index{4});
   CHECK(node->last_term == Term{2});
   CHECK(node->key_count == 2);
-  CHECK(node->last_write_ms == 1'000);
+  CHECK(node->last_write_at_ms == 1'000);
 }
 
 TEST_CASE("a recovered node is the only voter, and commits everything that is in its log",

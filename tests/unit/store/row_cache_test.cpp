@@ -260,7 +260,7 @@ TEST_CASE("a row cache admits all cheap rows until it is full, and then one in e
     for (int i = 0; i < rows; ++i)
       cache.put_unless_stale(std::to_string(i), "value", cache.write_version());
     int count = 0;
-    for (int i = 0; i < 8000; ++i) count += cache.should_cache_memory_hit() ? 1 : 0;
+    for (int i = 0; i < 8000; ++i) count += cache.should_cache_nonblocking_read() ? 1 : 0;
     return count;
   };
   CHECK(admitted_after(5'000) == 8000);

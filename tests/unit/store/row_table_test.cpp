@@ -90,7 +90,7 @@ TEST_CASE("a row that replaces another takes its place, and leaves its memory", 
   std::size_t made_rows = 0;
   for (RowTable::Row& row : changes) {
     bool made = false;
-    table.swap_in_row(row, &made);
+    table.put_by_swapping(row, &made);
     made_rows += made ? 1 : 0;
   }
   CHECK(made_rows == 1);

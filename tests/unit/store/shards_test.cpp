@@ -27,7 +27,7 @@ struct TwoShards {
     REQUIRE(opened);
     store = *std::move(opened);
     store->start(listener);
-    REQUIRE(store->open_groups(groups_of(initial_shard_map(2))));
+    REQUIRE(store->open_groups(all_groups_of(initial_shard_map(2))));
     for (const GroupId shard : {kFirst, kSecond}) {
       auto found = store->restore(shard, machines.emplace_back());
       REQUIRE(found);

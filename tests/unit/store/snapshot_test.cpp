@@ -212,7 +212,7 @@ TEST_CASE("a snapshot holds the state as of one entry, whatever comes after", "[
     std::string_view left = chunk->rows;
     std::string_view key;
     std::string_view value;
-    while (take_row(left, key, value)) ++rows;
+    while (take_snapshot_row(left, key, value)) ++rows;
     CHECK(left.empty());
     CHECK(chunk->last_key == key);
     after = chunk->last_key;
@@ -609,7 +609,7 @@ TEST_CASE("a writer says how far it is, and what it leaves is gone with it", "[s
   std::string_view rows = sent.chunks[0];
   std::string_view key;
   std::string_view value;
-  while (take_row(rows, key, value)) continue;
+  while (take_snapshot_row(rows, key, value)) continue;
   CHECK((*writer)->last_key() == key);
   CHECK(files_below(disk, "/snapshots/incoming-") == 1);
   *writer = nullptr;

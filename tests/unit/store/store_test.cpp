@@ -160,7 +160,7 @@ TEST_CASE("records of a newer version are refused by name", "[store]") {
                                  std::to_string(kNewestRecordVersion)));
   }
   SECTION("hard state") {
-    tamper(*env, store_detail::kDataState, "state", newer);
+    tamper(*env, store_detail::kDataRaftState, "state", newer);
     CHECK_THAT(restore_reason(kData), ContainsSubstring("RaftHardState" + version));
   }
   SECTION("log entry") {
@@ -375,7 +375,7 @@ TEST_CASE("writes that gather during a sync share the next one, and nobody waits
     std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
   CHECK(longest < std::chrono::milliseconds(150));
-  CHECK(node->stats().unsynced_age_ms > 0);
+  CHECK(node->stats().oldest_unsynced_write_age_ms > 0);
   REQUIRE(node.listener.wait_synced(kData, kWrites));
   CHECK(slow.syncs >= 3);
   CHECK(slow.syncs <= 20);  // 500 writes
@@ -417,7 +417,7 @@ TEST_CASE("a slow entry delays neither the log nor another group", "[store]") {
   MemoryDisk disk;
   Gate gate;
   Node node(disk);
-  node.data_machine.set_event_classes(KeyEventClasses{~0U});
+  node.data_machine.set_enabled_event_classes(KeyEventClasses{~0U});
   node.data_machine.set_key_event_handler([&](const auto&) { gate.pass(); });
   const raft::Entry slow = entry(1, 1, set_operation("k", "v"));
   node.append(kData, write(1, {slow}));
@@ -724,11 +724,11 @@ TEST_CASE("a frozen map is the state after one entry, although others are being 
     const std::uint64_t applied = state->applied_index.value;
     std::uint64_t rows = 0;
     bool is_right = true;
-    const std::string from(1, kValuePrefix);
-    const std::string to(1, kValuePrefix + 1);
+    const std::string from(1, kValueRowPrefix);
+    const std::string to(1, kValueRowPrefix + 1);
     CHECK(map->scan(from, to, [&](std::string_view row, std::string_view record) {
       StoredValue value;
-      const std::uint64_t key = std::stoull(std::string(row.substr(kValueKeyHeaderBytes)));
+      const std::uint64_t key = std::stoull(std::string(row.substr(kValueRowKeyHeaderBytes)));
       is_right = is_right && decode_value_row(record, value) == Lookup::kFound &&
                  value.data == std::to_string(applied - (applied - key) % kKeys);
       ++rows;
@@ -760,14 +760,14 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
   const StoreOptions options = options_for("/db", env.get());
   std::uint64_t last = 0;
   for (int life = 0; life < 8; ++life) {
-    rocksdb::DBOptions db_options = store_detail::database_options(options);
+    rocksdb::DBOptions db_options = store_detail::make_db_options(options);
     db_options.create_if_missing = db_options.create_missing_column_families = true;
     std::vector<rocksdb::ColumnFamilyHandle*> handles;
     std::unique_ptr<rocksdb::DB> db;
     const auto open = [&](auto* opened) {
       return rocksdb::DB::Open(db_options, "/db", fixed_families(options), &handles, opened);
     };
-    REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
+    REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
     CHECK(db->GetLatestSequenceNumber() == last);
     // Lives without writes, with deletes alone, with flushes and compactions, and with an empty WAL.
     auto* family = handles[store_detail::kDataLog];

@@ -32,7 +32,7 @@ TEST_CASE("a replay ends at the first record that does not join the one before")
   CHECK(found(continuity, 106) == Option::kStopReplay);
   CHECK(continuity.has_gap());
   CHECK(continuity.first_sequence() == 100);
-  CHECK(continuity.next_sequence() == 104);
+  CHECK(continuity.next_expected_sequence() == 104);
 }
 
 TEST_CASE("a replay doesn't begin at a record that does not join the tables") {

@@ -21,8 +21,8 @@ namespace {
 using tests::DiskOperation;
 using tests::MemoryDisk;
 
-constexpr std::size_t kRoom = wal_detail::kZeroFillBytes;
-constexpr std::size_t kLargest = wal_detail::kMaxZeroFilledAppendBytes;
+constexpr std::size_t kRoom = wal_detail::kZeroFillAheadBytes;
+constexpr std::size_t kLargest = wal_detail::kZeroFillAppendLimitBytes;
 
 // A file of RocksDB's on a disk in memory, with whatever room it gets.
 struct Opened {
@@ -165,7 +165,7 @@ TEST_CASE("RocksDB finds its records in front of the room after a kill and a pow
     options.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
     std::unique_ptr<rocksdb::DB> db;
     const auto open = [&](auto* opened) { return rocksdb::DB::Open(options, "/db", opened); };
-    REQUIRE(store_detail::open_into_unique_ptr(db, open).ok());
+    REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
     std::unique_ptr<rocksdb::FSDirectory> root;
     REQUIRE(on.NewDirectory("/", {}, &root, nullptr).ok());
     REQUIRE(root->Fsync({}, nullptr).ok());

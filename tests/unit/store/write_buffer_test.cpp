@@ -77,9 +77,9 @@ TEST_CASE("a buffer knows what changed last, and what it does not know", "[store
   WriteBehindBuffer buffer;
   CHECK(read(buffer, "a") == "(below)");
   auto first = changes({{"a", "1"}, {"b", "2"}});
-  buffer.merge_changes(first, Index{2});
+  buffer.add_batch(first, Index{2});
   auto second = changes({{"a", std::nullopt}, {"c", "3"}});
-  buffer.merge_changes(second, Index{4});
+  buffer.add_batch(second, Index{4});
   CHECK(read(buffer, "a") == "(erased)");
   CHECK(read(buffer, "b") == "2");
   CHECK(read(buffer, "c") == "3");
@@ -90,14 +90,14 @@ TEST_CASE("what is frozen is read until something newer is, or it is written", "
   WriteBehindBuffer buffer;
   CHECK_FALSE(buffer.freeze_active_rows());
   auto first = changes({{"a", "1"}, {"b", "1"}});
-  buffer.merge_changes(first, Index{2});
+  buffer.add_batch(first, Index{2});
   const auto frozen = buffer.freeze_active_rows();
   REQUIRE(frozen);
   CHECK(frozen->last_index == Index{2});
   CHECK(frozen->rows->size() == 2);
-  CHECK(buffer.active_bytes() == 0);
+  CHECK(buffer.active_rows_bytes() == 0);
   auto second = changes({{"a", "2"}});
-  buffer.merge_changes(second, Index{3});
+  buffer.add_batch(second, Index{3});
   CHECK(read(buffer, "a") == "2");
   CHECK(read(buffer, "b") == "1");
   CHECK_FALSE(buffer.freeze_active_rows());  // the first is not written
@@ -113,17 +113,17 @@ TEST_CASE("what is frozen is read until something newer is, or it is written", "
 TEST_CASE("the size of a buffer follows what it holds", "[store][buffer]") {
   WriteBehindBuffer buffer;
   auto first = changes({{"a", std::string(1000, 'x')}});
-  buffer.merge_changes(first, Index{1});
-  const std::size_t large = buffer.active_bytes();
+  buffer.add_batch(first, Index{1});
+  const std::size_t large = buffer.active_rows_bytes();
   CHECK(large > 1000);
   for (std::uint64_t i = 2; i < 100; ++i) {
     auto again = changes({{"a", std::string(1000, 'y')}});
-    buffer.merge_changes(again, Index{i});
+    buffer.add_batch(again, Index{i});
   }
-  CHECK(buffer.active_bytes() == large);
+  CHECK(buffer.active_rows_bytes() == large);
   auto shorter = changes({{"a", "z"}});
-  buffer.merge_changes(shorter, Index{100});
-  CHECK(buffer.active_bytes() == large - RowTable::rounded_allocation_size(1001) + 2);
+  buffer.add_batch(shorter, Index{100});
+  CHECK(buffer.active_rows_bytes() == large - RowTable::rounded_allocation_size(1001) + 2);
 }
 
 TEST_CASE("the memory of what was written serves what follows, until writes pause or get few",
@@ -133,7 +133,7 @@ TEST_CASE("the memory of what was written serves what follows, until writes paus
   const auto merge = [&](int rows) {
     RowTable some;
     for (int i = 0; i < rows; ++i) some.find_or_add_tombstone(std::to_string(i)).set_value("value");
-    buffer.merge_changes(some, Index{++last});
+    buffer.add_batch(some, Index{++last});
   };
   // What the rows that are frozen have memory for, once they are written; `next` rows came meanwhile.
   const auto write = [&](int next) {
@@ -285,7 +285,7 @@ TEST_CASE(
   constexpr nanoseconds kWall = 1'000'000s;  // a multiple of the interval, and 100 ms
   static_assert(kWall % kInterval == 100ms);
   const auto left = [&](nanoseconds waited, std::uint64_t node) {
-    return StoreWriter::time_until_write(waited, kInterval, kWall, NodeId{node});
+    return WriteBehindFlusher::time_until_flush(waited, kInterval, kWall, NodeId{node});
   };
   CHECK(left(0ms, 3) == 800ms);
   CHECK(left(0ms, 1) == 1100ms);  // 200 ms would be too soon
@@ -293,7 +293,7 @@ TEST_CASE(
   CHECK(left(300ms, 1) == 200ms);
   CHECK(left(300ms, 2) == 500ms);
   CHECK(left(900ms, 3) <= 0ms);
-  CHECK(StoreWriter::time_until_write(5ms, 0ms, kWall, NodeId{1}) == -5ms);
+  CHECK(WriteBehindFlusher::time_until_flush(5ms, 0ms, kWall, NodeId{1}) == -5ms);
 }
 
 TEST_CASE("a store that stops writes what waits", "[store][buffer]") {

@@ -51,7 +51,7 @@ class ContinuousImport {
   // Copies all keys and then applies the source's writes until the import ends. Returns kDone if
   // `seshat import --finish` ended it.
   [[nodiscard]] CommandOutcome run() {
-    CommandOutcome next = start_or_take_over();
+    CommandOutcome next = start_or_take_over_import();
     while (next.exit_code != kRefused) {
       if (next.exit_code == kNotReachable) {
         report_progress("waiting", next.error_message);
@@ -59,17 +59,17 @@ class ContinuousImport {
       }
       if (next.exit_code == kInProgress && !next.error_message.empty())
         err_ << "seshat: " << next.error_message << "; copying all keys again\n";
-      next = next.exit_code == kDone ? follow_writes() : copy_all_keys();
+      next = next.exit_code == kDone ? apply_replication_streams() : copy_all_keys();
     }
-    if (!target_.take_conflict_flag() && !was_import_taken_over_) return next;
+    if (!target_.take_progress_conflict_flag() && !was_import_taken_over_) return next;
     if (const auto read = target_.reload_progress_records(); !read)
-      return refused_outcome(read.error().text);
+      return make_refusal_outcome(read.error().text);
     if (target_.importing_shard_count() < target_.shards().size()) return {kDone};
     if (std::ranges::any_of(target_.shards(), [](const auto& shard) {
-          return shard.progress_text.starts_with("failed");
+          return shard.serialized_progress.starts_with("failed");
         }))
-      return refused_outcome("a write has failed; run the command again for a new copy");
-    return refused_outcome("another `seshat import --follow` has taken over");
+      return make_refusal_outcome("a write has failed; run the command again for a new copy");
+    return make_refusal_outcome("another `seshat import --follow` has taken over");
   }
 
  private:
@@ -79,13 +79,13 @@ class ContinuousImport {
 
   // Converts `result` to an exit code with an error text.
   [[nodiscard]] static CommandOutcome to_outcome(const Result<void>& result) {
-    return result ? CommandOutcome{kDone} : refused_outcome(result.error().text);
+    return result ? CommandOutcome{kDone} : make_refusal_outcome(result.error().text);
   }
   [[nodiscard]] bool are_all_shards_importing() const {
     return target_.importing_shard_count() == target_.shards().size();
   }
-  [[nodiscard]] Result<void> require_empty_target() {
-    return target_.cluster().require_empty(
+  [[nodiscard]] Result<void> check_target_is_empty() {
+    return target_.cluster_writer().require_empty(
         "--follow needs an empty one, because it may have to delete all keys and copy them again. "
         "After a rehearsal, delete its keys. If other programs use the cluster, name an empty "
         "database: --into HOST:PORT/3");
@@ -97,20 +97,22 @@ class ContinuousImport {
   // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The
   // last batch of a killed importer may still arrive and conflict with the takeover. The takeover
   // is then retried.
-  [[nodiscard]] CommandOutcome start_or_take_over() {
+  [[nodiscard]] CommandOutcome start_or_take_over_import() {
     if (Result<void> opened = target_.open(); !opened) return to_outcome(opened);
-    if (Result<void> empty = are_all_shards_importing() ? Result<void>() : require_empty_target();
+    if (Result<void> empty = are_all_shards_importing() ? Result<void>() : check_target_is_empty();
         !empty)
       return to_outcome(empty);
     if (are_all_shards_importing() && !options_.force)
       replication_positions_ = target_.shards().front().progress.positions;
-    if (const auto found = discover_masters(); !found) return refused_outcome(found.error().text);
+    if (const auto found = discover_masters(); !found)
+      return make_refusal_outcome(found.error().text);
     if (!are_all_shards_importing()) return {kInProgress};
     for (Result<void> taken; !(taken = target_.write_progress_records(std::nullopt));) {
-      if (!target_.take_conflict_flag()) return to_outcome(taken);
+      if (!target_.take_progress_conflict_flag()) return to_outcome(taken);
       if (const auto read = target_.reload_progress_records(); !read)
-        return refused_outcome(read.error().text);
-      if (!are_all_shards_importing()) return refused_outcome("the import has just been finished");
+        return make_refusal_outcome(read.error().text);
+      if (!are_all_shards_importing())
+        return make_refusal_outcome("the import has just been finished");
     }
     if (options_.force) return {kInProgress};
     replication_positions_ = target_.shards().front().progress.positions;
@@ -131,12 +133,12 @@ class ContinuousImport {
 
   [[nodiscard]] CommandOutcome copy_all_keys() {
     replica_links_.clear();
-    if (CommandOutcome ownership = check_import_ownership(); ownership.exit_code != kDone)
+    if (CommandOutcome ownership = check_import_not_taken_over(); ownership.exit_code != kDone)
       return ownership;
     Result<std::vector<MasterConnection>> found = discover_masters();
     if (!found) return {kNotReachable, found.error().text};
     std::string slots;
-    for (const MasterConnection& master : *found) slots += master.keyspace_id;
+    for (const MasterConnection& master : *found) slots += master.keyspace_fingerprint;
     if (std::exchange(slot_map_fingerprint_, slots) != slots &&
         earliest_full_copy_at_ != Deadline{})
       (void)schedule_delayed_full_copy();
@@ -145,7 +147,7 @@ class ContinuousImport {
     has_skipped_keys_ = false;
     for (MasterConnection& master : *found) {
       warn_if_backlog_is_small(master);
-      const ReplicationPosition from{master.keyspace_id};
+      const ReplicationPosition from{master.keyspace_fingerprint};
       replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
     }
     ImportProgress progress;
@@ -157,12 +159,12 @@ class ContinuousImport {
       add_to_record_stats(record, contents);
       return Result<void>();
     });
-    if (done) done = target_.cluster().check_can_restore(contents);
-    if (done && !are_all_shards_importing()) done = require_empty_target();
-    if (!done) return refused_outcome(done.error().text + "; nothing was written");
+    if (done) done = target_.cluster_writer().check_can_restore(contents);
+    if (done && !are_all_shards_importing()) done = check_target_is_empty();
+    if (!done) return make_refusal_outcome(done.error().text + "; nothing was written");
     const bool is_recopy = are_all_shards_importing();
     done = target_.write_progress_records(progress);
-    if (done && !is_recopy) done = target_.check_shard_map_unchanged();
+    if (done && !is_recopy) done = target_.abort_if_shard_map_changed();
     if (done && is_recopy) done = run_function_command({"FUNCTION", "FLUSH"});
     if (done) done = write_to_target({"FLUSHALL"}, 0);
     if (done)
@@ -188,9 +190,9 @@ class ContinuousImport {
   }
 
   void warn_if_backlog_is_small(const MasterConnection& master) {
-    const std::uint64_t size_bytes = master.info_number("repl_backlog_size");
+    const std::uint64_t size_bytes = master.info_field_as_number("repl_backlog_size");
     if (size_bytes >= 64 << 20) return;
-    warn_once(master.address_text() + " keeps only " + size_text(size_bytes) +
+    warn_once(master.address_text() + " keeps only " + format_byte_size(size_bytes) +
               " of writes, so an interruption may need a new copy. To avoid that: CONFIG SET "
               "repl-backlog-size 256mb");
   }
@@ -203,12 +205,12 @@ class ContinuousImport {
       std::uint64_t size_bytes = 0;
       for (const auto& link : replica_links_) {
         const ReplicaLink::Status status = link->status();
-        if (status.end_reason && !status.stream_start) return *status.end_reason;
-        if (status.stream_start) starts.push_back(*status.stream_start);
+        if (status.end_reason && !status.start_position) return *status.end_reason;
+        if (status.start_position) starts.push_back(*status.start_position);
         size_bytes += status.rdb_bytes;
       }
-      report_progress("receiving",
-                      size_bytes == 0 ? "the server prepares its dump" : size_text(size_bytes));
+      report_progress("receiving", size_bytes == 0 ? "the server prepares its dump"
+                                                   : format_byte_size(size_bytes));
     }
     return {kDone};
   }
@@ -221,23 +223,23 @@ class ContinuousImport {
     std::uint64_t key_count = 0;
     for (const auto& link : replica_links_) {
       const std::string name =
-          "the dump of " + join_address(link->master_address().host, link->master_address().port) +
-          ": ";
+          "the dump of " +
+          join_host_port(link->master_address().host, link->master_address().port) + ": ";
       auto reader = backup::RdbReader::open(
           [&](char* into, std::size_t size) { return link->rdb_file().read(into, size); });
       if (!reader) return Error{name + reader.error().text};
-      if (options_.skips_unsupported) (*reader)->skip_unsupported_types();
+      if (options_.should_skip_unsupported) (*reader)->skip_unsupported_types();
       for (backup::Record record;;) {
         const Result<bool> more = (*reader)->next(record);
         if (!more) return Error{name + more.error().text};
         if (!*more) break;
         if (record.type != backup::RecordType::kLibrary && !should_import_database(record.database))
           continue;
-        if (is_report_due(state))
+        if (is_progress_report_due(state))
           report_progress(state, (key_count == 0 ? "0%" : rdb_progress_text()) + ", " +
                                      format_with_commas(key_count) + " keys");
         if (Result<void> done = visit(record); !done) return done;
-        key_count += record.is_first_of_key() ? 1 : 0;
+        key_count += record.is_first_record_of_key() ? 1 : 0;
       }
       if (const std::string skipped = (*reader)->describe_unsupported_keys(); !skipped.empty()) {
         warn_once("left out: " + skipped);
@@ -280,17 +282,17 @@ class ContinuousImport {
       if (equals_ignoring_case(words[1], "flush")) return {};
       if (equals_ignoring_case(words[1], "restore")) words.back() = "REPLACE";
     }
-    const Result<resp::Value> reply = target_.cluster().call(words);
+    const Result<resp::Value> reply = target_.cluster_writer().call(words);
     return reply || reply.error().text.ends_with("not found") ? Result<void>() : reply.error();
   }
 
   // ---- Following
 
   // Applies the source's replicated writes to the target in a loop, until a check or a write fails.
-  [[nodiscard]] CommandOutcome follow_writes() {
+  [[nodiscard]] CommandOutcome apply_replication_streams() {
     for (next_master_check_at_ = {};;) {
       if (SteadyClock::now() >= next_master_check_at_) {
-        if (CommandOutcome ownership = check_import_ownership(); ownership.exit_code != kDone)
+        if (CommandOutcome ownership = check_import_not_taken_over(); ownership.exit_code != kDone)
           return ownership;
         if (CommandOutcome checked = reconnect_and_report_lag(); checked.exit_code != kDone)
           return checked;
@@ -307,9 +309,9 @@ class ContinuousImport {
   }
 
   // Rereads the shards' import progress records, and fails if another process has changed them.
-  [[nodiscard]] CommandOutcome check_import_ownership() {
+  [[nodiscard]] CommandOutcome check_import_not_taken_over() {
     const Result<bool> has_changed = target_.reload_progress_records();
-    if (!has_changed) return refused_outcome(has_changed.error().text);
+    if (!has_changed) return make_refusal_outcome(has_changed.error().text);
     was_import_taken_over_ = *has_changed;
     return {was_import_taken_over_ ? kRefused : kDone};
   }
@@ -322,9 +324,10 @@ class ContinuousImport {
       report_progress("waiting", found.error().text);
       return {kDone};
     }
-    if (!std::ranges::equal(*found, replication_positions_, {}, &MasterConnection::keyspace_id,
-                            &ReplicationPosition::keyspace_id))
-      return found->front().info_value("cluster_enabled") == "1"
+    if (!std::ranges::equal(*found, replication_positions_, {},
+                            &MasterConnection::keyspace_fingerprint,
+                            &ReplicationPosition::keyspace_fingerprint))
+      return found->front().info_field("cluster_enabled") == "1"
                  ? schedule_delayed_full_copy()
                  : CommandOutcome{kInProgress, "the URL names other databases"};
     // The import is in sync if the previous check was recent, and all writes made before that check
@@ -352,11 +355,11 @@ class ContinuousImport {
       replica_links_[i] =
           std::make_unique<ReplicaLink>(std::move(master), replication_positions_[i]);
     }
-    const std::string lag = "lag " + size_text(lag_bytes);
+    const std::string lag = "lag " + format_byte_size(lag_bytes);
     if (!is_in_sync || lag_bytes >= kMaxInSyncLagBytes) {
       report_progress("catching up", lag, lag_bytes);
-    } else if (is_report_due("in sync")) {
-      const std::string danger = source_.why_unsafe_to_pause(found->front());
+    } else if (is_progress_report_due("in sync")) {
+      const std::string danger = source_.unsafe_to_pause_reason(found->front());
       report_progress("in sync",
                       lag + (danger.empty() ? "; safe to switch: pause the writes, and run --finish"
                                             : "; do not switch yet: " + danger),
@@ -369,13 +372,13 @@ class ContinuousImport {
   [[nodiscard]] CommandOutcome apply_write_batch(std::size_t i) {
     const ReplicaLink::Status status = replica_links_[i]->status();
     ReplicationPosition& position = replication_positions_[i];
-    if (status.stream_start) position.replication_id = status.stream_start->replication_id;
-    bool is_drained = !status.stream_start;
+    if (status.start_position) position.replication_id = status.start_position->replication_id;
+    bool is_drained = !status.start_position;
     for (const Deadline end = deadline_after_ms(100);
          !is_drained && !target_.is_batch_full() && SteadyClock::now() < end;) {
       std::uint64_t offset = position.offset;
       const Result<Args> args = replica_links_[i]->next_command(offset);
-      if (!args) return refused_outcome(args.error().text);
+      if (!args) return make_refusal_outcome(args.error().text);
       is_drained = args->empty();
       if (CommandOutcome taken = is_drained ? CommandOutcome{kDone}
                                             : replay_command(*args, {i, offset, position.database});
@@ -388,7 +391,7 @@ class ContinuousImport {
     if (status.end_reason->exit_code != kNotReachable) return *status.end_reason;
     report_progress("waiting", status.end_reason->error_message);
     replica_links_[i].reset();
-    if (status.stream_start) next_master_check_at_ = {};
+    if (status.start_position) next_master_check_at_ = {};
     return {kDone};
   }
 
@@ -419,11 +422,11 @@ class ContinuousImport {
     if (replay.kind == Kind::kWrite) {
       const Result<void> added = target_.queue_command(*replay.command, replay.words, origin);
       return added ? CommandOutcome{kDone}
-                   : refused_outcome(describe_write(args) + " can't be applied: " +
-                                     added.error().text + std::string(kFailedWriteAdvice));
+                   : make_refusal_outcome(describe_write(args) + " can't be applied: " +
+                                          added.error().text + std::string(kFailedWriteAdvice));
     }
-    if (!options_.skips_unsupported) {
-      return refused_outcome(
+    if (!options_.should_skip_unsupported) {
+      return make_refusal_outcome(
           "the server has run " + describe_write(args) +
           ", but seshat lacks this command or an option of it. Add --skip-unsupported "
           "to leave such writes out, or --force to copy all keys again");
@@ -442,20 +445,20 @@ class ContinuousImport {
   void warn_once(const std::string& text) {
     if (printed_warnings_.insert(text).second) err_ << "seshat: " << text << "\n";
   }
-  [[nodiscard]] bool is_report_due(std::string_view state) const {
+  [[nodiscard]] bool is_progress_report_due(std::string_view state) const {
     return state != last_reported_state_ || SteadyClock::now() >= next_report_at_;
   }
   // Prints a progress line if the state has changed, or if the last line is five seconds old.
   void report_progress(std::string_view state, const std::string& text,
                        std::optional<std::uint64_t> lag_bytes = {}) {
-    if (!is_report_due(state)) return;
+    if (!is_progress_report_due(state)) return;
     last_reported_state_ = state;
     next_report_at_ = deadline_after_ms(5000);
     const resp::Value unknown;
-    out_ << (options_.json ? json_line({{"state", last_reported_state_},
-                                        {"lag_bytes",
-                                         lag_bytes ? JsonValue(*lag_bytes) : JsonValue(&unknown)},
-                                        {"message", text}})
+    out_ << (options_.json ? format_json_line({{"state", last_reported_state_},
+                                               {"lag_bytes", lag_bytes ? JsonValue(*lag_bytes)
+                                                                       : JsonValue(&unknown)},
+                                               {"message", text}})
                            : last_reported_state_ + ": " + text + "\n")
          << std::flush;
   }
@@ -517,12 +520,12 @@ inline Result<void> check_masters_paused(const std::vector<MasterConnection>& ma
 inline std::string missing_writes_reason(const ImportTarget& target,
                                          const std::vector<MasterConnection>& masters) {
   const auto is_at_end = [](const ReplicationPosition& at, const MasterConnection& master) {
-    return at.keyspace_id == master.keyspace_id && at.offset == master.replication_offset() &&
-           at.can_resume_from(master);
+    return at.keyspace_fingerprint == master.keyspace_fingerprint &&
+           at.offset == master.replication_offset() && at.can_resume_from(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
     // An interrupted --finish may already have deleted this shard's progress record.
-    if (shard.progress_text.empty()) continue;
+    if (shard.serialized_progress.empty()) continue;
     if (!shard.progress.is_copy_complete) return "the copy is not complete";
     if (!std::ranges::equal(shard.progress.positions, masters, is_at_end))
       return "some writes are missing: --follow must run, and say \"in sync\"";
@@ -530,17 +533,17 @@ inline std::string missing_writes_reason(const ImportTarget& target,
   return {};
 }
 
-inline constexpr std::string_view kNotFinishedPrefix = "the import is not finished: ";
+inline constexpr std::string_view kNotFinishedErrorPrefix = "the import is not finished: ";
 
 // Checks that the source masters are paused, and waits until the target has all their writes.
 inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& target) {
   const auto refuse = [](const std::string& why) {
-    return Error{std::string(kNotFinishedPrefix) + why};
+    return Error{std::string(kNotFinishedErrorPrefix) + why};
   };
   ImportSource source(options);
   Result<std::vector<MasterConnection>> masters =
       source.connect_to_masters(target.shards().front().progress.positions);
-  if (const std::string danger = masters ? source.why_unsafe_to_pause(masters->front()) : "";
+  if (const std::string danger = masters ? source.unsafe_to_pause_reason(masters->front()) : "";
       !danger.empty())
     return refuse(danger);
   if (const Result<void> paused = masters ? check_masters_paused(*masters) : masters.error();
@@ -553,7 +556,7 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
     std::string problem = masters ? missing_writes_reason(target, *masters) : masters.error().text;
     // Check again that no Redis Sentinel monitors the source. The first check may have missed a
     // Sentinel that was reconnecting.
-    if (problem.empty()) problem = source.why_unsafe_to_pause(masters->front());
+    if (problem.empty()) problem = source.unsafe_to_pause_reason(masters->front());
     if (problem.empty()) return {};
     if (SteadyClock::now() > deadline) return refuse(problem);
   }
@@ -565,18 +568,19 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
 inline CommandOutcome finish_import(const Options& options, std::ostream& err,
                                     const std::function<CommandOutcome()>& check) {
   ImportTarget target(options, err);
-  if (Result<void> opened = target.open(); !opened) return refused_outcome(opened.error().text);
+  if (Result<void> opened = target.open(); !opened)
+    return make_refusal_outcome(opened.error().text);
   if (target.importing_shard_count() == 0)
-    return refused_outcome(
+    return make_refusal_outcome(
         "no import is under way: it was finished, or --follow has not copied anything yet");
   const auto await = [&] {
     return options.force ? Result<void>() : wait_until_caught_up(options, target);
   };
-  if (Result<void> reached = await(); !reached) return refused_outcome(reached.error().text);
+  if (Result<void> reached = await(); !reached) return make_refusal_outcome(reached.error().text);
   if (options.verify) {
     if (CommandOutcome checked = check(); checked.exit_code != kDone)
-      return refused_outcome(std::string(kNotFinishedPrefix) + checked.error_message);
-    if (Result<void> reached = await(); !reached) return refused_outcome(reached.error().text);
+      return make_refusal_outcome(std::string(kNotFinishedErrorPrefix) + checked.error_message);
+    if (Result<void> reached = await(); !reached) return make_refusal_outcome(reached.error().text);
   }
   std::string text =
       options.force ? "the last writes may be missing" : "the cluster has all writes";
@@ -584,20 +588,21 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
   bool has_skipped_data = false;
   for (const ImportTarget::Shard& shard : target.shards()) {
     is_copy_complete =
-        is_copy_complete && (shard.progress.is_copy_complete || shard.progress_text.empty());
+        is_copy_complete && (shard.progress.is_copy_complete || shard.serialized_progress.empty());
     has_skipped_data = has_skipped_data || shard.progress.has_skipped_data;
   }
   if (has_skipped_data) text += ", but --skip-unsupported has left some out";
   // Delete the shards' import progress records. The --follow process may still update them, because
   // even a paused master sends PINGs that advance the offsets. Retry after such a conflict.
   for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
-    if (!target.take_conflict_flag() || !target.reload_progress_records())
+    if (!target.take_progress_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};
     if (target.importing_shard_count() < target.shards().size()) continue;
-    if (Result<void> reached = await(); !reached) return refused_outcome(reached.error().text);
+    if (Result<void> reached = await(); !reached) return make_refusal_outcome(reached.error().text);
   }
   if (!is_copy_complete)
-    return refused_outcome("the import has ended, but its copy was not complete: keys are missing");
+    return make_refusal_outcome(
+        "the import has ended, but its copy was not complete: keys are missing");
   return {kDone, {}, {.text = text + (options.force ? "" : "; switch the clients now")}};
 }
 

@@ -61,7 +61,7 @@ inline void remove_option(Words& words, std::size_t from, std::string_view name,
 
 // Rewrites `XNACK key group mode IDS count id ...` as an XCLAIM for a consumer with an empty name.
 // Returns `words` unchanged if they are malformed.
-inline Words xnack_as_xclaim(const Words& words) {
+inline Words rewrite_xnack_as_xclaim(const Words& words) {
   const std::size_t count = words.size() > 6 && equals_ignoring_case(words[4], "ids")
                                 ? parse_number<std::size_t>(words[5]).value_or(0)
                                 : 0;
@@ -80,7 +80,7 @@ inline Words xnack_as_xclaim(const Words& words) {
 // Puts the arguments of HPEXPIREAT into the standard order, and caps the expiry time. Newer servers
 // accept the arguments in any order, and Valkey accepts later times than Seshat.
 inline void normalize_hpexpireat(Words& words) {
-  static const std::string kMaxExpiryText = std::to_string(collections::kMaxFieldExpiryMs);
+  static const std::string kMaxExpiryText = std::to_string(collections::kLatestFieldExpiryTimeMs);
   const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
     return equals_ignoring_case(word, "fields");
   });
@@ -93,16 +93,16 @@ inline void normalize_hpexpireat(Words& words) {
   std::stable_partition(words.begin() + 2, end, [](std::string_view word) {
     return resp::parse_integer(word).has_value();
   });
-  if (parse_number<std::uint64_t>(words[2]) > collections::kMaxFieldExpiryMs)
+  if (parse_number<std::uint64_t>(words[2]) > collections::kLatestFieldExpiryTimeMs)
     words[2] = kMaxExpiryText;
 }
 
 // Rewrites a replicated command into an equivalent that Seshat can run. This is needed if Seshat
 // lacks the command or one of its options, or can't split the command among shards.
-inline void rewrite_for_seshat(const std::string& name, Words& words) {
+inline void rewrite_as_supported_command(const std::string& name, Words& words) {
   if (name == "msetnx") words[0] = "MSET";
   if (name == "hpexpireat" && words.size() > 5) normalize_hpexpireat(words);
-  if (name == "xnack") words = xnack_as_xclaim(words);
+  if (name == "xnack") words = rewrite_xnack_as_xclaim(words);
   if (name == "set" && words.size() > 4) {
     for (const char* digest : {"ifdeq", "ifdne"})
       remove_option(words, 3, digest, 1, {"ifeq", "ifne", "pxat", "exat"});
@@ -139,7 +139,7 @@ inline void rewrite_for_seshat(const std::string& name, Words& words) {
       words = {args[0], args[1], args[2], "REPLACE"};
     return {Kind::kFunctionCommand, words};
   }
-  detail::rewrite_for_seshat(name, words);
+  detail::rewrite_as_supported_command(name, words);
   const Command* command = kv::find(words);
   const bool is_known = command != nullptr && command->has_flag(kWrite) &&
                         !command->has_flag(kScripting) && has_valid_arity(*command, words.size()) &&

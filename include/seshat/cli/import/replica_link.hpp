@@ -38,7 +38,7 @@ class ReplicaLink {
  public:
   // The progress of the replication from the source server.
   struct Status {
-    std::optional<ReplicationPosition> stream_start;  // nullopt until the write stream begins
+    std::optional<ReplicationPosition> start_position;  // nullopt until the write stream begins
     std::uint64_t rdb_bytes = 0;
     // Why the replication link has ended; nullopt while it runs. The exit code kNotReachable means
     // that reconnecting may help. kInProgress means that all keys must be copied again.
@@ -46,14 +46,14 @@ class ReplicaLink {
   };
 
   ReplicaLink(MasterConnection master, const ReplicationPosition& from)
-      : master_(std::move(master)), thread_([this, from] {
+      : master_(std::move(master)), receiver_thread_([this, from] {
           detail::CommandOutcome end_reason = run_replication(from);
           const std::lock_guard lock(mutex_);
           status_.end_reason = std::move(end_reason);
         }) {}
   ~ReplicaLink() {
     is_stopping_ = true;
-    thread_.join();
+    receiver_thread_.join();
   }
   ReplicaLink(const ReplicaLink&) = delete;
   ReplicaLink& operator=(const ReplicaLink&) = delete;
@@ -72,7 +72,7 @@ class ReplicaLink {
   [[nodiscard]] Result<std::span<const std::string_view>> next_command(std::uint64_t& offset) {
     for (;;) {
       const resp::Status parsed =
-          parser_.parse(std::string_view(stream_buffer_).substr(parsed_bytes_));
+          parser_.parse(std::string_view(command_parse_buffer_).substr(parsed_bytes_));
       parsed_bytes_ += parser_.consumed();
       offset += parser_.consumed();
       if (parsed == resp::Status::kComplete) return parser_.args();
@@ -86,9 +86,9 @@ class ReplicaLink {
               ? 0
               : std::min<std::uint64_t>(spool_files_.front().unread_bytes(), 1 << 20);
       if (size == 0) return std::span<const std::string_view>();
-      stream_buffer_.erase(0, std::exchange(parsed_bytes_, 0)).append(size, '\0');
-      if (const auto got =
-              spool_files_.front().read(&stream_buffer_[stream_buffer_.size() - size], size);
+      command_parse_buffer_.erase(0, std::exchange(parsed_bytes_, 0)).append(size, '\0');
+      if (const auto got = spool_files_.front().read(
+              &command_parse_buffer_[command_parse_buffer_.size() - size], size);
           !got)
         return got.error();
     }
@@ -105,7 +105,7 @@ class ReplicaLink {
     const bool needs_full_sync = from.replication_id.empty();
     // Valkey sends hash fields with an expiry time only to replicas that announce version 9. Valkey
     // 7 rejects the announcement, so the reply is ignored.
-    if (!master_.info_value("valkey_version").empty())
+    if (!master_.info_field("valkey_version").empty())
       (void)master_.call({"REPLCONF", "version", "9.0.0"}, 3000);
     std::string line;
     if (!send_command({"REPLCONF", "capa", "eof", "capa", "psync2"}) || !read_line(line))
@@ -126,7 +126,7 @@ class ReplicaLink {
     }
     {
       const std::lock_guard lock(mutex_);
-      status_.stream_start = std::move(from);
+      status_.start_position = std::move(from);
     }
     for (detail::Deadline due; spool_input_to_disk() && receive_more_input();) {
       if (detail::SteadyClock::now() < due) continue;
@@ -147,18 +147,19 @@ class ReplicaLink {
     for (;;) {
       const std::size_t count =
           eof_delimiter.empty()
-              ? std::min<std::uint64_t>(input_.size(), size - rdb_file_.size_bytes())
-              : input_.size() - std::min(input_.size(), eof_delimiter.size());
-      if (!ok_or_record_error(rdb_file_.append(std::string_view(input_).substr(0, count)),
-                              kRefused))
+              ? std::min<std::uint64_t>(receive_buffer_.size(), size - rdb_file_.size_bytes())
+              : receive_buffer_.size() - std::min(receive_buffer_.size(), eof_delimiter.size());
+      if (!check_and_record_error(
+              rdb_file_.append(std::string_view(receive_buffer_).substr(0, count)), kRefused))
         return false;
-      input_.erase(0, count);
-      if (eof_delimiter.empty() ? rdb_file_.size_bytes() == size : input_ == eof_delimiter) break;
+      receive_buffer_.erase(0, count);
+      if (eof_delimiter.empty() ? rdb_file_.size_bytes() == size : receive_buffer_ == eof_delimiter)
+        break;
       if (!receive_more_input()) return false;
       const std::lock_guard lock(mutex_);
       status_.rdb_bytes = rdb_file_.size_bytes();
     }
-    input_.erase(0, eof_delimiter.size());
+    receive_buffer_.erase(0, eof_delimiter.size());
     return true;
   }
 
@@ -167,35 +168,37 @@ class ReplicaLink {
     const std::lock_guard lock(mutex_);
     if (spool_files_.empty() || spool_files_.back().size_bytes() >= kMaxSpoolFileBytes)
       spool_files_.emplace_back();
-    return ok_or_record_error(spool_files_.back().append(std::exchange(input_, {})), kRefused);
+    return check_and_record_error(spool_files_.back().append(std::exchange(receive_buffer_, {})),
+                                  kRefused);
   }
 
   // Reads one reply line, skipping the empty lines that the master sends while it prepares the RDB
   // file. Returns false after an error reply or a broken connection.
   [[nodiscard]] bool read_line(std::string& line) {
     constexpr std::size_t kMaxLineBytes = 4096;
-    while (input_.erase(0, input_.find_first_not_of("\r\n")).find("\r\n") == std::string::npos &&
-           input_.size() < kMaxLineBytes) {
+    while (receive_buffer_.erase(0, receive_buffer_.find_first_not_of("\r\n")).find("\r\n") ==
+               std::string::npos &&
+           receive_buffer_.size() < kMaxLineBytes) {
       if (!receive_more_input()) return false;
     }
-    line = input_.substr(0, std::min(input_.find("\r\n"), kMaxLineBytes));
-    input_.erase(0, line.size() + 2);
+    line = receive_buffer_.substr(0, std::min(receive_buffer_.find("\r\n"), kMaxLineBytes));
+    receive_buffer_.erase(0, line.size() + 2);
     if (!line.starts_with('-')) return true;
     const bool is_final = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
-    return ok_or_record_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
-                              is_final ? kRefused : kNotReachable);
+    return check_and_record_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
+                                  is_final ? kRefused : kNotReachable);
   }
 
-  // Waits briefly for bytes from the master, and appends them to `input_`. Returns false if the
+  // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false if the
   // link is stopping, has failed, or has been silent for too long.
   [[nodiscard]] bool receive_more_input() {
-    const std::size_t before = input_.size();
+    const std::size_t before = receive_buffer_.size();
     if (is_stopping_ ||
-        !ok_or_record_error(master_.client->receive_raw_bytes(input_, kAckIntervalMs)))
+        !check_and_record_error(master_.client->receive_raw_bytes(receive_buffer_, kAckIntervalMs)))
       return false;
-    if (input_.size() > before) idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
+    if (receive_buffer_.size() > before) idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
     return detail::SteadyClock::now() < idle_deadline_ ||
-           ok_or_record_error(Error{"it has sent nothing for a minute"});
+           check_and_record_error(Error{"it has sent nothing for a minute"});
   }
 
   [[nodiscard]] bool send_command(std::initializer_list<std::string_view> words) {
@@ -203,12 +206,13 @@ class ReplicaLink {
     resp::append_command(request, words);
     const auto sent =
         master_.client->send_pipeline(request, 0, detail::deadline_after_ms(kIdleTimeoutMs));
-    return sent || ok_or_record_error(sent.error());
+    return sent || check_and_record_error(sent.error());
   }
 
   // Returns whether `result` is a success. On failure, stores the error and `code` in
   // `link_error_`.
-  [[nodiscard]] bool ok_or_record_error(const Result<void>& result, ExitCode code = kNotReachable) {
+  [[nodiscard]] bool check_and_record_error(const Result<void>& result,
+                                            ExitCode code = kNotReachable) {
     if (!result)
       link_error_ = {code, "the replication from " + master_.address_text() +
                                " has ended: " + result.error().text};
@@ -217,20 +221,20 @@ class ReplicaLink {
 
   // State of the receiver thread.
   const MasterConnection master_;
-  std::string input_;
+  std::string receive_buffer_;
   detail::CommandOutcome link_error_;
   detail::Deadline idle_deadline_ = detail::deadline_after_ms(kIdleTimeoutMs);
   backup::TempFileBuffer rdb_file_;
   // State of the thread that calls next_command().
   resp::RequestParser parser_{resp::Limits::none()};
-  std::string stream_buffer_;
+  std::string command_parse_buffer_;
   std::size_t parsed_bytes_ = 0;
   // State shared by both threads.
   std::atomic<bool> is_stopping_ = false;
   mutable std::mutex mutex_;  // guards `status_` and `spool_files_`
   Status status_;
   std::deque<backup::TempFileBuffer> spool_files_;  // the replicated writes, oldest first
-  std::thread thread_;
+  std::thread receiver_thread_;
 };
 
 }  // namespace seshat::cli

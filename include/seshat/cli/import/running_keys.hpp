@@ -36,7 +36,7 @@ namespace seshat::cli {
 class ServerKeyScanner final : public backup::RecordSource {
  public:
   explicit ServerKeyScanner(const Options& options) : options_(options), source_(options) {
-    if (options.skips_unsupported) skip_unsupported_types();
+    if (options.should_skip_unsupported) skip_unsupported_types();
   }
 
   // Connects to the source's Redis masters. Reads each master's run id, function libraries and list
@@ -46,16 +46,16 @@ class ServerKeyScanner final : public backup::RecordSource {
     if (!masters) return masters.error();
     masters_ = *std::move(masters);
     for (std::size_t i = 0; i < masters_.size(); ++i) {
-      database_index_ = databases_.size();
+      current_database_index_ = databases_.size();
       databases_.push_back({i, options_.source.database.value_or(0)});
       if (Result<void> begun = read_server_metadata(); !begun) return begun;
     }
-    database_index_ = 0;
+    current_database_index_ = 0;
     return {};
   }
 
   // Returns an id that changes whenever a source server restarts. It is empty if unknown.
-  [[nodiscard]] const std::string& run_id() const { return run_id_; }
+  [[nodiscard]] const std::string& source_run_id() const { return source_run_id_; }
   // Returns the error with which the server refused FUNCTION LIST. It is empty if the command
   // succeeded or the server does not support functions.
   [[nodiscard]] const std::string& function_list_error() const { return function_list_error_; }
@@ -82,7 +82,7 @@ class ServerKeyScanner final : public backup::RecordSource {
         return true;
       });
       for (backup::Record record;;) {
-        const Result<bool> found = next_record_in_page(record);
+        const Result<bool> found = next_record_in_scan_page(record);
         if (!found) return found.error();
         if (!*found) break;
         add_to_record_stats(record, contents);
@@ -90,23 +90,23 @@ class ServerKeyScanner final : public backup::RecordSource {
       if (progress.is_redraw_due()) progress.redraw(0, 0, contents.key_count, 0);
     }
     has_scan_begun_ = false;
-    database_index_ = 0;
+    current_database_index_ = 0;
     if (const Result<bool> ended = end_of_input_result(); !ended)
       return Error{ended.error().text + "; nothing was written"};
     report_skipped_keys(err);
-    unsupported_types_ = {};
+    unsupported_key_counts_ = {};
     return contents;
   }
 
   void report_skipped_keys(std::ostream& err) {
-    if (!unsupported_types_.empty() &&
-        std::exchange(last_skip_report_, describe_unsupported_keys()) !=
+    if (!unsupported_key_counts_.empty() &&
+        std::exchange(last_skipped_keys_message_, describe_unsupported_keys()) !=
             describe_unsupported_keys())
-      err << "seshat: left out: " << last_skip_report_ << "\n";
+      err << "seshat: left out: " << last_skipped_keys_message_ << "\n";
   }
   // Describes the keys of unsupported types seen so far. Returns "" if there are none.
   [[nodiscard]] std::string describe_unsupported_keys() const override {
-    return unsupported_types_.summary();
+    return unsupported_key_counts_.summary();
   }
   [[nodiscard]] const backup::BackupInfo& info() const override { return info_; }
 
@@ -118,7 +118,7 @@ class ServerKeyScanner final : public backup::RecordSource {
       return true;
     }
     for (;;) {
-      Result<bool> found = next_record_in_page(record);
+      Result<bool> found = next_record_in_scan_page(record);
       if (!found || *found) return found;
       Result<bool> more = read_scan_page();
       if (!more) return more;
@@ -129,10 +129,11 @@ class ServerKeyScanner final : public backup::RecordSource {
   // Returns the scan position from which resume_scan_at() can resume. Call it only after all keys
   // of the last SCAN reply were read. The result is empty at the end of a database.
   [[nodiscard]] std::string scan_position() const {
-    return scan_cursor_ == "0" ? "" : databases_[database_index_].name() + ":" + scan_cursor_;
+    return scan_cursor_ == "0" ? ""
+                               : databases_[current_database_index_].name() + ":" + scan_cursor_;
   }
   // Returns whether all keys of the last SCAN reply were read.
-  [[nodiscard]] bool is_at_end_of_page() const {
+  [[nodiscard]] bool is_scan_page_exhausted() const {
     return unfetched_keys_.empty() && fetched_keys_.empty() && dump_parser_ == nullptr;
   }
 
@@ -142,7 +143,7 @@ class ServerKeyScanner final : public backup::RecordSource {
         std::ranges::find(databases_, position.substr(0, colon), &SourceDatabase::name);
     // If the position is not recognized, the scan starts from the beginning.
     if (colon == std::string::npos || found == databases_.end()) return;
-    database_index_ = static_cast<std::size_t>(found - databases_.begin());
+    current_database_index_ = static_cast<std::size_t>(found - databases_.begin());
     scan_cursor_ = position.substr(colon + 1);
   }
 
@@ -183,7 +184,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   }
 
   [[nodiscard]] Result<resp::Value> call_current_master(const std::vector<std::string>& words) {
-    return current_master().call(words, timeout_ms_);
+    return current_master().call(words, reply_timeout_ms_);
   }
 
   // Reads the current master's databases, run id and functions. If the source is a Seshat node, two
@@ -199,11 +200,11 @@ class ServerKeyScanner final : public backup::RecordSource {
     for (const detail::DatabaseSize& found : detail::parse_keyspace_info(keyspace->text)) {
       if (options_.source.database && found.database != current_database()) continue;
       if (found.database != current_database())
-        databases_.push_back({databases_[database_index_].master_index, found.database});
+        databases_.push_back({databases_[current_database_index_].master_index, found.database});
       info_.key_count += found.key_count;
     }
-    if (const std::string id = current_master().info_value("run_id"); !id.empty())
-      run_id_ += id + current_master().keyspace_id;
+    if (const std::string id = current_master().info_field("run_id"); !id.empty())
+      source_run_id_ += id + current_master().keyspace_fingerprint;
     return read_function_libraries();
   }
 
@@ -212,8 +213,8 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<bool> finish_scan() {
     const Result<std::vector<MasterConnection>> now = source_.connect_to_masters();
     if (!now) return now.error();
-    if (std::ranges::equal(*now, masters_, {}, &MasterConnection::keyspace_id,
-                           &MasterConnection::keyspace_id))
+    if (std::ranges::equal(*now, masters_, {}, &MasterConnection::keyspace_fingerprint,
+                           &MasterConnection::keyspace_fingerprint))
       return end_of_input_result();
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
@@ -222,7 +223,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   // because the ACL user may be allowed to read keys but not functions.
   [[nodiscard]] Result<void> read_function_libraries() {
     const Result<resp::Value> reply = current_master().client->call(
-        {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_after_ms(timeout_ms_));
+        {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_after_ms(reply_timeout_ms_));
     if (!reply) return make_read_error(reply.error().text);
     const bool has_functions = !reply->text.starts_with("ERR unknown command");
     if (reply->kind == resp::Kind::kError && has_functions) function_list_error_ = reply->text;
@@ -237,8 +238,8 @@ class ServerKeyScanner final : public backup::RecordSource {
       const std::vector<std::string>& keys, std::string_view command) {
     std::string requests;
     for (const std::string& key : keys) resp::append_command(requests, {command, key});
-    auto replies = current_master().client->send_pipeline(std::move(requests), keys.size(),
-                                                          detail::deadline_after_ms(timeout_ms_));
+    auto replies = current_master().client->send_pipeline(
+        std::move(requests), keys.size(), detail::deadline_after_ms(reply_timeout_ms_));
     return replies ? std::move(replies) : make_read_error(replies.error().text);
   }
 
@@ -264,26 +265,27 @@ class ServerKeyScanner final : public backup::RecordSource {
 
   // Returns the number of the source database that is being read.
   [[nodiscard]] std::uint32_t current_database() const {
-    return databases_[database_index_].database;
+    return databases_[current_database_index_].database;
   }
   [[nodiscard]] const MasterConnection& current_master() const {
-    return masters_[databases_[database_index_].master_index];
+    return masters_[databases_[current_database_index_].master_index];
   }
 
   // Sends the next SCAN, and appends the keys that it returns to `unfetched_keys_`. Returns false
   // when all databases have been scanned.
   [[nodiscard]] Result<bool> read_scan_page() {
     if (std::exchange(has_scan_begun_, true) && scan_cursor_ == "0" &&
-        ++database_index_ == databases_.size()) {
-      --database_index_;
+        ++current_database_index_ == databases_.size()) {
+      --current_database_index_;
       return false;
     }
-    if (selected_database_by_master_[databases_[database_index_].master_index] !=
+    if (selected_database_by_master_[databases_[current_database_index_].master_index] !=
         current_database()) {
       const Result<resp::Value> selected =
           call_current_master({"SELECT", std::to_string(current_database())});
       if (!selected) return selected.error();
-      selected_database_by_master_[databases_[database_index_].master_index] = current_database();
+      selected_database_by_master_[databases_[current_database_index_].master_index] =
+          current_database();
     }
     const Result<resp::Value> page = call_current_master({"SCAN", scan_cursor_, "COUNT", "1000"});
     if (!page) return page.error();
@@ -307,7 +309,7 @@ class ServerKeyScanner final : public backup::RecordSource {
         constexpr std::array<std::string_view, 5> kCollectionTypes = {"hash", "list", "set", "zset",
                                                                       "stream"};
         if (std::ranges::find(kCollectionTypes, type->text) == kCollectionTypes.end()) {
-          if (type->text != "none") unsupported_types_.add(type->text, names[i]);
+          if (type->text != "none") unsupported_key_counts_.add(type->text, names[i]);
           continue;
         }
       }
@@ -339,8 +341,8 @@ class ServerKeyScanner final : public backup::RecordSource {
       resp::append_command(requests, {key.is_collection ? "DUMP" : "GET", key.name});
       keys.push_back(std::move(key));
     }
-    auto values = current_master().client->send_pipeline(std::move(requests), keys.size(),
-                                                         detail::deadline_after_ms(timeout_ms_));
+    auto values = current_master().client->send_pipeline(
+        std::move(requests), keys.size(), detail::deadline_after_ms(reply_timeout_ms_));
     if (!values) return make_read_error(values.error().text);
     for (std::size_t i = 0; i < keys.size(); ++i) {
       resp::Value& value = (*values)[i];
@@ -355,7 +357,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   }
 
   // Reads the next record of the current SCAN page. Returns false at the end of the page.
-  [[nodiscard]] Result<bool> next_record_in_page(backup::Record& record) {
+  [[nodiscard]] Result<bool> next_record_in_scan_page(backup::Record& record) {
     for (;;) {
       if (dump_parser_ != nullptr) {
         Result<bool> found = next_collection_record(record);
@@ -374,7 +376,7 @@ class ServerKeyScanner final : public backup::RecordSource {
           static_cast<std::uint8_t>(current_key_.value.empty() ? 0 : current_key_.value[0]);
       if (!backup::RdbElementReader::collection_type_of(
               type, backup::dump_payload_version(current_key_.value))) {
-        unsupported_types_.add("encoding " + std::to_string(type), current_key_.name);
+        unsupported_key_counts_.add("encoding " + std::to_string(type), current_key_.name);
         continue;
       }
       dump_parser_ = std::make_unique<DumpParser>(current_key_.value);
@@ -389,7 +391,7 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<bool> next_collection_record(backup::Record& record) {
     backup::RdbElementReader& elements = dump_parser_->elements;
     const std::uint64_t before = elements.elements_read();
-    const bool has_more = elements.next_record_value(elements_buffer_);
+    const bool has_more = elements.encode_next_batch(elements_buffer_);
     if (!dump_parser_->input.is_valid())
       return make_read_error("DUMP " + current_key_.name + ": it is damaged");
     const bool has_any = elements.elements_read() != before;
@@ -400,15 +402,16 @@ class ServerKeyScanner final : public backup::RecordSource {
   }
 
   const Options& options_;
-  const std::uint64_t timeout_ms_ = options_.reply_timeout_ms;
+  const std::uint64_t reply_timeout_ms_ = options_.reply_timeout_ms;
   ImportSource source_;
   std::vector<MasterConnection> masters_;
   backup::BackupInfo info_;
-  std::string run_id_;
+  std::string source_run_id_;
   std::vector<std::string> function_libraries_;  // not yet returned by next()
   std::string function_list_error_;
   std::vector<SourceDatabase> databases_;  // the databases to scan; at least one
-  std::size_t database_index_ = 0;  // index in `databases_` of the database that is being scanned
+  std::size_t current_database_index_ =
+      0;  // index in `databases_` of the database that is being scanned
   std::map<std::size_t, std::uint32_t> selected_database_by_master_;  // keyed by master index
   std::string scan_cursor_ = "0";
   bool has_scan_begun_ = false;  // whether a SCAN was sent, so that cursor "0" means the end
@@ -420,9 +423,9 @@ class ServerKeyScanner final : public backup::RecordSource {
   // The parser for the current key's collection; null if no elements remain.
   std::unique_ptr<DumpParser> dump_parser_;
   std::string elements_buffer_;  // buffer for the elements of the last record returned
-  backup::UnsupportedTypes unsupported_types_;
+  backup::UnsupportedKeyCounts unsupported_key_counts_;
   // The last printed description of skipped keys, kept to avoid printing it twice.
-  std::string last_skip_report_;
+  std::string last_skipped_keys_message_;
 };
 
 }  // namespace seshat::cli

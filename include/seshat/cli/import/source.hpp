@@ -45,29 +45,30 @@ inline std::string parse_info_field(const std::string& info, const std::string& 
 struct MasterConnection {
   HostPort address;
   std::unique_ptr<Client> client;
-  std::string info = {};         // the server's reply to INFO
-  std::string keyspace_id = {};  // fingerprint of the slots and databases copied from this server
+  std::string info_reply = {};  // the server's reply to INFO
+  std::string keyspace_fingerprint =
+      {};  // fingerprint of the slots and databases copied from this server
   // The first hash slot that this server owns in a Redis Cluster.
   std::int64_t first_slot = 0;
 
   [[nodiscard]] std::string address_text() const {
-    return join_address(address.host, address.port);
+    return join_host_port(address.host, address.port);
   }
-  [[nodiscard]] std::string info_value(const std::string& field) const {
-    return detail::parse_info_field(info, field);
+  [[nodiscard]] std::string info_field(const std::string& field) const {
+    return detail::parse_info_field(info_reply, field);
   }
-  [[nodiscard]] std::uint64_t info_number(const std::string& field) const {
-    return parse_number<std::uint64_t>(info_value(field)).value_or(0);
+  [[nodiscard]] std::uint64_t info_field_as_number(const std::string& field) const {
+    return parse_number<std::uint64_t>(info_field(field)).value_or(0);
   }
   // Returns the master's replication offset: the bytes of writes that it has sent to replicas.
   [[nodiscard]] std::uint64_t replication_offset() const {
-    return info_number("master_repl_offset");
+    return info_field_as_number("master_repl_offset");
   }
   // Returns whether `id` is the master's current or previous replication id.
   [[nodiscard]] bool has_replication_id(const std::string& id) const {
-    return id == info_value("master_replid") || id == info_value("master_replid2");
+    return id == info_field("master_replid") || id == info_field("master_replid2");
   }
-  [[nodiscard]] bool is_seshat() const { return !info_value("seshat_version").empty(); }
+  [[nodiscard]] bool is_seshat() const { return !info_field("seshat_version").empty(); }
 
   // Sends a request and returns the reply. An error reply is returned as an Error.
   [[nodiscard]] Result<resp::Value> call(const std::vector<std::string>& words,
@@ -81,8 +82,8 @@ struct MasterConnection {
 
 // The position in one master's replication stream up to which writes were applied.
 struct ReplicationPosition {
-  std::string keyspace_id;          // fingerprint of the master's slots and databases
-  std::string replication_id = {};  // the master's replication id; empty: nothing was copied yet
+  std::string keyspace_fingerprint;  // fingerprint of the master's slots and databases
+  std::string replication_id = {};   // the master's replication id; empty: nothing was copied yet
   std::uint64_t offset = 0;
   std::uint32_t database = 0;  // the database that the stream has selected at `offset`
 
@@ -90,11 +91,11 @@ struct ReplicationPosition {
   // same replication history up to this offset, and its backlog must still contain all later
   // writes.
   [[nodiscard]] bool can_resume_from(const MasterConnection& master) const {
-    const std::uint64_t end = replication_id == master.info_value("master_replid")
+    const std::uint64_t end = replication_id == master.info_field("master_replid")
                                   ? master.replication_offset() + 1
-                                  : master.info_number("second_repl_offset");
+                                  : master.info_field_as_number("second_repl_offset");
     return master.has_replication_id(replication_id) && offset < end &&
-           offset + 1 >= master.info_number("repl_backlog_first_byte_offset");
+           offset + 1 >= master.info_field_as_number("repl_backlog_first_byte_offset");
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. That is
   // unsafe if the master has a different replication history, or has restarted from an older RDB
@@ -102,9 +103,9 @@ struct ReplicationPosition {
   // apart. A promoted replica keeps its backlog from before the change; a restarted master does
   // not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
-    const std::uint64_t end = master.info_number("second_repl_offset");
-    const bool is_older = replication_id == master.info_value("master_replid2") && offset >= end &&
-                          master.info_number("repl_backlog_first_byte_offset") >= end;
+    const std::uint64_t end = master.info_field_as_number("second_repl_offset");
+    const bool is_older = replication_id == master.info_field("master_replid2") && offset >= end &&
+                          master.info_field_as_number("repl_backlog_first_byte_offset") >= end;
     return master.has_replication_id(replication_id) && !is_older;
   }
   friend bool operator==(const ReplicationPosition&, const ReplicationPosition&) = default;
@@ -115,9 +116,9 @@ class ImportSource {
  public:
   explicit ImportSource(const Options& options)
       : options_(options),
-        timeout_ms_(options.follows_source
-                        ? 3000
-                        : std::max<std::uint64_t>(options.retry_timeout_ms, 1000)),
+        request_timeout_ms_(options.should_follow_source
+                                ? 3000
+                                : std::max<std::uint64_t>(options.retry_timeout_ms, 1000)),
         known_addresses_{options.source.address} {}
 
   [[nodiscard]] Result<MasterConnection, detail::CommandOutcome> connect(
@@ -129,38 +130,38 @@ class ImportSource {
           options_.source_tls, detail::expected_certificate_host(address));
       if (!ready) return detail::CommandOutcome{kBadUsage, ready.error().text};
     }
-    const Login login{.password = url.password,
-                      .user = url.user.empty() ? "default" : url.user,
-                      .password_hint = "set REDISCLI_AUTH in the environment"};
+    const LoginOptions login{.password = url.password,
+                             .user = url.user.empty() ? "default" : url.user,
+                             .auth_failure_hint = "set REDISCLI_AUTH in the environment"};
     const Result<void> reached =
-        server.client->connect(address, detail::deadline_after_ms(timeout_ms_), login);
+        server.client->connect(address, detail::deadline_after_ms(request_timeout_ms_), login);
     if (!reached)
       return detail::CommandOutcome{kNotReachable, "can't reach " + server.address_text() + ": " +
                                                        reached.error().text +
                                                        connection_error_hint(reached.error().text)};
-    const Result<resp::Value> info = server.call({"INFO"}, timeout_ms_);
+    const Result<resp::Value> info = server.call({"INFO"}, request_timeout_ms_);
     if (!info) return detail::CommandOutcome{kRefused, info.error().text};
-    server.info = info->text;
-    if (server.info_value("redis_mode") == "sentinel" ||
-        server.info_value("server_mode") == "sentinel")
+    server.info_reply = info->text;
+    if (server.info_field("redis_mode") == "sentinel" ||
+        server.info_field("server_mode") == "sentinel")
       return detail::CommandOutcome{
           kRefused, server.address_text() + " is a Sentinel: name its master instead"};
-    const std::string version = server.info_value("redis_version");
-    if (options_.follows_source &&
+    const std::string version = server.info_field("redis_version");
+    if (options_.should_follow_source &&
         parse_number<int>(version.substr(0, version.find('.'))).value_or(0) < 7) {
       return detail::CommandOutcome{kRefused,
                                     server.address_text() + " has Redis " + version +
                                         ", which replicates relative expiry times. Upgrade it to "
                                         "7, or import without --follow"};
     }
-    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(server.info)) {
-      if (!options_.assumes_one_database || found.database == 0) continue;
+    for (const detail::DatabaseSize& found : detail::parse_keyspace_info(server.info_reply)) {
+      if (!options_.expects_only_database_0 || found.database == 0) continue;
       return detail::CommandOutcome{
           kRefused, server.address_text() + " also has keys in database " +
                         std::to_string(found.database) + ": name the one to copy, as in redis://" +
                         server.address_text() + "/0"};
     }
-    server.keyspace_id = url.database ? "db" + std::to_string(*url.database) : "all";
+    server.keyspace_fingerprint = url.database ? "db" + std::to_string(*url.database) : "all";
     return server;
   }
 
@@ -195,9 +196,10 @@ class ImportSource {
   // Returns what the operator must do before pausing `master`, or an empty string if pausing is
   // safe. Sentinel treats a paused master as dead and promotes a replica. The import would then
   // miss the writes to that replica.
-  [[nodiscard]] std::string why_unsafe_to_pause(const MasterConnection& master) const {
-    if (master.info_value("cluster_enabled") == "1") return {};
-    const auto listeners = master.call({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, timeout_ms_);
+  [[nodiscard]] std::string unsafe_to_pause_reason(const MasterConnection& master) const {
+    if (master.info_field("cluster_enabled") == "1") return {};
+    const auto listeners =
+        master.call({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, request_timeout_ms_);
     if (!listeners) return "can't tell whether Sentinel watches it: " + listeners.error().text;
     if (listeners->elements.size() < 2 || listeners->elements[1].integer == 0) return {};
     const std::string watched = "Sentinel watches " + master.address_text();
@@ -208,9 +210,9 @@ class ImportSource {
              "the Sentinels";
     for (const HostPort& address : replicas) {
       if (const auto replica = connect(address);
-          replica && replica->info_value("slave_priority") == "0")
+          replica && replica->info_field("slave_priority") == "0")
         continue;
-      return watched + ", and would promote " + join_address(address.host, address.port) +
+      return watched + ", and would promote " + join_host_port(address.host, address.port) +
              " during the pause. Before it, run CONFIG SET replica-priority 0 on each replica";
     }
     return {};
@@ -221,7 +223,7 @@ class ImportSource {
   [[nodiscard]] std::string connection_error_hint(const std::string& problem) const {
     if (problem.find("certificate") != std::string::npos)
       return "; see --tls-ca-file and --tls-cert-file";
-    if (problem.ends_with("in time") && options_.finishes_import)
+    if (problem.ends_with("in time") && options_.should_finish_import)
       return "; CLIENT PAUSE needs the word WRITE";
     return problem.ends_with("reset by peer") && !options_.source.has_tls
                ? "; for TLS, use rediss://"
@@ -232,17 +234,17 @@ class ImportSource {
   // otherwise `server` itself.
   [[nodiscard]] Result<std::vector<MasterConnection>> discover_masters_via(
       MasterConnection server) {
-    if (server.info_value("cluster_enabled") == "1" && !server.is_seshat())
+    if (server.info_field("cluster_enabled") == "1" && !server.is_seshat())
       return connect_to_cluster_masters(server);
-    if (options_.follows_source || options_.finishes_import) {
+    if (options_.should_follow_source || options_.should_finish_import) {
       if (server.is_seshat())
         return Error{server.address_text() +
                      " is a node of Seshat; --follow is for Redis and Valkey"};
       remember_master_and_replicas(server);
-      if (server.info_value("role") != "master")
+      if (server.info_field("role") != "master")
         return Error{server.address_text() + " is a replica, and its master can't be reached"};
     }
-    if (!server.is_seshat() && server.info_value("master_link_status") == "down") {
+    if (!server.is_seshat() && server.info_field("master_link_status") == "down") {
       return Error{server.address_text() +
                    " is a replica that has lost its master, so keys may be missing: name the "
                    "master, or run REPLICAOF NO ONE"};
@@ -257,7 +259,7 @@ class ImportSource {
   [[nodiscard]] static std::vector<HostPort> replica_addresses(const MasterConnection& server) {
     std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {
-      const std::string replica = server.info_value("slave" + std::to_string(i));
+      const std::string replica = server.info_field("slave" + std::to_string(i));
       const std::vector<std::string_view> words = split(replica, "=,");
       if (words.size() < 4) return replicas;
       const std::uint16_t port = parse_number<std::uint16_t>(words[3]).value_or(0);
@@ -265,14 +267,14 @@ class ImportSource {
     }
   }
   void remember_master_and_replicas(const MasterConnection& server) {
-    remember_address({server.info_value("master_host"),
-                      static_cast<std::uint16_t>(server.info_number("master_port"))});
+    remember_address({server.info_field("master_host"),
+                      static_cast<std::uint16_t>(server.info_field_as_number("master_port"))});
     for (const HostPort& replica : replica_addresses(server)) remember_address(replica);
   }
 
   [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_cluster_masters(
       const MasterConnection& node) {
-    const Result<resp::Value> slots = node.call({"CLUSTER", "SLOTS"}, timeout_ms_);
+    const Result<resp::Value> slots = node.call({"CLUSTER", "SLOTS"}, request_timeout_ms_);
     if (!slots) return slots.error();
     std::map<std::pair<std::int64_t, std::int64_t>, HostPort> ranges;
     for (const resp::Value& range : slots->elements) {
@@ -297,8 +299,9 @@ class ImportSource {
         reached->first_slot = range.first;
         master = masters.insert(master, *std::move(reached));
       }
-      master->keyspace_id = to_padded_hex(fnv1a(master->keyspace_id + std::to_string(range.first) +
-                                                "-" + std::to_string(range.second)));
+      master->keyspace_fingerprint =
+          to_padded_hex(fnv1a(master->keyspace_fingerprint + std::to_string(range.first) + "-" +
+                              std::to_string(range.second)));
     }
     if (last_slot == kSlotCount - 1) return masters;
     return Error{node.address_text() +
@@ -310,9 +313,9 @@ class ImportSource {
   [[nodiscard]] Result<MasterConnection> connect_to_slot_owner(const HostPort& address) const {
     auto master = connect(address);
     if (!master) return Error{master.error().error_message + "; it is a master of the cluster"};
-    if (master->info_value("role") != "master")
+    if (master->info_field("role") != "master")
       return Error{master->address_text() + " is no longer a master"};
-    const Result<resp::Value> nodes = master->call({"CLUSTER", "NODES"}, timeout_ms_);
+    const Result<resp::Value> nodes = master->call({"CLUSTER", "NODES"}, request_timeout_ms_);
     if (!nodes) return nodes.error();
     if (nodes->text.find("->-") == std::string::npos &&
         nodes->text.find("-<-") == std::string::npos)
@@ -327,7 +330,7 @@ class ImportSource {
   }
 
   const Options& options_;
-  const std::uint64_t timeout_ms_;
+  const std::uint64_t request_timeout_ms_;
   // All source server addresses seen so far. The address that worked last comes first.
   std::vector<HostPort> known_addresses_;
 };

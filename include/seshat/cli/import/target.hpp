@@ -53,8 +53,9 @@ struct ImportProgress {
     std::ostringstream out;
     out << (is_copy_complete ? "following " : "copying ") << batch
         << (has_skipped_data ? "+gaps" : "");
-    for (const auto& [keyspace_id, replication_id, offset, database] : positions)
-      out << ' ' << keyspace_id << ' ' << replication_id << ' ' << offset << ' ' << database;
+    for (const auto& [keyspace_fingerprint, replication_id, offset, database] : positions)
+      out << ' ' << keyspace_fingerprint << ' ' << replication_id << ' ' << offset << ' '
+          << database;
     return out.str();
   }
   [[nodiscard]] static ImportProgress parse(const std::string& text) {
@@ -64,7 +65,7 @@ struct ImportProgress {
     for (int words = text.starts_with("failed ") ? 3 : 2; words > 0; --words) in >> word;
     progress.has_skipped_data = word.ends_with("+gaps");
     for (ReplicationPosition at;
-         in >> at.keyspace_id >> at.replication_id >> at.offset >> at.database;)
+         in >> at.keyspace_fingerprint >> at.replication_id >> at.offset >> at.database;)
       progress.positions.push_back(at);
     return progress;
   }
@@ -76,34 +77,36 @@ class ImportTarget {
   struct QueuedCommand {
     std::string encoded_arguments;   // RESP bulk strings: database, count, arguments
     std::size_t argument_count = 0;  // number of bulk strings in `encoded_arguments`
-    std::uint64_t offset = 0;  // replication offset after the command; 0 during the initial copy
+    std::uint64_t replication_offset =
+        0;  // replication offset after the command; 0 during the initial copy
     std::uint32_t database = 0;
   };
   // The import state of one shard of the target cluster.
   struct Shard {
     std::string routing_slot;  // any slot of the shard, used to route requests to it
     // The shard's serialized progress record; empty: no import is in progress.
-    std::string progress_text = {};
+    std::string serialized_progress = {};
     ImportProgress progress = {};
     std::deque<QueuedCommand> queue = {};
     std::size_t max_batch_commands = kMaxBatchCommands;
   };
 
   ImportTarget(const Options& options, std::ostream& err)
-      : cluster_(target_options(options), err), target_database_(options.target_database) {}
+      : cluster_writer_(make_cluster_writer_options(options), err),
+        target_database_(options.target_database) {}
 
-  [[nodiscard]] ClusterWriter& cluster() { return cluster_; }
+  [[nodiscard]] ClusterWriter& cluster_writer() { return cluster_writer_; }
   [[nodiscard]] const std::vector<Shard>& shards() const { return shards_; }
   [[nodiscard]] const kv::Limits& limits() const { return limits_; }
   // Returns the number of shards that store an import progress record.
   [[nodiscard]] std::size_t importing_shard_count() const {
     return static_cast<std::size_t>(std::ranges::count_if(
-        shards_, [](const Shard& shard) { return !shard.progress_text.empty(); }));
+        shards_, [](const Shard& shard) { return !shard.serialized_progress.empty(); }));
   }
 
   // Reads the cluster's shards, size limits and import progress. Call it before any other method.
   [[nodiscard]] Result<void> open() {
-    const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
+    const Result<resp::Value> shards = cluster_writer_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
     shard_map_at_open_ = flatten_shard_map(*shards);
     for (const resp::Value& shard : shards->elements) {
@@ -122,7 +125,7 @@ class ImportTarget {
     }
     if (!shard_by_last_slot_.contains(kSlotCount - 1))
       return Error{"the cluster does not know its shards yet; try again"};
-    const Result<resp::Value> limits = cluster_.call({"CONFIG", "GET", "limits.max_*"});
+    const Result<resp::Value> limits = cluster_writer_.call({"CONFIG", "GET", "limits.max_*"});
     if (!limits) return limits.error();
     const auto limit = [&](const std::string& name) {
       return parse_number<std::size_t>(
@@ -138,14 +141,14 @@ class ImportTarget {
   // shard a batch without commands, which the shard refuses in that case.
   [[nodiscard]] Result<void> check_no_other_import() {
     const Shard& shard = shards_.front();
-    if (shard.progress_text.empty()) return {};
+    if (shard.serialized_progress.empty()) return {};
     const std::string database = std::to_string(target_database_.value_or(0));
     Words words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.routing_slot,
-                shard.progress_text, shard.progress_text};
+                shard.serialized_progress, shard.serialized_progress};
     if (target_database_) words.emplace_back(database);
     std::string request;
     resp::append_command(request, words);
-    const auto replies = cluster_.call_pipelined(request, 1);
+    const auto replies = cluster_writer_.call_pipelined(request, 1);
     if (!replies) return replies.error();
     if (detail::error_code_of(replies->front()) != "OTHERIMPORT") return {};
     return Error{detail::error_text_for_user(replies->front().text, {}) +
@@ -155,8 +158,8 @@ class ImportTarget {
   // Ends the import with an error if slots or databases have moved between shards since open().
   // This can happen because the cluster allows moves until every shard has stored an import
   // progress record.
-  [[nodiscard]] Result<void> check_shard_map_unchanged() {
-    const Result<resp::Value> shards = cluster_.call({"SESHAT.SHARDS"});
+  [[nodiscard]] Result<void> abort_if_shard_map_changed() {
+    const Result<resp::Value> shards = cluster_writer_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
     if (flatten_shard_map(*shards) == shard_map_at_open_) return {};
     (void)write_progress_records(ImportProgress{});
@@ -168,18 +171,20 @@ class ImportTarget {
     bool has_changed = false;
     for (Shard& shard : shards_) {
       const Result<resp::Value> progress =
-          cluster_.call({"SESHAT.IMPORT", "MARK", shard.routing_slot});
+          cluster_writer_.call({"SESHAT.IMPORT", "MARK", shard.routing_slot});
       if (!progress) return progress.error();
       has_changed =
-          std::exchange(shard.progress_text, progress->text) != progress->text || has_changed;
-      shard.progress = ImportProgress::parse(shard.progress_text);
+          std::exchange(shard.serialized_progress, progress->text) != progress->text || has_changed;
+      shard.progress = ImportProgress::parse(shard.serialized_progress);
     }
     return has_changed;
   }
 
   // Returns and clears the conflict flag. The flag is set when a shard refuses a batch because
   // another process has changed the shard's import progress record.
-  [[nodiscard]] bool take_conflict_flag() { return std::exchange(has_conflict_, false); }
+  [[nodiscard]] bool take_progress_conflict_flag() {
+    return std::exchange(has_progress_conflict_, false);
+  }
 
   // Discards the queued commands, and stores the progress record `progress` in all shards. A record
   // without replication positions ends the import. If `progress` is nullopt, each shard keeps its
@@ -199,7 +204,7 @@ class ImportTarget {
   // write belongs to the initial copy of all keys.
   struct WriteOrigin {
     std::size_t master_index = 0;
-    std::uint64_t offset = 0;
+    std::uint64_t replication_offset = 0;
     std::uint32_t database = 0;
   };
 
@@ -226,17 +231,18 @@ class ImportTarget {
       for (std::size_t i = 0; i < shards_.size(); ++i) (void)queue_for_shard(i, args, origin);
       return {};
     }
-    const std::string_view problem = key_scope::cross_shard_error(command, args, database != 0);
+    const std::string_view problem =
+        key_scope::find_cross_shard_error(command, args, database != 0);
     if (!problem.empty()) return Error{std::string(problem.substr(4))};
     return database != 0 ? queue_for_shard(database_shard->second, args, origin)
-                         : queue_by_key_slots(command, args, origin);
+                         : queue_for_owning_shards(command, args, origin);
   }
 
   void record_skipped_write() {
     for (Shard& shard : shards_) shard.progress.has_skipped_data = true;
   }
   [[nodiscard]] bool is_batch_full() const {
-    return queued_bytes_ >= kTargetBatchBytes || queued_command_count_ >= kMaxBatchCommands;
+    return queued_bytes_ >= kPreferredBatchBytes || queued_command_count_ >= kMaxBatchCommands;
   }
 
   // Sends the queued commands to the shards. Each shard advances its replication position for
@@ -248,7 +254,7 @@ class ImportTarget {
     for (;;) {
       std::vector<Batch> batches;
       for (Shard& shard : shards_) {
-        Batch batch = next_batch(shard, master, reached);
+        Batch batch = build_next_batch(shard, master, reached);
         if (batch.command_count != 0 || batch.progress.positions != shard.progress.positions)
           batches.push_back(std::move(batch));
       }
@@ -272,7 +278,7 @@ class ImportTarget {
     return numbers;
   }
 
-  static constexpr std::size_t kTargetBatchBytes = 1 << 20;
+  static constexpr std::size_t kPreferredBatchBytes = 1 << 20;
   static constexpr std::size_t kMaxBatchCommands = 2048;
 
   // The commands that are sent to one shard together, and the import's progress after them.
@@ -280,22 +286,22 @@ class ImportTarget {
     Shard* shard;
     ImportProgress progress;
     std::size_t command_count = 0;  // number of commands, taken from the front of the shard's queue
-    std::string progress_text = {};  // the serialized form of `progress`
+    std::string serialized_progress = {};  // the serialized form of `progress`
   };
 
   // Returns the options for the target cluster, with `force` set. With --follow, requests are
   // retried for a day, so that the import survives an outage of the cluster.
-  [[nodiscard]] static Options target_options(Options options) {
-    if (options.follows_source) options.retry_timeout_ms = 86'400'000;
+  [[nodiscard]] static Options make_cluster_writer_options(Options options) {
+    if (options.should_follow_source) options.retry_timeout_ms = 86'400'000;
     options.force = true;
     return options;
   }
 
   // Queues a command for the shard that owns its keys. A command such as MSET is split if its keys
   // belong to several shards.
-  [[nodiscard]] Result<void> queue_by_key_slots(const Command& command, Args args,
-                                                const WriteOrigin& origin) {
-    const bool has_counted_pairs = command.keys.numkeys_step() == 2;  // true for MSETEX
+  [[nodiscard]] Result<void> queue_for_owning_shards(const Command& command, Args args,
+                                                     const WriteOrigin& origin) {
+    const bool has_counted_pairs = command.keys.key_step_after_numkeys() == 2;  // true for MSETEX
     const bool is_divisible = command.access_scope == AccessScope::kEachKey || has_counted_pairs;
     std::map<std::size_t, Words> parts;
     for_each_key_position(command, args, [&](std::size_t at) {
@@ -315,7 +321,7 @@ class ImportTarget {
     for (auto& [shard, part] : parts) {
       const std::string count = std::to_string(part.size() / 2);
       if (has_counted_pairs) {
-        const Args options = args.subspan(movable_key_range(command.keys, args).second);
+        const Args options = args.subspan(movable_key_positions(command.keys, args).second);
         part.insert(part.begin() + 1, count);
         part.insert(part.end(), options.begin(), options.end());
       }
@@ -329,19 +335,20 @@ class ImportTarget {
   [[nodiscard]] Result<void> queue_for_shard(std::size_t index, Args args,
                                              const WriteOrigin& origin) {
     Shard& shard = shards_[index];
-    if (origin.offset != 0 && origin.offset <= shard.progress.positions[origin.master_index].offset)
+    if (origin.replication_offset != 0 &&
+        origin.replication_offset <= shard.progress.positions[origin.master_index].offset)
       return {};
-    QueuedCommand queued{{}, args.size() + 2, origin.offset, origin.database};
+    QueuedCommand queued{{}, args.size() + 2, origin.replication_offset, origin.database};
     resp::Writer out(queued.encoded_arguments, resp::Protocol::kResp2);
     out.bulk(std::to_string(target_database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
     for (const std::string_view word : args) out.bulk(word);
     const std::size_t needed_bytes =
-        queued.encoded_arguments.size() + 3 * shard.progress_text.size();
+        queued.encoded_arguments.size() + 3 * shard.serialized_progress.size();
     if (needed_bytes > limits_.max_request_size_bytes)
       return Error{"it needs limits.max_request_size_bytes = " + std::to_string(needed_bytes) +
                    " or more"};
-    if (queued.argument_count + kHeaderArgumentCount >
+    if (queued.argument_count + kBatchHeaderArgumentCount >
         resp::Limits::for_size(limits_.max_request_size_bytes).max_arguments)
       return Error{"it has too many arguments for limits.max_request_size_bytes"};
     ++queued_command_count_;
@@ -352,11 +359,11 @@ class ImportTarget {
 
   // Returns a batch of the shard's first queued commands, within the count and size limits. If
   // `reached` is set, the batch also records how far it gets in the replication stream of `master`.
-  [[nodiscard]] Batch next_batch(Shard& shard, std::size_t master,
-                                 const ReplicationPosition* reached) const {
+  [[nodiscard]] Batch build_next_batch(Shard& shard, std::size_t master,
+                                       const ReplicationPosition* reached) const {
     Batch batch{&shard, shard.progress};
     const std::size_t max_bytes =
-        std::min(2 * kTargetBatchBytes, limits_.max_request_size_bytes / 2);
+        std::min(2 * kPreferredBatchBytes, limits_.max_request_size_bytes / 2);
     for (std::size_t bytes = 0;
          batch.command_count < std::min(shard.max_batch_commands, shard.queue.size());
          ++batch.command_count) {
@@ -367,7 +374,8 @@ class ImportTarget {
     ReplicationPosition& position = batch.progress.positions[master];
     if (batch.command_count < shard.queue.size()) {
       const QueuedCommand& last = shard.queue[batch.command_count - 1];
-      position = {reached->keyspace_id, reached->replication_id, last.offset, last.database};
+      position = {reached->keyspace_fingerprint, reached->replication_id, last.replication_offset,
+                  last.database};
     } else if (position.offset <= reached->offset) {
       position = *reached;
     }
@@ -379,28 +387,28 @@ class ImportTarget {
   [[nodiscard]] Result<void> send_batches(std::vector<Batch> batches) {
     std::string requests;
     for (Batch& batch : batches) append_batch_request(batch, requests);
-    const auto replies = cluster_.call_pipelined(requests, batches.size());
+    const auto replies = cluster_writer_.call_pipelined(requests, batches.size());
     if (!replies) return replies.error();
     for (std::size_t i = 0; i < batches.size(); ++i) {
-      auto& [shard, progress, command_count, progress_text] = batches[i];
+      auto& [shard, progress, command_count, serialized_progress] = batches[i];
       const resp::Value& reply = (*replies)[i];
-      has_conflict_ = reply.text.starts_with("CONFLICT");
+      has_progress_conflict_ = reply.text.starts_with("CONFLICT");
       if (reply.text.starts_with("ERR command too large") && command_count > 1) {
         shard->max_batch_commands = command_count / 2;
         continue;
       }
-      if (reply.kind == resp::Kind::kError) return batch_error(reply.text, *shard);
+      if (reply.kind == resp::Kind::kError) return make_batch_error(reply.text, *shard);
       shard->max_batch_commands = std::min(
           kMaxBatchCommands, shard->max_batch_commands + shard->max_batch_commands / 8 + 1);
       shard->queue.erase(shard->queue.begin(),
                          shard->queue.begin() + static_cast<std::ptrdiff_t>(command_count));
       shard->progress = std::move(progress);
-      shard->progress_text = std::move(progress_text);
+      shard->serialized_progress = std::move(serialized_progress);
     }
     return {};
   }
 
-  [[nodiscard]] static Error batch_error(const std::string& error, const Shard& shard) {
+  [[nodiscard]] static Error make_batch_error(const std::string& error, const Shard& shard) {
     std::string text = detail::error_text_for_user(error, {});
     if (error.ends_with("value too large")) text += " for limits.max_value_size_bytes";
     if (!error.starts_with("ERR command too large") || shard.queue.empty()) return {text};
@@ -414,25 +422,25 @@ class ImportTarget {
   }
 
   // The number of words in a SESHAT.IMPORT APPLYDB request that precede the batched commands.
-  static constexpr std::size_t kHeaderArgumentCount = 6;
+  static constexpr std::size_t kBatchHeaderArgumentCount = 6;
   // Encodes `batch` as a SESHAT.IMPORT APPLY or APPLYDB request, and appends it to `requests`.
   void append_batch_request(Batch& batch, std::string& requests) {
     const Shard& shard = *batch.shard;
     if (!batch.progress.positions.empty())
-      batch.progress_text = batch.progress.serialize(to_padded_hex(++last_batch_id_));
-    std::size_t count = kHeaderArgumentCount - (target_database_ ? 0 : 1);
+      batch.serialized_progress = batch.progress.serialize(to_padded_hex(++last_batch_id_));
+    std::size_t count = kBatchHeaderArgumentCount - (target_database_ ? 0 : 1);
     for (std::size_t i = 0; i < batch.command_count; ++i) count += shard.queue[i].argument_count;
     resp::Writer out(requests, resp::Protocol::kResp2);
     out.array(count);
     for (const std::string_view word :
          Words{"SESHAT.IMPORT", target_database_ ? "APPLYDB" : "APPLY", shard.routing_slot,
-               shard.progress_text, batch.progress_text})
+               shard.serialized_progress, batch.serialized_progress})
       out.bulk(word);
     if (target_database_) out.bulk(std::to_string(*target_database_));
     for (std::size_t i = 0; i < batch.command_count; ++i) out.raw(shard.queue[i].encoded_arguments);
   }
 
-  ClusterWriter cluster_;
+  ClusterWriter cluster_writer_;
   // The target database for all keys. With nullopt, each key keeps its database number.
   const std::optional<std::uint32_t> target_database_;
   kv::Limits limits_;
@@ -446,7 +454,7 @@ class ImportTarget {
   // The id in the last batch's progress record. The ids start at a random number.
   std::uint64_t last_batch_id_ = std::uint64_t{std::random_device{}()} << 32;
   // Whether the cluster has answered the last batch with a CONFLICT error.
-  bool has_conflict_ = false;
+  bool has_progress_conflict_ = false;
 };
 
 }  // namespace seshat::cli

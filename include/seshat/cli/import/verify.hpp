@@ -51,7 +51,7 @@ class KeyspaceComparison {
     current_side_ = side;
     if (side == kSource) source_database_ = database;
     std::uint64_t count = 0;
-    for (backup::Record record; temp_file_status_;) {
+    for (backup::Record record; temp_file_write_result_;) {
       const Result<bool> more = source.next(record);
       if (!more) return more.error();
       if (current_digest_ && (!*more || !record.is_continuation()))
@@ -59,19 +59,19 @@ class KeyspaceComparison {
       if (!*more) return count;
       if (record.type == backup::RecordType::kLibrary || (database && record.database != *database))
         continue;
-      count += record.is_first_of_key() ? 1 : 0;
+      count += record.is_first_record_of_key() ? 1 : 0;
       if (source_database_) record.database = *source_database_;
       add_record_to_digest(record);
       if (progress.is_redraw_due()) progress.redraw(count, source.info().key_count, count, 0);
     }
-    return temp_file_status_.error();
+    return temp_file_write_result_.error();
   }
 
   // Compares the keys of source and target, and returns the differences. Ignores keys and hash
   // fields that have expired by `now_ms`.
   [[nodiscard]] Result<Differences> compare(std::uint64_t now_ms) {
     constexpr std::size_t kMaxExamples = 10;
-    if (!temp_file_status_) return temp_file_status_.error();
+    if (!temp_file_write_result_) return temp_file_write_result_.error();
     Differences found;
     for (auto& [spool, buffered] : digest_buckets_) {
       std::string bytes(spool.size_bytes(), '\0');
@@ -137,15 +137,15 @@ class KeyspaceComparison {
         append_quoted_string(field.name += " field ", element.name);
         store_digest({field.name, std::min(field.expires_at_ms, element.expires_at_ms),
                       fnv1a(element.value) ^ field.expires_at_ms ^ element.expires_at_ms});
-      } else if (const std::string bytes = bytes_to_compare(type, element); !bytes.empty()) {
+      } else if (const std::string bytes = encode_for_comparison(type, element); !bytes.empty()) {
         add_bytes(bytes, type == backup::RecordType::kList ? position : 0);
       }
     }
   }
 
   // Encodes `element` in a normalized form, so that the source and the target can be compared.
-  [[nodiscard]] static std::string bytes_to_compare(backup::RecordType type,
-                                                    backup::Element element) {
+  [[nodiscard]] static std::string encode_for_comparison(backup::RecordType type,
+                                                         backup::Element element) {
     std::string bytes;
     element.score += 0.0;  // normalizes a score of -0 to 0
     auto part = element.is_stream_part ? backup::parse_stream_part(element.name) : std::nullopt;
@@ -166,8 +166,8 @@ class KeyspaceComparison {
     for (const std::uint64_t number :
          {std::uint64_t{current_side_}, item.expires_at_ms, item.digest})
       backup::append_varint(number, bytes);
-    if (bytes.size() >= 64 << 10 && temp_file_status_)
-      temp_file_status_ = spool.append(std::exchange(bytes, {}));
+    if (bytes.size() >= 64 << 10 && temp_file_write_result_)
+      temp_file_write_result_ = spool.append(std::exchange(bytes, {}));
   }
 
   Side current_side_ = kSource;
@@ -176,7 +176,7 @@ class KeyspaceComparison {
   std::optional<KeyDigest> current_digest_;  // the key whose records are being read
   // The digests, partitioned by key hash. Each bucket has a temporary file and a write buffer.
   std::array<std::pair<backup::TempFileBuffer, std::string>, 128> digest_buckets_;
-  Result<void> temp_file_status_;  // the first error in writing a temporary file, if any
+  Result<void> temp_file_write_result_;  // the first error in writing a temporary file, if any
 };
 
 }  // namespace seshat::cli

@@ -30,8 +30,8 @@
 
 namespace seshat::bit_commands {
 
-using arguments::check_value_size;
-using arguments::reply_if_not_string;
+using arguments::check_value_size_or_reply;
+using arguments::reply_error_if_not_string;
 
 // ---- Bits of a string
 
@@ -145,7 +145,7 @@ struct RangeArguments {
 };
 
 // Parses the range of BITCOUNT or BITPOS. On failure, writes an error reply and returns nullopt.
-inline std::optional<RangeArguments> parse_range(Args args, resp::Writer& reply) {
+inline std::optional<RangeArguments> parse_range_arguments(Args args, resp::Writer& reply) {
   RangeArguments range;
   if (!args.empty()) range.start = arguments::parse_integer_or_reply(reply, args[0]);
   if (!args.empty() && !range.start) return std::nullopt;
@@ -176,7 +176,7 @@ struct BitfieldOperation {
 
   [[nodiscard]] std::uint64_t end_bit() const { return offset + width; }
   // Returns the bytes that contain the field, or fewer if the string ends earlier.
-  [[nodiscard]] std::string_view read_covering_bytes(String& text) const {
+  [[nodiscard]] std::string_view read_bytes_containing_field(String& text) const {
     return text.read(offset / 8, (offset % 8 + width + 7) / 8);
   }
 };
@@ -198,7 +198,8 @@ inline bool parse_bitfield_type(std::string_view text, BitfieldOperation& operat
   return false;
 }
 
-inline std::optional<OverflowPolicy> parse_overflow(std::string_view name, resp::Writer& reply) {
+inline std::optional<OverflowPolicy> parse_overflow_policy(std::string_view name,
+                                                           resp::Writer& reply) {
   if (equals_ignoring_case(name, "wrap")) return OverflowPolicy::kWrap;
   if (equals_ignoring_case(name, "sat")) return OverflowPolicy::kSaturate;
   if (equals_ignoring_case(name, "fail")) return OverflowPolicy::kFail;
@@ -208,7 +209,7 @@ inline std::optional<OverflowPolicy> parse_overflow(std::string_view name, resp:
 
 // Returns the kind of BITFIELD operation that `args` begins with. Returns nullopt if it is unknown
 // or has too few arguments.
-inline std::optional<BitfieldOperation::Kind> parse_operation_kind(Args args) {
+inline std::optional<BitfieldOperation::Kind> parse_bitfield_subcommand(Args args) {
   using Kind = BitfieldOperation::Kind;
   const std::size_t values = args.size() - 1;
   if (equals_ignoring_case(args[0], "get") && values >= 2) return Kind::kGet;
@@ -224,13 +225,13 @@ inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
   OverflowPolicy overflow = OverflowPolicy::kWrap;
   while (!args.empty()) {
     if (equals_ignoring_case(args[0], "overflow") && args.size() > 1) {
-      const auto parsed = parse_overflow(args[1], reply);
+      const auto parsed = parse_overflow_policy(args[1], reply);
       if (!parsed) return std::nullopt;
       overflow = *parsed;
       args = args.subspan(2);
       continue;
     }
-    const auto kind = parse_operation_kind(args);
+    const auto kind = parse_bitfield_subcommand(args);
     if (!kind) {
       reply.error(arguments::kSyntaxError);
       return std::nullopt;
@@ -254,8 +255,8 @@ inline std::optional<std::vector<BitfieldOperation>> parse_bitfield_operations(
 // An integer that can hold any signed or unsigned 64-bit number, and the sum of two such numbers.
 __extension__ using Int128 = __int128;
 
-inline Int128 read_field(String& text, const BitfieldOperation& field) {
-  const std::string_view data = field.read_covering_bytes(text);
+inline Int128 read_bitfield(String& text, const BitfieldOperation& field) {
+  const std::string_view data = field.read_bytes_containing_field(text);
   std::uint64_t bits = 0;
   for (unsigned bit = 0; bit < field.width; ++bit) {
     bits = bits << 1 | (bit_at(data, field.offset % 8 + bit) ? 1U : 0U);
@@ -265,8 +266,8 @@ inline Int128 read_field(String& text, const BitfieldOperation& field) {
 }
 
 // Writes `value` to the bit field. The string must already be long enough.
-inline void write_field(String& text, const BitfieldOperation& field, Int128 value) {
-  std::string data(field.read_covering_bytes(text));
+inline void write_bitfield(String& text, const BitfieldOperation& field, Int128 value) {
+  std::string data(field.read_bytes_containing_field(text));
   if (text.read_status() != Lookup::kFound) return;
   for (unsigned bit = field.width; bit-- > 0; value >>= 1) {
     set_bit(data, field.offset % 8 + bit, (value & 1) != 0);
@@ -276,7 +277,7 @@ inline void write_field(String& text, const BitfieldOperation& field, Int128 val
 
 // Returns `value`, wrapped or saturated if it does not fit in the field. With OVERFLOW FAIL,
 // returns nullopt in that case.
-inline std::optional<Int128> apply_overflow(const BitfieldOperation& field, Int128 value) {
+inline std::optional<Int128> apply_overflow_policy(const BitfieldOperation& field, Int128 value) {
   const Int128 count = Int128{1} << field.width;
   const Int128 min_value = field.is_signed ? -count / 2 : 0;
   const Int128 max_value = min_value + count - 1;
@@ -289,16 +290,16 @@ inline std::optional<Int128> apply_overflow(const BitfieldOperation& field, Int1
 
 // Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
 // SET. Returns nullopt if OVERFLOW FAIL prevented the write.
-inline std::optional<Int128> run_field_operation(const BitfieldOperation& field, String& text) {
-  const Int128 before = read_field(text, field);
+inline std::optional<Int128> run_bitfield_operation(const BitfieldOperation& field, String& text) {
+  const Int128 before = read_bitfield(text, field);
   if (field.kind == BitfieldOperation::Kind::kGet) return before;
   // As in Redis, SET on an unsigned field casts a negative number to uint64_t.
   Int128 next =
       field.is_signed ? Int128{field.value} : Int128{static_cast<std::uint64_t>(field.value)};
   const bool increments = field.kind == BitfieldOperation::Kind::kIncrement;
   if (increments) next = before + field.value;
-  const std::optional<Int128> stored = apply_overflow(field, next);
-  if (stored && *stored != before) write_field(text, field, *stored);
+  const std::optional<Int128> stored = apply_overflow_policy(field, next);
+  if (stored && *stored != before) write_bitfield(text, field, *stored);
   return increments || !stored ? stored : before;
 }
 
@@ -317,9 +318,10 @@ void combine_bytewise(std::string& result, std::string_view data, Combine with) 
 // The operations of BITOP. The last three combine the first source with the OR of all others.
 enum class BitOperation : std::uint8_t { kAnd, kOr, kXor, kNot, kOne, kDiff, kDiff1, kAndOr };
 inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
-  constexpr std::array kNames = {"and", "or", "xor", "not", "one", "diff", "diff1", "andor"};
-  for (std::size_t i = 0; i < kNames.size(); ++i) {
-    if (equals_ignoring_case(name, kNames[i])) return static_cast<BitOperation>(i);
+  constexpr std::array kOperationNames = {"and", "or",   "xor",   "not",
+                                          "one", "diff", "diff1", "andor"};
+  for (std::size_t i = 0; i < kOperationNames.size(); ++i) {
+    if (equals_ignoring_case(name, kOperationNames[i])) return static_cast<BitOperation>(i);
   }
   return std::nullopt;
 }
@@ -371,7 +373,7 @@ inline Lookup getbit(const ReadCall& call, resp::Writer& reply) {
 inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   if (call.args.size() == 3) reply.error(arguments::kSyntaxError);
   const auto range =
-      call.args.size() == 3 ? std::nullopt : parse_range(call.args.subspan(2), reply);
+      call.args.size() == 3 ? std::nullopt : parse_range_arguments(call.args.subspan(2), reply);
   if (!range) return Lookup::kFound;
   const bool is_backwards =
       range->start && *range->start < 0 && *range->end < 0 && *range->start > *range->end;
@@ -392,7 +394,7 @@ inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
   const auto wanted = arguments::parse_integer_or_reply(reply, call.args[2]);
   if (wanted && *wanted != 0 && *wanted != 1) reply.error("ERR The bit argument must be 1 or 0.");
   if (!wanted || *wanted < 0 || *wanted > 1) return Lookup::kFound;
-  const auto range = parse_range(call.args.subspan(3), reply);
+  const auto range = parse_range_arguments(call.args.subspan(3), reply);
   if (!range) return Lookup::kFound;
   return answer_from_string(call, reply, [&](String* text) {
     if (text == nullptr) return reply.integer(*wanted == 1 ? -1 : 0);
@@ -419,7 +421,8 @@ inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
   return answer_from_string(call, reply, [&](String* text) {
     reply.array(operations->size());
     for (const BitfieldOperation& operation : *operations)
-      reply.integer(text != nullptr ? static_cast<std::int64_t>(read_field(*text, operation)) : 0);
+      reply.integer(text != nullptr ? static_cast<std::int64_t>(read_bitfield(*text, operation))
+                                    : 0);
   });
 }
 
@@ -432,16 +435,16 @@ inline void setbit(WriteCall& call) {
   if (!is_set && call.args[3] != "0") {
     return call.reply.error("ERR bit is not an integer or out of range");
   }
-  if (call.is_validating()) return;
-  ChangedString text(call);
-  if (text.is_refused()) return;
+  if (call.is_validation_only()) return;
+  WritableString text(call);
+  if (text.failed_to_open()) return;
   const BitfieldOperation field{.width = 1, .offset = *bit};
   const std::uint64_t size_bytes = *bit / 8 + 1;
-  const bool before = read_field(*text, field) != 0;
+  const bool before = read_bitfield(*text, field) != 0;
   if (text->size() < size_bytes || before != is_set) {
-    if (!check_value_size(call, size_bytes)) return;
+    if (!check_value_size_or_reply(call, size_bytes)) return;
     text->zero_pad_to(size_bytes);
-    write_field(*text, field, is_set ? 1 : 0);
+    write_bitfield(*text, field, is_set ? 1 : 0);
     text.save();
   }
   call.reply.integer(before ? 1 : 0);
@@ -451,19 +454,19 @@ inline void setbit(WriteCall& call) {
 // with an overflow.
 inline void bitfield(WriteCall& call) {
   const auto operations = parse_bitfield_operations(call.args.subspan(2), call.reply);
-  if (!operations || call.is_validating()) return;
-  ChangedString text(call);
-  if (text.is_refused()) return;
+  if (!operations || call.is_validation_only()) return;
+  WritableString text(call);
+  if (text.failed_to_open()) return;
   std::uint64_t size_bytes = 0;
   for (const BitfieldOperation& operation : *operations) {
     if (operation.kind == BitfieldOperation::Kind::kGet) continue;
     size_bytes = std::max(size_bytes, (operation.end_bit() + 7) / 8);
   }
-  if (size_bytes > text->size() && !check_value_size(call, size_bytes)) return;
+  if (size_bytes > text->size() && !check_value_size_or_reply(call, size_bytes)) return;
   text->zero_pad_to(size_bytes);
   call.reply.array(operations->size());
   for (const BitfieldOperation& operation : *operations) {
-    const auto result = run_field_operation(operation, *text);
+    const auto result = run_bitfield_operation(operation, *text);
     result ? call.reply.integer(static_cast<std::int64_t>(*result)) : call.reply.null();
   }
   if (text->is_changed()) text.save();
@@ -479,7 +482,7 @@ inline void bitop(WriteCall& call) {
     return call.reply.error("ERR BITOP " + to_upper(call.args[1]) +
                             " must be called with at least two source keys.");
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   std::vector<std::string_view> sources(call.args.begin() + 3, call.args.end());
   if (*operation <= BitOperation::kOr) sources = arguments::distinct_keys(sources);
   // A second accumulator, for ONE, DIFF, DIFF1 and ANDOR; see merge_bitop_source().
@@ -487,15 +490,15 @@ inline void bitop(WriteCall& call) {
   std::string result;
   for (std::size_t i = 0; i < sources.size(); ++i) {
     const StoredValue* value = call.keys->get_string(sources[i]);
-    if (reply_if_not_string(value, call.reply)) return;
+    if (reply_error_if_not_string(value, call.reply)) return;
     const std::string_view data = value != nullptr ? value->data : std::string_view();
-    if (!call.keys->rows().count_work(kWorkPerLookup +
-                                      std::max({data.size(), result.size(), others.size()})))
+    if (!call.keys->rows().try_charge_work(kWorkPerLookup +
+                                           std::max({data.size(), result.size(), others.size()})))
       return;
     i == 0 ? (void)result.assign(data) : merge_bitop_source(*operation, data, result, others);
   }
   finish_bitop(*operation, result, others);
-  if (!check_value_size(call, result.size())) return;
+  if (!check_value_size_or_reply(call, result.size())) return;
   if (result.empty()) {
     (void)call.keys->erase(call.args[2]);
   } else {
@@ -507,7 +510,7 @@ inline void bitop(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("bitmap", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("bitmap", std::to_array<Command>({
     {.name = "bitcount", .read = &bitcount, .arity = -2, .flags = kReadOnly,
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the range",

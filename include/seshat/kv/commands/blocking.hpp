@@ -42,20 +42,20 @@ inline std::optional<std::uint64_t> parse_timeout_ms(std::string_view text,
 }
 
 // Returns whether `text` is a valid timeout. If not, writes an error reply.
-inline bool check_timeout(WriteCall& call, std::string_view text) {
+inline bool check_timeout_or_reply(WriteCall& call, std::string_view text) {
   std::string_view problem;
   if (parse_timeout_ms(text, problem)) return true;
   call.reply.error(problem);
   return false;
 }
 
-inline void pop_from_first_list(WriteCall& call, list_commands::ListEnd end) {
-  if (!check_timeout(call, call.args.back()) || call.is_validating()) return;
+inline void pop_from_first_nonempty_list(WriteCall& call, list_commands::ListEnd end) {
+  if (!check_timeout_or_reply(call, call.args.back()) || call.is_validation_only()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
     if (call.should_skip_wrong_type(key, ValueType::kList)) continue;
-    list_commands::ChangedList list(call, key);
-    if (list.is_refused()) return;
-    if (!list.existed()) continue;
+    list_commands::WritableList list(call, key);
+    if (list.failed_to_open()) return;
+    if (!list.key_existed()) continue;
     const auto popped = list_commands::pop_elements(call, *list, end, 1);
     list.save();
     call.reply.array(2);
@@ -67,13 +67,13 @@ inline void pop_from_first_list(WriteCall& call, list_commands::ListEnd end) {
 }
 
 // Implements BZPOPMIN (if `is_lowest`) and BZPOPMAX.
-inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
-  if (!check_timeout(call, call.args.back()) || call.is_validating()) return;
+inline void pop_from_first_nonempty_zset(WriteCall& call, bool is_lowest) {
+  if (!check_timeout_or_reply(call, call.args.back()) || call.is_validation_only()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
     if (call.should_skip_wrong_type(key, ValueType::kSortedSet)) continue;
-    sorted_set_commands::ChangedSortedSet set(call, key);
-    if (set.is_refused()) return;
-    if (!set.existed()) continue;
+    sorted_set_commands::WritableSortedSet set(call, key);
+    if (set.failed_to_open()) return;
+    if (!set.key_existed()) continue;
     const auto popped = sorted_set_commands::pop_members(call, *set, is_lowest, 1);
     set.save();
     call.reply.array(3);
@@ -98,46 +98,51 @@ inline void pop_from_first_sorted_set(WriteCall& call, bool is_lowest) {
   return parse_timeout_ms(args[1], ignored);
 }
 
-inline void blpop(WriteCall& call) { pop_from_first_list(call, list_commands::ListEnd::kLeft); }
-inline void brpop(WriteCall& call) { pop_from_first_list(call, list_commands::ListEnd::kRight); }
-inline void bzpopmin(WriteCall& call) { pop_from_first_sorted_set(call, true); }
-inline void bzpopmax(WriteCall& call) { pop_from_first_sorted_set(call, false); }
+inline void blpop(WriteCall& call) {
+  pop_from_first_nonempty_list(call, list_commands::ListEnd::kLeft);
+}
+inline void brpop(WriteCall& call) {
+  pop_from_first_nonempty_list(call, list_commands::ListEnd::kRight);
+}
+inline void bzpopmin(WriteCall& call) { pop_from_first_nonempty_zset(call, true); }
+inline void bzpopmax(WriteCall& call) { pop_from_first_nonempty_zset(call, false); }
 
 inline void blmove(WriteCall& call) {
   const auto from = list_commands::parse_list_end(call.args[3]);
   const auto to = list_commands::parse_list_end(call.args[4]);
   if (!from || !to) return call.reply.error(arguments::kSyntaxError);
-  if (check_timeout(call, call.args[5])) list_commands::move_between_lists(call, *from, *to);
+  if (check_timeout_or_reply(call, call.args[5]))
+    list_commands::move_element_between_lists(call, *from, *to);
 }
 
 inline void brpoplpush(WriteCall& call) {
   using list_commands::ListEnd;
-  if (check_timeout(call, call.args[3])) {
-    list_commands::move_between_lists(call, ListEnd::kRight, ListEnd::kLeft);
+  if (check_timeout_or_reply(call, call.args[3])) {
+    list_commands::move_element_between_lists(call, ListEnd::kRight, ListEnd::kLeft);
   }
 }
 
 // Executes BLMPOP. As in Redis, the timeout is validated after the other arguments.
 inline void blmpop(WriteCall& call) {
   const Args args = call.args.subspan(1);
-  const bool is_valid = parse_pop_arguments(args, "left", "right", call.reply).has_value();
-  if (is_valid && check_timeout(call, call.args[1])) {
-    list_commands::pop_first_non_empty(call, args);
+  const bool is_valid = parse_multi_pop_arguments(args, "left", "right", call.reply).has_value();
+  if (is_valid && check_timeout_or_reply(call, call.args[1])) {
+    list_commands::pop_from_first_nonempty_key(call, args);
   }
 }
 
 inline void bzmpop(WriteCall& call) {
   const Args args = call.args.subspan(1);
-  const bool is_valid = parse_pop_arguments(args, "min", "max", call.reply).has_value();
-  if (is_valid && check_timeout(call, call.args[1])) {
-    sorted_set_commands::pop_first_non_empty(call, args);
+  const bool is_valid = parse_multi_pop_arguments(args, "min", "max", call.reply).has_value();
+  if (is_valid && check_timeout_or_reply(call, call.args[1])) {
+    sorted_set_commands::pop_from_first_nonempty_key(call, args);
   }
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("list", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("list", std::to_array<Command>({
     {.name = "blmove", .write = &blmove, .arity = 6,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "6.2.0", .complexity = "O(1)",

@@ -7,8 +7,8 @@
 //             reply.integer(hash != nullptr ? hash->size() : 0);
 //           });
 //
-//   write   ChangedValue<ValueType::kHash> hash(call, call.args[1]);
-//           if (hash.is_refused()) return;                                     wrong type
+//   write   WritableCollection<ValueType::kHash> hash(call, call.args[1]);
+//           if (hash.failed_to_open()) return;                                     wrong type
 //           hash->put(field, value);
 //           hash.save();
 //
@@ -44,7 +44,7 @@
 
 namespace seshat {
 
-using arguments::kWrongType;
+using arguments::kWrongTypeError;
 using collections::Collection;
 using collections::Direction;
 using collections::Element;
@@ -53,10 +53,12 @@ using collections::SortedSet;
 
 namespace collection_calls_detail {
 
-inline Collection& collection_of(Collection& contents) { return contents; }
-inline Collection& collection_of(Hash& contents) { return contents.collection(); }
-inline Collection& collection_of(SortedSet& contents) { return contents.collection(); }
-inline Collection& collection_of(collections::Stream& contents) { return contents.collection(); }
+inline Collection& underlying_collection(Collection& contents) { return contents; }
+inline Collection& underlying_collection(Hash& contents) { return contents.collection(); }
+inline Collection& underlying_collection(SortedSet& contents) { return contents.collection(); }
+inline Collection& underlying_collection(collections::Stream& contents) {
+  return contents.collection();
+}
 
 // Returns whether the collection's key should exist. Empty collections are deleted, except streams.
 template <class Contents>
@@ -114,18 +116,18 @@ class CollectionReader {
   // Returns whether the command is within its memory limit, which applies both to the reply and to
   // the buffered elements. If not, the reply is discarded, and the command should end.
   [[nodiscard]] bool is_within_memory_limit() const {
-    const std::uint64_t max_bytes = call_.budget.memory_bytes;
+    const std::uint64_t max_bytes = call_.budget.max_memory_bytes;
     return buffered_bytes_ <= max_bytes && reply_.size() - reply_start_offset_ <= max_bytes;
   }
   // Charges the memory for holding one element outside the reply, and the work for sorting it.
   // Returns false if a limit is exceeded.
-  [[nodiscard]] bool charge_element(std::size_t size_bytes) {
+  [[nodiscard]] bool charge_buffered_element(std::size_t size_bytes) {
     buffered_bytes_ += size_bytes + kElementOverheadBytes;
-    return charge_work(collections::kSortCostBytes) && is_within_memory_limit();
+    return charge_work(collections::kWorkPerElementSort) && is_within_memory_limit();
   }
   // Charges the work of storing, comparing or looking up one element. Returns false if the work
   // limit is exceeded: the reply is then discarded, and the command should end.
-  [[nodiscard]] bool charge_lookup() { return charge_work(kWorkPerLookup); }
+  [[nodiscard]] bool charge_lookup_work() { return charge_work(kWorkPerLookup); }
 
   // Returns whether the command may take longer than about a millisecond on this thread. If not,
   // the command should end: its reply is discarded, and it runs again on another thread.
@@ -145,13 +147,13 @@ class CollectionReader {
   // ---- For answer_from_collections()
   // Checks that the read was consistent. Returns kFound if the reply can be used, kAbsent if a key
   // has changed during the read, or else why the read failed.
-  [[nodiscard]] Lookup finish();
-  [[nodiscard]] bool has_wrong_type() const { return has_wrong_type_; }
+  [[nodiscard]] Lookup finish_and_validate();
+  [[nodiscard]] bool found_wrong_type_key() const { return found_wrong_type_key_; }
 
  private:
   // Charges `work_units` to the request's work budget. Returns false if the budget is exceeded.
   [[nodiscard]] bool charge_work(std::uint64_t work_units) {
-    const bool may_continue = call_.map.count_work(work_units);
+    const bool may_continue = call_.map.try_charge_work(work_units);
     if (!may_continue && read_status_ == Lookup::kFound) read_status_ = Lookup::kNotInMemory;
     return may_continue;
   }
@@ -164,13 +166,13 @@ class CollectionReader {
   };
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
-  Contents<kType>* add(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. The key may change before the clock is read, so finish()
-  // must recheck the key. finish() always rechecks if `opened_keys_` has two or more items, and
+  Contents<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
+  // Opens a hash whose fields can expire. The key may change before the clock is read, so finish_and_validate()
+  // must recheck the key. finish_and_validate() always rechecks if `opened_keys_` has two or more items, and
   // this function adds an extra item for the expiry times.
-  [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiry(std::string_view key,
-                                                            const StoredValue& value) {
-    const ReadTimes times = call_.times();
+  [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiring_fields(std::string_view key,
+                                                                     const StoredValue& value) {
+    const ExpiryCheckTimes times = call_.times();
     // Choose the time against which fields expire: the state machine's time, or the hash's
     // timestamp if that is later. During an import, both clocks in `times` are 0, and nothing
     // expires.
@@ -178,7 +180,7 @@ class CollectionReader {
                                      ? 0
                                      : std::max(times.applied_time_ms, value.created_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
-    if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_live_field_search();
+    if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_jumping_to_live_fields();
     const bool may_be_due = !times.is_applied_time_fresh &&
                             field_expiry_times(value).first_expiry_ms <= times.leader_time_ms;
     if (may_be_due && hash->has_field_expiring_by(times.leader_time_ms))
@@ -206,7 +208,7 @@ class CollectionReader {
   Lookup read_status_ = Lookup::kFound;
   // The memory used by elements that the command holds outside its reply.
   std::uint64_t buffered_bytes_ = 0;
-  bool has_wrong_type_ = false;
+  bool found_wrong_type_key_ = false;
 };
 
 // Calls answer(CollectionReader&) to write the reply, and retries if a key changed during the read.
@@ -238,48 +240,49 @@ template <ValueType kType>
 // Calls read(CollectionReader&), so that a write command can read other keys. Returns false if the
 // read failed or found a wrong type; the command should then end.
 template <class Read>
-[[nodiscard]] bool read_during_write(WriteCall& call, Read read);
+[[nodiscard]] bool read_collections_during_write(WriteCall& call, Read read);
 
 // A collection that a write command has opened to change it. save() stores the changes.
 template <ValueType kType>
-class ChangedValue {
+class WritableCollection {
  public:
   // Opens the collection at `key`. If the key has another type, writes the WRONGTYPE error.
-  ChangedValue(WriteCall& call, std::string_view key);
+  WritableCollection(WriteCall& call, std::string_view key);
   // Selects the constructor that discards the key's old value, whatever its type. The new
   // collection starts empty and has no expiry time.
-  struct ReplaceTag {};
-  ChangedValue(WriteCall& call, std::string_view key, ReplaceTag) : call_(call), key_(key) {
+  struct DiscardOldValueTag {};
+  WritableCollection(WriteCall& call, std::string_view key, DiscardOldValueTag)
+      : call_(call), key_(key) {
     open({});
   }
   // Fails the log entry if a page of the collection was unreadable, even if nothing was changed.
-  ~ChangedValue() { check_page_reads(); }
-  ChangedValue(const ChangedValue&) = delete;
-  ChangedValue& operator=(const ChangedValue&) = delete;
+  ~WritableCollection() { check_reads_succeeded(); }
+  WritableCollection(const WritableCollection&) = delete;
+  WritableCollection& operator=(const WritableCollection&) = delete;
 
   // Returns whether the key could not be opened, for example because it holds another type.
-  [[nodiscard]] bool is_refused() const { return contents_ == nullptr; }
+  [[nodiscard]] bool failed_to_open() const { return contents_ == nullptr; }
   // Returns whether the key existed when it was opened.
-  [[nodiscard]] bool existed() const { return existed_; }
+  [[nodiscard]] bool key_existed() const { return key_existed_; }
   [[nodiscard]] Contents<kType>& operator*() { return *contents_; }
   [[nodiscard]] Contents<kType>* operator->() { return contents_.get(); }
   // Sets the key's expiry time; nullopt removes it. Without this call, the key keeps its expiry
   // time.
-  void expire_at(std::optional<std::uint64_t> ms) { expires_at_ms_ = ms; }
+  void set_expiry_time_ms(std::optional<std::uint64_t> ms) { expires_at_ms_ = ms; }
   // Stores the changes. Deletes the key if the collection is empty, unless it is a stream.
   void save() {
-    Collection& collection = collection_calls_detail::collection_of(*contents_);
+    Collection& collection = collection_calls_detail::underlying_collection(*contents_);
     std::string data;
     if constexpr (kType == ValueType::kStream) {
       data = contents_->encoded();
-      if (!contents_->should_wake_readers()) call_.keys->skip_stream_wakeup();
+      if (!contents_->should_wake_readers()) call_.keys->skip_next_stream_wakeup();
     } else if constexpr (kType == ValueType::kHash) {
       data = contents_->encoded();
     } else {
       data = collection.encoded();
     }
-    if (!check_page_reads()) return;
-    call_.keys->count_copied_bytes(collection.bytes_read() + collection.bytes_written());
+    if (!check_reads_succeeded()) return;
+    call_.keys->add_copied_bytes(collection.bytes_read() + collection.bytes_written());
     if (collection_calls_detail::should_keep_key(*contents_)) {
       call_.keys->put(key_, data, expires_at_ms_, kType);
     } else {
@@ -300,12 +303,13 @@ class ChangedValue {
           std::make_unique<Collection>(rows, data, collections::element_order_of(kType), new_id);
     }
     if constexpr (kType == ValueType::kSortedSet) {
-      if (call_.keys->cluster_version() >= ClusterVersion::k1_1) contents_->limit_erase_memory();
+      if (call_.keys->cluster_version() >= ClusterVersion::k1_1)
+        contents_->enable_erase_memory_limit();
     }
   }
   // Returns whether all reads of the collection have succeeded. If not, marks the log entry as
   // failed.
-  bool check_page_reads() {
+  bool check_reads_succeeded() {
     if (contents_ == nullptr) return true;
     const bool failed = contents_->failed();
     if (failed) call_.keys->mark_read_failed();
@@ -314,7 +318,7 @@ class ChangedValue {
 
   WriteCall& call_;
   const std::string key_;
-  bool existed_ = false;
+  bool key_existed_ = false;
   std::optional<std::uint64_t> expires_at_ms_;
   std::unique_ptr<Contents<kType>> contents_;
 };
@@ -322,9 +326,9 @@ class ChangedValue {
 // Removes the named elements from a collection, for HDEL and SREM.
 template <ValueType kType>
 void erase_elements(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedValue<kType> contents(call, call.args[1]);
-  if (contents.is_refused()) return;
+  if (call.is_validation_only()) return;
+  WritableCollection<kType> contents(call, call.args[1]);
+  if (contents.failed_to_open()) return;
   const std::uint64_t erased = contents->erase_all(call.args.subspan(2));
   if (erased > 0) contents.save();
   call.reply.integer(static_cast<std::int64_t>(erased));
@@ -377,29 +381,30 @@ struct RandomElementsRequest {
 // Answers HSCAN, SSCAN or ZSCAN. Calls next(contents, scan, found), which appends to `found` and
 // returns the next cursor.
 template <ValueType kType, class Next>
-[[nodiscard]] Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next);
+[[nodiscard]] Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, Next next);
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
 template <ValueType kType>
-Contents<kType>* CollectionReader::add(std::string_view key, const StoredValue& value) {
+Contents<kType>* CollectionReader::open_stored_collection(std::string_view key,
+                                                          const StoredValue& value) {
   std::shared_ptr<Contents<kType>> contents;
   if constexpr (kType == ValueType::kSortedSet || kType == ValueType::kStream) {
     contents = std::make_shared<Contents<kType>>(call_.map, value.data);
   } else if constexpr (kType == ValueType::kHash) {
-    contents = has_field_expiry_times(value) ? open_hash_with_expiry(key, value)
+    contents = has_field_expiry_times(value) ? open_hash_with_expiring_fields(key, value)
                                              : std::make_shared<Hash>(call_.map, value.data, 0);
   } else {
     contents =
         std::make_shared<Collection>(call_.map, value.data, collections::element_order_of(kType));
   }
-  Collection* collection = &collection_calls_detail::collection_of(*contents);
+  Collection* collection = &collection_calls_detail::underlying_collection(*contents);
   opened_keys_.push_back({std::string(key), value.mod_index, contents, collection});
   // Charge the memory of small collections too, because one command can open a million of them.
   if (opened_keys_.size() > 1 && collection->is_packed()) {
-    (void)charge_element(value.data.size() + collection->size() * kElementOverheadBytes);
+    (void)charge_buffered_element(value.data.size() + collection->size() * kElementOverheadBytes);
   }
   return contents.get();
 }
@@ -414,12 +419,13 @@ Contents<kType>* CollectionReader::open(std::string_view key) {
     return nullptr;
   }
   if (lookup != Lookup::kFound) read_status_ = lookup;
-  has_wrong_type_ = has_wrong_type_ || (lookup == Lookup::kFound && value.type != kType);
+  found_wrong_type_key_ =
+      found_wrong_type_key_ || (lookup == Lookup::kFound && value.type != kType);
   if (lookup != Lookup::kFound || value.type != kType) return nullptr;
-  return add<kType>(key, value);
+  return open_stored_collection<kType>(key, value);
 }
 
-inline Lookup CollectionReader::finish() {
+inline Lookup CollectionReader::finish_and_validate() {
   bool has_pages = false;
   for (const OpenedKey& opened : opened_keys_) {
     if (opened.collection == nullptr) continue;
@@ -446,14 +452,14 @@ Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, Answer
   for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
     CollectionReader in(call, reply);
     answer(in);
-    const Lookup lookup = in.finish();
-    if (lookup == Lookup::kFound && in.is_within_memory_limit() && !in.has_wrong_type())
+    const Lookup lookup = in.finish_and_validate();
+    if (lookup == Lookup::kFound && in.is_within_memory_limit() && !in.found_wrong_type_key())
       return lookup;
     reply.cut_back(begin);
     if (lookup == Lookup::kAbsent) continue;
     if (lookup != Lookup::kFound) return lookup;
-    if (in.has_wrong_type()) {
-      reply.error(kWrongType);
+    if (in.found_wrong_type_key()) {
+      reply.error(kWrongTypeError);
     } else {
       call.scratch.is_budget_exceeded = true;
       reply.error("ERR reply too large: ask for fewer elements at once");
@@ -466,41 +472,42 @@ Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, Answer
 // ---- Writing
 
 template <class Read>
-bool read_during_write(WriteCall& call, Read read) {
+bool read_collections_during_write(WriteCall& call, Read read) {
   ReadScratch scratch;
-  const ReadTimes times{call.keys->expiry_cutoff_ms(), call.keys->expiry_cutoff_ms()};
+  const ExpiryCheckTimes times{call.keys->expiry_cutoff_ms(), call.keys->expiry_cutoff_ms()};
   ReadCall reading{call.keys->read_only_rows(), call.args, 0, scratch, times};
-  reading.first_key = kNoKeyPosition;
+  reading.first_key_position = kNoKeyPosition;
   reading.cluster_version = call.keys->cluster_version();
   reading.database = call.keys->selected_database();
-  reading.database_number = call.keys->database_number();
+  reading.database_storage_number = call.keys->database_storage_number();
   reading.budget = call.keys->rows().budget();
   CollectionReader in(reading, call.reply);
   const std::size_t begin = call.reply.size();
   read(in);
-  const Lookup lookup = in.finish();
-  call.keys->count_copied_bytes(scratch.read_bytes);
+  const Lookup lookup = in.finish_and_validate();
+  call.keys->add_copied_bytes(scratch.read_bytes);
   if (!in.is_within_memory_limit()) call.keys->rows().mark_over_budget();
   if (lookup != Lookup::kFound || !in.is_within_memory_limit()) {
     call.keys->mark_read_failed();
     return false;
   }
-  if (!in.has_wrong_type()) return true;
+  if (!in.found_wrong_type_key()) return true;
   call.reply.cut_back(begin);
-  call.reply.error(kWrongType);
+  call.reply.error(kWrongTypeError);
   return false;
 }
 
 template <ValueType kType>
-ChangedValue<kType>::ChangedValue(WriteCall& call, std::string_view key) : call_(call), key_(key) {
+WritableCollection<kType>::WritableCollection(WriteCall& call, std::string_view key)
+    : call_(call), key_(key) {
   const StoredValue* value = call.keys->get(key);
-  existed_ = value != nullptr;
-  if (existed_ && value->type != kType) {
-    call.reply.error(kWrongType);
+  key_existed_ = value != nullptr;
+  if (key_existed_ && value->type != kType) {
+    call.reply.error(kWrongTypeError);
     return;
   }
-  if (existed_) expires_at_ms_ = value->expires_at_ms;
-  open(existed_ ? value->data : std::string_view());
+  if (key_existed_) expires_at_ms_ = value->expires_at_ms;
+  open(key_existed_ ? value->data : std::string_view());
 }
 
 // ---- Random choice
@@ -546,7 +553,8 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   const auto wanted = static_cast<std::uint64_t>(repeats ? -*count : *count);
   const std::uint64_t reply_count = repeats ? wanted : std::min(wanted, size);
   const bool returns_all = !repeats && reply_count == size;
-  if (!repeats && !returns_all && !in.charge_element(reply_count * kElementOverheadBytes)) return;
+  if (!repeats && !returns_all && !in.charge_buffered_element(reply_count * kElementOverheadBytes))
+    return;
   const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * reply_count : reply_count));
   if (repeats) {
@@ -562,7 +570,7 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
 
 // Answers HSCAN, SSCAN or ZSCAN. As in Redis, invalid options are ignored if the key is absent.
 template <ValueType kType, class Next>
-Lookup answer_scan(const ReadCall& call, resp::Writer& reply, Next next) {
+Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, Next next) {
   const auto cursor = arguments::parse_scan_cursor(reply, call.args[2]);
   if (!cursor) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {

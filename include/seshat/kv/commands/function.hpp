@@ -104,12 +104,12 @@ struct CompiledLibrary {
 #ifdef SESHAT_WITH_LUA
 
 // Runs a library's code to find the functions that it registers. Returns nullopt after writing an
-// error reply, or if this node can't apply the entry now. If `call.is_validating()`, it checks only
+// error reply, or if this node can't apply the entry now. If `call.is_validation_only()`, it checks only
 // the header, and always returns nullopt.
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
-  script::Interpreter& lua = script_commands::thread_interpreter();
+  script::Interpreter& lua = script_commands::thread_local_interpreter();
   if (!lua.init_error().empty()) {
-    if (!call.is_validating()) call.keys->mark_read_failed();
+    if (!call.is_validation_only()) call.keys->mark_read_failed();
     call.reply.error("ERR functions can't run here: " + std::string(lua.init_error()));
     return std::nullopt;
   }
@@ -118,14 +118,14 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
     call.reply.error(header.problem);
     return std::nullopt;
   }
-  if (call.is_validating() || !script_commands::allow_or_defer_compile(*call.keys))
+  if (call.is_validation_only() || !script_commands::try_begin_compile(*call.keys))
     return std::nullopt;
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
   lua.set_cluster_version(call.keys->cluster_version());
-  const script::Interpreter::Library* const loaded =
+  const script::Interpreter::LoadedLibrary* const loaded =
       lua.load_library(sha1, header.source, call.reply);
-  (void)call.keys->rows().count_work(code.size() * script_commands::kWorkPerHashedByte +
-                                     lua.last_compile_result().steps * kWorkPerLuaInstruction);
+  (void)call.keys->rows().try_charge_work(code.size() * script_commands::kWorkPerHashedByte +
+                                          lua.last_compile_result().steps * kWorkPerLuaInstruction);
   if (loaded == nullptr) return std::nullopt;
   if (!loaded->functions.empty()) {
     return CompiledLibrary{{std::string(header.name), sha1, loaded->functions}, code};
@@ -137,7 +137,7 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 #else
 
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view /*code*/) {
-  if (!call.is_validating()) call.keys->mark_read_failed();
+  if (!call.is_validation_only()) call.keys->mark_read_failed();
   call.reply.error(script::kLuaUnavailableError);
   return std::nullopt;
 }
@@ -149,8 +149,9 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 // Adds libraries to `store`, and saves the store. On failure, writes an error reply, saves nothing
 // and returns false. `quote` is the quotation mark for library names in errors. With several
 // shards, loading the same code twice is allowed, because clients send the code to every master.
-inline bool add_libraries(WriteCall& call, FunctionStore& store, std::vector<CompiledLibrary> added,
-                          bool replaces, std::string_view quote) {
+inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
+                                       std::vector<CompiledLibrary> added, bool replaces,
+                                       std::string_view quote) {
   for (const CompiledLibrary& next : added) {
     const std::string& name = next.library.name;
     const bool is_repeated = call.entry->scope.kind != KeyScope::Kind::kAll &&
@@ -195,8 +196,8 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
     input->read_string(codes.emplace_back());
     size_bytes += sizeof(std::string) + codes.back().size();  // even empty strings take memory
   }
-  (void)call.count_work_from_version(ClusterVersion::k1_1, input->work_units());
-  if (input->work_units() > max_work_units) return std::nullopt;
+  (void)call.try_charge_work_since_version(ClusterVersion::k1_1, input->used_work_units());
+  if (input->used_work_units() > max_work_units) return std::nullopt;
   if (are_libraries && input->is_valid() && input->reached_end()) return codes;
   call.reply.error(are_libraries ? "ERR Bad data format" : "ERR given type is not a function");
   return std::nullopt;
@@ -214,14 +215,14 @@ inline void load(WriteCall& call) {
   const std::string name = added->library.name;
   FunctionStore store(call.keys->rows());
   if (store.failed()) return call.keys->mark_read_failed();
-  if (add_libraries(call, store, {*std::move(added)}, !options.empty(), "'")) {
+  if (try_add_and_save_libraries(call, store, {*std::move(added)}, !options.empty(), "'")) {
     call.reply.bulk(name);
   }
 }
 
 // Executes FUNCTION DELETE library.
 inline void delete_library(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   FunctionStore store(call.keys->rows());
   if (store.failed()) return call.keys->mark_read_failed();
   if (!store.erase_library(call.args[2])) return call.reply.error("ERR Library not found");
@@ -234,7 +235,7 @@ inline void flush(WriteCall& call) {
   if (!script_commands::are_flush_options_valid(call.args)) {
     return call.reply.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   FunctionStore store(call.keys->rows());
   if (store.failed()) return call.keys->mark_read_failed();
   store.erase_all();
@@ -263,11 +264,11 @@ inline void restore(WriteCall& call) {
     }
     added.push_back(*std::move(next));
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   FunctionStore store(call.keys->rows());
   if (store.failed()) return call.keys->mark_read_failed();
   if (flushes) store.erase_all();
-  if (add_libraries(call, store, std::move(added), replaces, "")) {
+  if (try_add_and_save_libraries(call, store, std::move(added), replaces, "")) {
     call.reply.simple_string("OK");
   }
 }
@@ -277,7 +278,7 @@ inline void restore(WriteCall& call) {
 // Reads the list of all libraries. Returns kFound even if there are none.
 inline Lookup read_all_libraries(const ReadCall& call, std::vector<FunctionLibrary>& libraries) {
   const Lookup lookup = read_libraries(call.map, libraries);
-  return ReadCall::to_read_result(lookup);
+  return ReadCall::treat_absent_as_found(lookup);
 }
 
 // Calls visit(code) for each library until `visit` returns false. If a library was replaced after
@@ -296,7 +297,7 @@ Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLib
 }
 
 // Replies with the error "reply too large", and records that the read has exceeded its limit.
-inline void refuse_large_reply(const ReadCall& call, resp::Writer& reply) {
+inline void reply_too_large_error(const ReadCall& call, resp::Writer& reply) {
   call.scratch.is_budget_exceeded = true;
   reply.error(
       "ERR reply too large: ask for one library at a time, with FUNCTION LIST WITHCODE "
@@ -304,14 +305,15 @@ inline void refuse_large_reply(const ReadCall& call, resp::Writer& reply) {
 }
 
 // The options of FUNCTION LIST.
-struct ListOptions {
+struct FunctionListOptions {
   std::optional<std::string_view> pattern;
   bool with_code = false;
 };
 
 // Parses the options of FUNCTION LIST. On failure, writes an error reply and returns nullopt.
-inline std::optional<ListOptions> parse_list_options(Args args, resp::Writer& reply) {
-  ListOptions options;
+inline std::optional<FunctionListOptions> parse_function_list_options(Args args,
+                                                                      resp::Writer& reply) {
+  FunctionListOptions options;
   for (std::size_t i = 2; i < args.size(); ++i) {
     if (!options.with_code && equals_ignoring_case(args[i], "withcode")) {
       options.with_code = true;
@@ -345,7 +347,7 @@ inline void reply_function_info(const script::LibraryFunction& function, resp::W
 
 // Answers FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE].
 inline Lookup list(const ReadCall& call, resp::Writer& reply) {
-  const auto options = parse_list_options(call.args, reply);
+  const auto options = parse_function_list_options(call.args, reply);
   if (!options) return Lookup::kFound;
   std::vector<FunctionLibrary> libraries;
   Lookup lookup = read_all_libraries(call, libraries);
@@ -355,7 +357,7 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     std::erase_if(libraries, [&](const FunctionLibrary& library) {
       return !glob.matches(*options->pattern, library.name, CaseSensitivity::kInsensitive);
     });
-    if (!call.map.count_work(glob.steps_used())) return Lookup::kNotInMemory;
+    if (!call.map.try_charge_work(glob.steps_used())) return Lookup::kNotInMemory;
     if (glob.is_over_step_limit())
       return script_commands::reply_with_error(reply, kPatternTooSlowError);
   }
@@ -365,12 +367,12 @@ inline Lookup list(const ReadCall& call, resp::Writer& reply) {
     lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
       codes.emplace_back(code);
       size_bytes += code.size();
-      return size_bytes <= call.budget.memory_bytes;
+      return size_bytes <= call.budget.max_memory_bytes;
     });
     if (lookup != Lookup::kFound) return lookup;
   }
-  if (size_bytes > call.budget.memory_bytes) {
-    refuse_large_reply(call, reply);
+  if (size_bytes > call.budget.max_memory_bytes) {
+    reply_too_large_error(call, reply);
     return Lookup::kFound;
   }
   reply.array(libraries.size());
@@ -416,11 +418,11 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
   std::string payload;
   lookup = for_each_library_code(call, libraries, [&](std::string_view code) {
     backup::append_rdb_library(code, payload);
-    return payload.size() <= call.budget.memory_bytes;
+    return payload.size() <= call.budget.max_memory_bytes;
   });
   if (lookup != Lookup::kFound) return lookup;
-  if (payload.size() > call.budget.memory_bytes) {
-    refuse_large_reply(call, reply);
+  if (payload.size() > call.budget.max_memory_bytes) {
+    reply_too_large_error(call, reply);
     return Lookup::kFound;
   }
   dump_payloads::append_footer(payload);
@@ -433,13 +435,13 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
 inline constexpr std::string_view kFunctionNotFoundError = "ERR Function not found";
 
 // Returns the error text for an invalid numkeys argument of FCALL, or "" if it is valid.
-inline std::string_view key_count_error(Args args) {
+inline std::string_view fcall_numkeys_error(Args args) {
   const bool is_number = resp::parse_integer(args[2]).has_value();
-  return is_number ? script_commands::numkeys_error(args) : "ERR Bad number of keys provided";
+  return is_number ? script_commands::validate_numkeys(args) : "ERR Bad number of keys provided";
 }
 
 // Returns the error text if FCALL_RO calls a function that may write, and otherwise "".
-inline std::string_view read_only_call_error(std::string_view command,
+inline std::string_view fcall_ro_write_error(std::string_view command,
                                              const FoundFunction& function) {
   return !function.is_read_only() && script_commands::is_read_only_variant(command)
              ? "ERR Can not execute a script with write flag using *_ro command."
@@ -449,11 +451,11 @@ inline std::string_view read_only_call_error(std::string_view command,
 #ifdef SESHAT_WITH_LUA
 
 // Builds the Script that executes the FCALL request `args`. `code` is the function's library.
-inline script::Script make_fcall_script(Args args, const FoundFunction& function,
-                                        std::string_view code) {
-  script::Script script =
+inline script::ScriptCall make_fcall_script(Args args, const FoundFunction& function,
+                                            std::string_view code) {
+  script::ScriptCall script =
       script_commands::make_script(args, function.sha1, parse_library_header(code).source);
-  script.function = function.name;
+  script.function_name = function.name;
   return script;
 }
 
@@ -467,11 +469,11 @@ inline void apply_fcall(WriteCall& call) {
   if (lookup != Lookup::kFound || read_library_code(rows, function.sha1, code) != Lookup::kFound) {
     return call.keys->mark_read_failed();
   }
-  std::string_view refusal = key_count_error(call.args);
-  if (refusal.empty()) refusal = read_only_call_error(call.name, function);
+  std::string_view refusal = fcall_numkeys_error(call.args);
+  if (refusal.empty()) refusal = fcall_ro_write_error(call.name, function);
   if (!refusal.empty()) return call.reply.error(refusal);
-  script_commands::run_script_for_entry(*call.entry, make_fcall_script(call.args, function, code),
-                                        function.flags);
+  script_commands::run_script_for_log_entry(
+      *call.entry, make_fcall_script(call.args, function, code), function.flags);
 }
 
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
@@ -482,8 +484,8 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = find_function(map, call.args[1], function);
   if (lookup == Lookup::kAbsent) return reply_with_error(reply, kFunctionNotFoundError);
   if (lookup != Lookup::kFound) return lookup;
-  std::string_view refusal = key_count_error(call.args);
-  if (refusal.empty()) refusal = read_only_call_error(call.args[0], function);
+  std::string_view refusal = fcall_numkeys_error(call.args);
+  if (refusal.empty()) refusal = fcall_ro_write_error(call.args[0], function);
   if (!refusal.empty()) return reply_with_error(reply, refusal);
   std::string code;
   // Read the library's code. If it is missing, the library was replaced after the lookup above, so
@@ -510,8 +512,8 @@ inline Lookup try_fcall_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
 #endif
 
 inline void fcall(WriteCall& call) {
-  if (!call.is_validating()) return apply_fcall(call);
-  const std::string_view count_error = key_count_error(call.args);
+  if (!call.is_validation_only()) return apply_fcall(call);
+  const std::string_view count_error = fcall_numkeys_error(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
   if (!script::kIsLuaAvailable) call.reply.error(script::kLuaUnavailableError);
 }
@@ -519,11 +521,11 @@ inline void fcall(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kFunctionSubcommands = with_default_group("scripting", std::to_array<Command>({
+inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "function|delete", .write = &delete_library, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Deletes a library with its functions", .arguments = "library-name",
-     .access_scope = AccessScope::kEverything, .merge = ReplyMergePolicy::kOneSucceeded},
+     .access_scope = AccessScope::kEverything, .reply_merge_policy = ReplyMergePolicy::kOneSucceeded},
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},
@@ -554,7 +556,7 @@ inline constexpr auto kFunctionSubcommands = with_default_group("scripting", std
      .since = "7.0.0", .complexity = "O(1)", .summary = "Counts libraries and functions"},
 }));
 
-inline constexpr auto kTable = with_default_group("scripting", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "fcall", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "7.0.0", .complexity = "Depends on the function.", .summary = "Calls a function",

@@ -74,7 +74,7 @@ inline std::optional<GeoPoint> parse_geo_point(Args texts, resp::Writer& reply) 
   const auto longitude = arguments::parse_double(texts[0]);
   const auto latitude = longitude ? arguments::parse_double(texts[1]) : std::nullopt;
   if (!latitude) {
-    reply.error(arguments::kNotAFloat);
+    reply.error(arguments::kNotAFloatError);
     return std::nullopt;
   }
   const GeoPoint place{*longitude, *latitude};
@@ -93,7 +93,7 @@ inline std::optional<GeoPoint> parse_geo_point(Args texts, resp::Writer& reply) 
 
 // Parses a distance unit (M, KM, FT or MI) and returns its size in meters.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<double> parse_distance_unit(std::string_view name, resp::Writer& reply) {
+inline std::optional<double> parse_unit_as_meters(std::string_view name, resp::Writer& reply) {
   if (equals_ignoring_case(name, "m")) return 1;
   if (equals_ignoring_case(name, "km")) return 1000;
   if (equals_ignoring_case(name, "ft")) return 0.3048;
@@ -109,7 +109,7 @@ inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
     reply.error(radius ? "ERR radius cannot be negative" : "ERR need numeric radius");
     return false;
   }
-  const auto meters_per_unit = parse_distance_unit(texts[1], reply);
+  const auto meters_per_unit = parse_unit_as_meters(texts[1], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.radius_m = *radius * *meters_per_unit;
@@ -118,7 +118,7 @@ inline bool parse_radius(Args texts, GeoQuery& query, resp::Writer& reply) {
 
 // Parses a width, a height and their unit into `query`.
 // On failure, writes an error reply and returns false.
-inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
+inline bool parse_box_dimensions(Args texts, GeoQuery& query, resp::Writer& reply) {
   const auto width = arguments::parse_double(texts[0]);
   const auto height = width ? arguments::parse_double(texts[1]) : std::nullopt;
   if (!height) {
@@ -129,7 +129,7 @@ inline bool parse_box(Args texts, GeoQuery& query, resp::Writer& reply) {
     reply.error("ERR height or width cannot be negative");
     return false;
   }
-  const auto meters_per_unit = parse_distance_unit(texts[2], reply);
+  const auto meters_per_unit = parse_unit_as_meters(texts[2], reply);
   if (!meters_per_unit) return false;
   query.meters_per_unit = *meters_per_unit;
   query.area.width_m = *width * *meters_per_unit;
@@ -168,7 +168,7 @@ inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_optio
   }
   if (equals_ignoring_case(name, "bybox") && values >= 3 && !seen_options.has_radius) {
     seen_options.has_box = true;
-    return parse_box(options.subspan(1), query, reply) ? 4 : 0;
+    return parse_box_dimensions(options.subspan(1), query, reply) ? 4 : 0;
   }
   return 0;
 }
@@ -211,8 +211,9 @@ inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQ
 }
 
 // Returns the error message for conflicting or missing options, or "" if the options are valid.
-inline std::string options_error(const GeoQuery& query, SearchVariant variant,
-                                 const SeenSearchOptions& seen_options, std::string_view command) {
+inline std::string option_combination_error(const GeoQuery& query, SearchVariant variant,
+                                            const SeenSearchOptions& seen_options,
+                                            std::string_view command) {
   const bool is_search =
       variant == SearchVariant::kSearch || variant == SearchVariant::kSearchStore;
   if (query.destination_key && (query.with_distance || query.with_hash || query.with_coordinates)) {
@@ -231,8 +232,8 @@ inline std::string options_error(const GeoQuery& query, SearchVariant variant,
 }
 
 // Parses all options of a search into `query`. On failure, writes an error reply and returns false.
-inline bool parse_options(Args options, SearchVariant variant, std::string_view command,
-                          GeoQuery& query, resp::Writer& reply) {
+inline bool parse_search_options(Args options, SearchVariant variant, std::string_view command,
+                                 GeoQuery& query, resp::Writer& reply) {
   const bool is_search =
       variant == SearchVariant::kSearch || variant == SearchVariant::kSearchStore;
   const std::size_t begin = reply.size();
@@ -248,7 +249,7 @@ inline bool parse_options(Args options, SearchVariant variant, std::string_view 
     }
     options = options.subspan(used);
   }
-  const std::string problem = options_error(query, variant, seen_options, command);
+  const std::string problem = option_combination_error(query, variant, seen_options, command);
   if (!problem.empty()) reply.error(problem);
   // COUNT without ANY returns the nearest matches, so they must be sorted.
   if (query.count > 0 && !query.accepts_any && query.order == DistanceOrder::kNone) {
@@ -264,7 +265,7 @@ inline bool parse_georadius(Args args, SearchVariant variant, GeoQuery& query,
   if (!place) return false;
   query.area.center = *place;
   return parse_radius(args.subspan(4), query, reply) &&
-         parse_options(args.subspan(6), variant, args[0], query, reply);
+         parse_search_options(args.subspan(6), variant, args[0], query, reply);
 }
 
 // Parses `GEORADIUSBYMEMBER key member radius unit ...`.
@@ -272,7 +273,7 @@ inline bool parse_georadiusbymember(Args args, SearchVariant variant, GeoQuery& 
                                     resp::Writer& reply) {
   query.center_member = args[2];
   return parse_radius(args.subspan(3), query, reply) &&
-         parse_options(args.subspan(5), variant, args[0], query, reply);
+         parse_search_options(args.subspan(5), variant, args[0], query, reply);
 }
 
 // ---- Searching
@@ -285,7 +286,7 @@ struct GeoMatch {
   double distance_m = 0;
 };
 
-inline void sort_and_limit(std::vector<GeoMatch>& found, const GeoQuery& query) {
+inline void sort_and_limit_matches(std::vector<GeoMatch>& found, const GeoQuery& query) {
   if (query.order != DistanceOrder::kNone) {
     const bool nearest_first = query.order == DistanceOrder::kNearestFirst;
     std::ranges::stable_sort(found, [&](const GeoMatch& a, const GeoMatch& b) {
@@ -298,11 +299,11 @@ inline void sort_and_limit(std::vector<GeoMatch>& found, const GeoQuery& query) 
 // Returns the members of `set` that lie in the query's area, searching one geohash cell at a time.
 // With ANY, the search ends after COUNT matches. With COUNT but without ANY, it saves memory by
 // periodically sorting the matches and keeping only the first COUNT.
-inline std::vector<GeoMatch> find_matches(CollectionReader& in, SortedSet& set,
-                                          const GeoQuery& query) {
+inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSet& set,
+                                                  const GeoQuery& query) {
   // Maximum number of members to check on a thread that must not be delayed. Checking one member
   // takes 1 to 2 microseconds.
-  constexpr std::uint64_t kMaxEventLoopCandidates = 2000;
+  constexpr std::uint64_t kMaxCandidatesOnEventLoop = 2000;
   // The work charged to the command's budget for each member that the search examines.
   constexpr std::uint64_t kWorkPerCandidate = 1000;
   // With COUNT, the matches are sorted and trimmed when they exceed 2 * (COUNT + this number).
@@ -313,22 +314,22 @@ inline std::vector<GeoMatch> find_matches(CollectionReader& in, SortedSet& set,
   const std::uint64_t max_matches = query.accepts_any ? query.count : arguments::kMaxInteger;
   for (const geohash::ScoreRange& scores : geohash::covering_score_ranges(query.area)) {
     if (found.size() >= max_matches) break;
-    const std::uint64_t first = set.count_below(scores.first);
-    const std::uint64_t end = set.count_below(scores.end);
+    const std::uint64_t first = set.count_scores_below(scores.first);
+    const std::uint64_t end = set.count_scores_below(scores.end);
     if (end <= first) continue;
     candidates += end - first;
     if (!in.charge_read_bytes((end - first) * kWorkPerCandidate)) break;
-    if (candidates > kMaxEventLoopCandidates && !in.try_begin_long_work()) break;
+    if (candidates > kMaxCandidatesOnEventLoop && !in.try_begin_long_work()) break;
     set.visit(first, end - first, Direction::kForward, [&](std::string_view member, double score) {
       const GeoPoint place = geohash::score_to_point(score);
       const std::optional<double> distance_m = query.area.distance_if_inside(place);
       if (!distance_m) return true;
       found.push_back({std::string(member), score, place, *distance_m});
       if (query.count > 0 && found.size() / 2 > query.count + kMaxSurplusMatches)
-        sort_and_limit(found, query);
+        sort_and_limit_matches(found, query);
       const bool is_new_peak = found.size() > peak_matches;
       peak_matches = std::max(peak_matches, found.size());
-      return (!is_new_peak || in.charge_element(member.size() + sizeof(GeoMatch))) &&
+      return (!is_new_peak || in.charge_buffered_element(member.size() + sizeof(GeoMatch))) &&
              found.size() < max_matches;
     });
   }
@@ -350,8 +351,8 @@ inline std::optional<std::vector<GeoMatch>> run_query(CollectionReader& in, std:
     }
     query.area.center = geohash::score_to_point(*score);
   }
-  found = find_matches(in, *set, query);
-  sort_and_limit(found, query);
+  found = find_members_in_area(in, *set, query);
+  sort_and_limit_matches(found, query);
   return found;
 }
 
@@ -374,14 +375,14 @@ inline void reply_distance(resp::Writer& reply, double distance) {
   reply.bulk(format_fixed_point(distance, 4));
 }
 
-inline void reply_match(resp::Writer& reply, const GeoMatch& match, const GeoQuery& query) {
+inline void reply_geo_match(resp::Writer& reply, const GeoMatch& match, const GeoQuery& query) {
   const std::size_t details = (query.with_distance ? 1U : 0U) + (query.with_hash ? 1U : 0U) +
                               (query.with_coordinates ? 1U : 0U);
   if (details > 0) reply.array(1 + details);
   reply.bulk(match.member);
   if (query.with_distance) reply_distance(reply, match.distance_m / query.meters_per_unit);
   if (query.with_hash)
-    reply.integer(static_cast<std::int64_t>(geohash::score_to_bits(match.score)));
+    reply.integer(static_cast<std::int64_t>(geohash::score_to_geohash_bits(match.score)));
   if (query.with_coordinates) reply_geo_point(reply, match.place);
 }
 
@@ -406,7 +407,7 @@ inline Lookup run_search_as_read(const ReadCall& call, resp::Writer& reply, Sear
     reply.array(found->size());
     for (const GeoMatch& match : *found) {
       if (!in.is_within_memory_limit()) return;
-      reply_match(reply, match, query);
+      reply_geo_match(reply, match, query);
     }
   });
 }
@@ -415,15 +416,15 @@ inline Lookup run_search_as_read(const ReadCall& call, resp::Writer& reply, Sear
 // names a destination key, and otherwise replies with them.
 inline void run_search_as_write(WriteCall& call, SearchVariant variant, QueryParser parse) {
   GeoQuery query;
-  if (!parse(call.args, variant, query, call.reply) || call.is_validating()) return;
+  if (!parse(call.args, variant, query, call.reply) || call.is_validation_only()) return;
   const std::string_view source = call.args[variant == SearchVariant::kSearchStore ? 2 : 1];
   std::optional<std::vector<GeoMatch>> found;
-  const bool read_ok = read_during_write(
+  const bool read_ok = read_collections_during_write(
       call, [&](CollectionReader& in) { found = run_query(in, source, query, call.reply); });
   if (!read_ok || !found) return;
   if (!query.destination_key) {
     call.reply.array(found->size());
-    for (const GeoMatch& match : *found) reply_match(call.reply, match, query);
+    for (const GeoMatch& match : *found) reply_geo_match(call.reply, match, query);
     return;
   }
   std::vector<ScoredMember> members;
@@ -440,7 +441,7 @@ inline bool parse_geosearch(Args args, SearchVariant variant, GeoQuery& query,
                             resp::Writer& reply) {
   const bool stores_result = variant == SearchVariant::kSearchStore;
   if (stores_result) query.destination_key = args[1];
-  return parse_options(args.subspan(stores_result ? 3 : 2), variant, args[0], query, reply);
+  return parse_search_options(args.subspan(stores_result ? 3 : 2), variant, args[0], query, reply);
 }
 
 // Replies with an array that has one element for each requested member. visit(place) writes the
@@ -466,7 +467,7 @@ inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
     return Lookup::kFound;
   }
   std::optional<double> meters_per_unit = 1;
-  if (call.args.size() == 5) meters_per_unit = parse_distance_unit(call.args[4], reply);
+  if (call.args.size() == 5) meters_per_unit = parse_unit_as_meters(call.args[4], reply);
   if (!meters_per_unit) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
@@ -510,14 +511,14 @@ inline void geoadd(WriteCall& call) {
     scores.push_back(geohash::point_to_score(*place));
     pairs.insert(pairs.end(), {places[i], places[i + 2]});
   }
-  if (!call.is_validating())
+  if (!call.is_validation_only())
     sorted_set_commands::add_members_and_reply(call, pairs, scores, options);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("geo", std::to_array<Command>({
     {.name = "geoadd", .write = &geoadd, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW update"}, .since = "3.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
@@ -538,9 +539,9 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members returned",
      .summary = "Returns the longitude and latitude of members", .arguments = "key [member ...]",
-     .resp2 = Resp2Conversion::kNullArrays},
+     .resp2_conversion = Resp2Conversion::kNullArrays},
     {.name = "georadius",
-     .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius, parse_georadius>,
+     .write = &bound_write_handler<run_search_as_write, SearchVariant::kRadius, parse_georadius>,
      .arity = -6, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RO access", 0, 0, 6},
      .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -549,7 +550,7 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
     {.name = "georadius_ro",
-     .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
+     .read = &bound_read_handler<run_search_as_read, SearchVariant::kRadiusReadOnly,
      parse_georadius>, .arity = -6, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -557,7 +558,7 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
      .arguments = "key longitude=double latitude=double radius=double (unit: M | KM | FT | MI) "
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC]"},
     {.name = "georadiusbymember",
-     .write = &write_with_constants<run_search_as_write, SearchVariant::kRadius,
+     .write = &bound_write_handler<run_search_as_write, SearchVariant::kRadius,
      parse_georadiusbymember>, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 5}, .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -566,7 +567,7 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC] "
          "[store: STORE key | STOREDIST key]"},
     {.name = "georadiusbymember_ro",
-     .read = &read_with_constants<run_search_as_read, SearchVariant::kRadiusReadOnly,
+     .read = &bound_read_handler<run_search_as_read, SearchVariant::kRadiusReadOnly,
      parse_georadiusbymember>, .arity = -5, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "3.2.10",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -574,7 +575,7 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
      .arguments = "key member radius=double (unit: M | KM | FT | MI) [WITHCOORD] [WITHDIST] "
          "[WITHHASH] [count: COUNT count [ANY]] [order: ASC | DESC]"},
     {.name = "geosearch",
-     .read = &read_with_constants<run_search_as_read, SearchVariant::kSearch, parse_geosearch>,
+     .read = &bound_read_handler<run_search_as_read, SearchVariant::kSearch, parse_geosearch>,
      .arity = -7, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -584,7 +585,7 @@ inline constexpr auto kTable = with_default_group("geo", std::to_array<Command>(
          "BYBOX width=double height=double (unit: M | KM | FT | MI))) [order: ASC | DESC] [count: "
          "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
     {.name = "geosearchstore",
-     .write = &write_with_constants<run_search_as_write, SearchVariant::kSearchStore,
+     .write = &bound_write_handler<run_search_as_write, SearchVariant::kSearchStore,
      parse_geosearch>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
      .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "

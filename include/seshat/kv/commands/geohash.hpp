@@ -64,12 +64,12 @@ struct ScoreRange {
   double end = 0;
 };
 
-inline constexpr int kMaxPrecision = 26;  // bits per coordinate in a score
+inline constexpr int kMaxBitsPerCoordinate = 26;  // bits per coordinate in a score
 inline constexpr double kEarthRadiusMeters = 6372797.560856;
 inline constexpr double kRadiansPerDegree = 3.14159265358979323846 / 180.0;
 
 // Inserts a zero bit before each bit of `number`: 0110 becomes 00010100.
-inline std::uint64_t spread_bits(std::uint32_t number) {
+inline std::uint64_t spread_to_even_bits(std::uint32_t number) {
   std::uint64_t bits = number;
   bits = (bits | bits << 16) & 0x0000ffff0000ffff;
   bits = (bits | bits << 8) & 0x00ff00ff00ff00ff;
@@ -101,7 +101,7 @@ struct Cell {
 
   // Returns the cell's geohash: the bits of its column and row, interleaved.
   [[nodiscard]] std::uint64_t geohash_bits() const {
-    return spread_bits(column) << 1 | spread_bits(row);
+    return spread_to_even_bits(column) << 1 | spread_to_even_bits(row);
   }
   // Returns the cell `east` columns and `north` rows away. The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
@@ -128,7 +128,8 @@ struct Cell {
 };
 
 // Returns the geohash grid cell that contains `place`, with `precision` bits per coordinate.
-inline Cell cell_of(const GeoPoint& place, int precision, double max_latitude = kMaxLatitude) {
+inline Cell cell_containing(const GeoPoint& place, int precision,
+                            double max_latitude = kMaxLatitude) {
   const auto cells = static_cast<double>(1U << precision);
   const auto number = [&](double degrees, double max_degrees) {
     return static_cast<std::uint32_t>((degrees + max_degrees) / (max_degrees + max_degrees) *
@@ -139,7 +140,7 @@ inline Cell cell_of(const GeoPoint& place, int precision, double max_latitude = 
 
 // Converts a sorted-set score to its geohash bits. ZADD can store scores that do not fit in a
 // uint64_t. On every machine, those scores are converted as an x86 CPU would convert them.
-inline std::uint64_t score_to_bits(double score) {
+inline std::uint64_t score_to_geohash_bits(double score) {
   constexpr double kTwoToThe63 = 9223372036854775808.0;
   if (score >= 0 && score < 2 * kTwoToThe63) return static_cast<std::uint64_t>(score);
   if (score < 0 && score >= -kTwoToThe63) {
@@ -156,13 +157,13 @@ inline double latitude_distance_m(double from, double to) {
 // area.
 inline int precision_for_radius(double radius_m, double latitude) {
   constexpr double kHalfEquatorMeters = 20037726.37;
-  if (radius_m == 0) return kMaxPrecision;
+  if (radius_m == 0) return kMaxBitsPerCoordinate;
   int precision = -1;
   for (; radius_m < kHalfEquatorMeters; radius_m *= 2) ++precision;
   // Use a coarser grid near the poles, where cells are narrower.
   if (std::abs(latitude) > 66) --precision;
   if (std::abs(latitude) > 80) --precision;
-  return std::clamp(precision, 1, kMaxPrecision);
+  return std::clamp(precision, 1, kMaxBitsPerCoordinate);
 }
 
 // The smallest and largest coordinates of an area.
@@ -185,7 +186,7 @@ inline BoundingBox bounding_box_of(const SearchArea& area) {
 }
 
 // Returns whether `cell` and its neighbors together cover `bounds`.
-inline bool neighborhood_covers(const Cell& cell, const BoundingBox& bounds) {
+inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds) {
   return cell.neighbor(0, 1).latitude_range().max >= bounds.latitudes.max &&
          cell.neighbor(0, -1).latitude_range().min <= bounds.latitudes.min &&
          cell.neighbor(1, 0).longitude_range().max >= bounds.longitudes.max &&
@@ -194,13 +195,13 @@ inline bool neighborhood_covers(const Cell& cell, const BoundingBox& bounds) {
 
 // Encodes `place`, which must be valid, as a sorted-set score.
 [[nodiscard]] inline double point_to_score(const GeoPoint& place) {
-  return static_cast<double>(cell_of(place, kMaxPrecision).geohash_bits());
+  return static_cast<double>(cell_containing(place, kMaxBitsPerCoordinate).geohash_bits());
 }
 
 // Decodes a score: returns the center of its cell in the finest grid.
 [[nodiscard]] inline GeoPoint score_to_point(double score) {
-  const std::uint64_t bits = score_to_bits(score);
-  const Cell cell{gather_even_bits(bits >> 1), gather_even_bits(bits), kMaxPrecision};
+  const std::uint64_t bits = score_to_geohash_bits(score);
+  const Cell cell{gather_even_bits(bits >> 1), gather_even_bits(bits), kMaxBitsPerCoordinate};
   const DegreeRange longitudes = cell.longitude_range();
   const DegreeRange latitudes = cell.latitude_range();
   return {std::clamp((longitudes.min + longitudes.max) / 2, -kMaxLongitude, kMaxLongitude),
@@ -212,7 +213,8 @@ inline bool neighborhood_covers(const Cell& cell, const BoundingBox& bounds) {
 [[nodiscard]] inline std::string geohash_string(const GeoPoint& place) {
   constexpr std::string_view kBase32Digits = "0123456789bcdefghjkmnpqrstuvwxyz";
   constexpr double kPoleLatitude = 90;
-  const std::uint64_t bits = cell_of(place, kMaxPrecision, kPoleLatitude).geohash_bits();
+  const std::uint64_t bits =
+      cell_containing(place, kMaxBitsPerCoordinate, kPoleLatitude).geohash_bits();
   std::string text;
   for (int shift = 47; shift > 0; shift -= 5) text += kBase32Digits[bits >> shift & 31];
   return text + '0';
@@ -255,9 +257,9 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& plac
   const BoundingBox bounds = bounding_box_of(area);
   const double radius_m = area.radius_m.value_or(
       std::sqrt(area.width_m / 2 * (area.width_m / 2) + area.height_m / 2 * (area.height_m / 2)));
-  Cell center = cell_of(area.center, precision_for_radius(radius_m, area.center.latitude));
-  if (center.precision > 1 && !neighborhood_covers(center, bounds)) {
-    center = cell_of(area.center, center.precision - 1);
+  Cell center = cell_containing(area.center, precision_for_radius(radius_m, area.center.latitude));
+  if (center.precision > 1 && !cell_and_neighbors_cover(center, bounds)) {
+    center = cell_containing(area.center, center.precision - 1);
   }
   // Returns whether the search area reaches into the neighboring cell at the given offset.
   const auto is_needed = [&](int east, int north) {
@@ -273,15 +275,15 @@ inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& plac
     int east;
     int north;
   };
-  constexpr std::array<CellOffset, 9> kSearchOrder = {
+  constexpr std::array<CellOffset, 9> kCellSearchOrder = {
       {{0, 0}, {0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}}};
   std::vector<ScoreRange> found;
   // The previous cell, to skip duplicates: in a coarse grid, two neighbors can be the same cell.
   std::optional<Cell> previous_cell;
-  for (const auto [east, north] : kSearchOrder) {
+  for (const auto [east, north] : kCellSearchOrder) {
     const Cell cell = center.neighbor(east, north);
     if (!is_needed(east, north) || cell == previous_cell) continue;
-    const int shift = 2 * (kMaxPrecision - cell.precision);
+    const int shift = 2 * (kMaxBitsPerCoordinate - cell.precision);
     found.push_back({static_cast<double>(cell.geohash_bits() << shift),
                      static_cast<double>((cell.geohash_bits() + 1) << shift)});
     previous_cell = cell;

@@ -23,21 +23,22 @@
 namespace seshat::hash_commands {
 
 // A hash that a write command has opened for modification.
-using ChangedHash = ChangedValue<ValueType::kHash>;
+using WritableHash = WritableCollection<ValueType::kHash>;
 
 // The parts of a hash that a reply lists.
-enum class ReplyContent : std::uint8_t { kFields, kValues, kBoth };
+enum class RequestedHashParts : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.
-inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply, ReplyContent content) {
+inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply,
+                                  RequestedHashParts content) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const auto size = static_cast<std::size_t>(hash != nullptr ? hash->size() : 0);
-    content == ReplyContent::kBoth ? reply.map(size) : reply.array(size);
+    content == RequestedHashParts::kBoth ? reply.map(size) : reply.array(size);
     if (hash == nullptr) return;
     hash->visit(0, hash->size(), Direction::kForward, [&](const Element& element) {
-      if (content != ReplyContent::kValues) reply.bulk(element.key);
-      if (content != ReplyContent::kFields) reply.bulk(element.value);
+      if (content != RequestedHashParts::kValues) reply.bulk(element.key);
+      if (content != RequestedHashParts::kFields) reply.bulk(element.value);
       return in.is_within_memory_limit();
     });
   });
@@ -45,14 +46,14 @@ inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply, Rep
 
 // Stores the field-value pairs of HSET or HMSET and returns the number of new fields.
 // Returns nullopt after an error reply, or if the call only checks the arguments.
-inline std::optional<std::int64_t> set_fields(WriteCall& call) {
+inline std::optional<std::int64_t> try_store_field_value_pairs(WriteCall& call) {
   if (call.args.size() % 2 != 0) {
     call.reply.error(wrong_arity_error(call.name));
     return std::nullopt;
   }
-  if (call.is_validating()) return std::nullopt;
-  ChangedHash hash(call, call.args[1]);
-  if (hash.is_refused()) return std::nullopt;
+  if (call.is_validation_only()) return std::nullopt;
+  WritableHash hash(call, call.args[1]);
+  if (hash.failed_to_open()) return std::nullopt;
   std::vector<Element> elements;
   for (std::size_t i = 2; i < call.args.size(); i += 2) {
     elements.push_back({call.args[i], call.args[i + 1]});
@@ -64,7 +65,7 @@ inline std::optional<std::int64_t> set_fields(WriteCall& call) {
 
 inline std::string field_value_or(Hash& hash, std::string_view field,
                                   std::string_view default_value) {
-  return std::string(hash.find(field).found ? hash.value() : default_value);
+  return std::string(hash.find(field).found ? hash.last_found_value() : default_value);
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -73,7 +74,7 @@ inline Lookup hget(const ReadCall& call, resp::Writer& reply) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const bool found = hash != nullptr && hash->find(call.args[2]).found;
-    found ? reply.bulk(hash->value()) : reply.null();
+    found ? reply.bulk(hash->last_found_value()) : reply.null();
   });
 }
 
@@ -81,7 +82,7 @@ inline Lookup hstrlen(const ReadCall& call, resp::Writer& reply) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const bool found = hash != nullptr && hash->find(call.args[2]).found;
-    reply.integer(found ? static_cast<std::int64_t>(hash->value().size()) : 0);
+    reply.integer(found ? static_cast<std::int64_t>(hash->last_found_value().size()) : 0);
   });
 }
 
@@ -91,7 +92,7 @@ inline Lookup hmget(const ReadCall& call, resp::Writer& reply) {
     reply.array(call.args.size() - 2);
     for (std::size_t i = 2; i < call.args.size() && in.is_within_memory_limit(); ++i) {
       const bool found = hash != nullptr && hash->find(call.args[i]).found;
-      found ? reply.bulk(hash->value()) : reply.null();
+      found ? reply.bulk(hash->last_found_value()) : reply.null();
     }
   });
 }
@@ -109,10 +110,10 @@ inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
-  return answer_scan<ValueType::kHash>(
+  return reply_to_element_scan<ValueType::kHash>(
       call, reply, [](Hash& hash, auto& scan, std::vector<std::string>& found) {
         return hash.scan(scan.cursor, scan.count, [&](const Element& element) {
-          if (!scan.matches(element.key)) return;
+          if (!scan.matches_pattern(element.key)) return;
           found.emplace_back(element.key);
           if (scan.with_values) found.emplace_back(element.value);
         });
@@ -122,17 +123,17 @@ inline Lookup hscan(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void hset(WriteCall& call) {
-  if (const auto added = set_fields(call)) call.reply.integer(*added);
+  if (const auto added = try_store_field_value_pairs(call)) call.reply.integer(*added);
 }
 
 inline void hmset(WriteCall& call) {
-  if (set_fields(call)) call.reply.simple_string("OK");
+  if (try_store_field_value_pairs(call)) call.reply.simple_string("OK");
 }
 
 inline void hsetnx(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedHash hash(call, call.args[1]);
-  if (hash.is_refused()) return;
+  if (call.is_validation_only()) return;
+  WritableHash hash(call, call.args[1]);
+  if (hash.failed_to_open()) return;
   const bool is_new = !hash->find(call.args[2]).found;
   call.reply.integer(is_new ? 1 : 0);
   if (!is_new) return;
@@ -142,9 +143,9 @@ inline void hsetnx(WriteCall& call) {
 
 inline void hincrby(WriteCall& call) {
   const auto increment = arguments::parse_integer_or_reply(call.reply, call.args[3]);
-  if (!increment || call.is_validating()) return;
-  ChangedHash hash(call, call.args[1]);
-  if (hash.is_refused()) return;
+  if (!increment || call.is_validation_only()) return;
+  WritableHash hash(call, call.args[1]);
+  if (hash.failed_to_open()) return;
   const auto before = resp::parse_integer(field_value_or(*hash, call.args[2], "0"));
   if (!before) return call.reply.error("ERR hash value is not an integer");
   std::int64_t total = 0;
@@ -158,19 +159,20 @@ inline void hincrby(WriteCall& call) {
 
 inline void hincrbyfloat(WriteCall& call) {
   const std::optional<Decimal> increment = Decimal::parse(call.args[3]);
-  if (!increment) return call.reply.error(arguments::kNotAFloat);
-  if (call.is_validating()) return;
-  ChangedHash hash(call, call.args[1]);
-  if (hash.is_refused()) return;
+  if (!increment) return call.reply.error(arguments::kNotAFloatError);
+  if (call.is_validation_only()) return;
+  WritableHash hash(call, call.args[1]);
+  if (hash.failed_to_open()) return;
   const std::string stored = field_value_or(*hash, call.args[2], "0");
-  if (!call.count_work_from_version(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size()))
+  if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
+                                          Decimal::kWorkPerDigit * stored.size()))
     return;
   const auto before = Decimal::parse(stored);
   if (!before) return call.reply.error("ERR hash value is not a float");
   if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
-      (before->is_misread() || increment->is_misread()))
-    return call.reply.error(arguments::kNotAFloat);
-  const std::optional<Decimal> total = sum(*before, *increment);
+      (before->has_exponent_overflow() || increment->has_exponent_overflow()))
+    return call.reply.error(arguments::kNotAFloatError);
+  const std::optional<Decimal> total = checked_sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
   const std::string text = total->to_string();
   hash->put(call.args[2], text);
@@ -181,7 +183,7 @@ inline void hincrbyfloat(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("hash", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("hash", std::to_array<Command>({
     {.name = "hdel", .write = &erase_elements<ValueType::kHash>, .arity = -3,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields", .summary = "Removes fields from a hash",
@@ -192,7 +194,7 @@ inline constexpr auto kTable = with_default_group("hash", std::to_array<Command>
     {.name = "hget", .read = &hget, .arity = 3, .flags = kReadOnly | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Gets the value of a field", .arguments = "key field"},
-    {.name = "hgetall", .read = &read_with_constants<reply_hash_contents, ReplyContent::kBoth>,
+    {.name = "hgetall", .read = &bound_read_handler<reply_hash_contents, RequestedHashParts::kBoth>,
      .arity = 2, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.0.0", .complexity = "O(N) where N is the size of the hash",
      .summary = "Gets all fields of a hash and their values", .arguments = "key"},
@@ -203,7 +205,7 @@ inline constexpr auto kTable = with_default_group("hash", std::to_array<Command>
      .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Adds to the floating-point number in a field",
      .arguments = "key field increment=double"},
-    {.name = "hkeys", .read = &read_with_constants<reply_hash_contents, ReplyContent::kFields>,
+    {.name = "hkeys", .read = &bound_read_handler<reply_hash_contents, RequestedHashParts::kFields>,
      .arity = 2, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.0.0", .complexity = "O(N) where N is the size of the hash",
      .summary = "Lists the fields of a hash", .arguments = "key"},
@@ -222,7 +224,7 @@ inline constexpr auto kTable = with_default_group("hash", std::to_array<Command>
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N) where N is the number of fields returned",
      .summary = "Returns random fields of a hash", .arguments = "key [options: count [WITHVALUES]]",
-     .resp2 = Resp2Conversion::kFlatPairs},
+     .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "hscan", .read = &hscan, .arity = -3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the fields of a hash in several steps",
@@ -238,7 +240,7 @@ inline constexpr auto kTable = with_default_group("hash", std::to_array<Command>
     {.name = "hstrlen", .read = &hstrlen, .arity = 3, .flags = kReadOnly | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "3.2.0", .complexity = "O(1)",
      .summary = "Returns the length of the value of a field", .arguments = "key field"},
-    {.name = "hvals", .read = &read_with_constants<reply_hash_contents, ReplyContent::kValues>,
+    {.name = "hvals", .read = &bound_read_handler<reply_hash_contents, RequestedHashParts::kValues>,
      .arity = 2, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.0.0", .complexity = "O(N) where N is the size of the hash",
      .summary = "Lists the values of a hash", .arguments = "key"},

@@ -33,16 +33,16 @@ inline constexpr int kFieldDeletedCode = 2;
 
 // ---- Arguments ----------------------------------------------------------------------------------
 
-inline constexpr std::string_view kFieldsMissingError =
+inline constexpr std::string_view kMissingFieldsKeywordError =
     "ERR Mandatory argument FIELDS is missing or not at the right position";
 
 // Parses `FIELDS numfields field ...` and returns the fields.
 // On failure, writes an error reply and returns an empty span.
-inline Args parse_fields(
+inline Args parse_fields_clause(
     Args args, resp::Writer& reply,
     std::string_view count_error = "ERR Number of fields must be a positive integer") {
   if (!equals_ignoring_case(args[0], "fields")) {
-    reply.error(kFieldsMissingError);
+    reply.error(kMissingFieldsKeywordError);
   } else if (const auto count = arguments::parse_integer_at_least(reply, args[1], 1, count_error)) {
     if (static_cast<std::size_t>(*count) == args.size() - 2) return args.subspan(2);
     reply.error("ERR The `numfields` parameter must match the number of arguments");
@@ -52,12 +52,12 @@ inline Args parse_fields(
 
 // Converts a field's expiry argument to milliseconds since 1970. On failure, writes an error reply
 // and returns nullopt.
-inline std::optional<std::uint64_t> parse_field_expiry(const WriteCall& call,
-                                                       const ExpireTimeArgument& time) {
+inline std::optional<std::uint64_t> parse_field_expiry_ms(const WriteCall& call,
+                                                          const ExpireTimeArgument& time) {
   if (resp::parse_integer(time.text).value_or(0) < 0) {
     call.reply.error("ERR invalid expire time, must be >= 0");
   } else if (const auto expires_at_ms = parse_signed_expiry_ms(call, time)) {
-    if (static_cast<std::uint64_t>(*expires_at_ms) <= collections::kMaxFieldExpiryMs)
+    if (static_cast<std::uint64_t>(*expires_at_ms) <= collections::kLatestFieldExpiryTimeMs)
       return static_cast<std::uint64_t>(*expires_at_ms);
     reply_invalid_expire_time(call);
   }
@@ -75,8 +75,8 @@ struct FieldExpiryOptions {
 
 // Parses the options of HSETEX (if `has_values`) or HGETEX.
 // On failure, writes an error reply and returns nullopt.
-inline std::optional<FieldExpiryOptions> parse_field_options(const WriteCall& call,
-                                                             bool has_values) {
+inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteCall& call,
+                                                                    bool has_values) {
   const std::string keyword = has_values ? "KEEPTTL" : "PERSIST";
   const std::size_t args_per_field = has_values ? 2 : 1;
   const auto refuse = [&](std::string_view error) {
@@ -101,7 +101,7 @@ inline std::optional<FieldExpiryOptions> parse_field_options(const WriteCall& ca
         return refuse("ERR Only one of EX, PX, EXAT, PXAT or " + keyword +
                       " arguments can be specified");
       options.has_persist_or_keepttl = !kind;
-      if (kind) options.expires_at_ms = parse_field_expiry(call, {*kind, call.args[++i]});
+      if (kind) options.expires_at_ms = parse_field_expiry_ms(call, {*kind, call.args[++i]});
       if (kind && !options.expires_at_ms) return std::nullopt;
     } else if (has_values && (name == "FNX" || name == "FXX")) {
       if (options.fields_must_exist)
@@ -111,7 +111,7 @@ inline std::optional<FieldExpiryOptions> parse_field_options(const WriteCall& ca
       return refuse("ERR unknown argument: " + std::string(call.args[i].substr(0, 128)));
     }
   }
-  if (options.fields.empty()) return refuse(kFieldsMissingError);
+  if (options.fields.empty()) return refuse(kMissingFieldsKeywordError);
   return options;
 }
 
@@ -121,15 +121,15 @@ inline std::optional<FieldExpiryOptions> parse_field_options(const WriteCall& ca
 // TTL rounds to the nearest second.
 inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
                                    TimeUnit unit) {
-  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
+  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_time_ms() : 0;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
-    const Args fields = parse_fields(call.args.subspan(2), reply);
+    const Args fields = parse_fields_clause(call.args.subspan(2), reply);
     if (!fields.empty()) reply.array(fields.size());
     for (const std::string_view field : fields) {
       if (hash == nullptr || !hash->find(field).found) {
         reply.integer(kNoSuchFieldCode);
-      } else if (const auto expires_at_ms = hash->field_expiry_ms(field)) {
+      } else if (const auto expires_at_ms = hash->field_expires_at_ms(field)) {
         const std::uint64_t ms = *expires_at_ms - std::min(*expires_at_ms - 1, from_ms);
         reply.integer(unit == TimeUnit::kSeconds ? (ms + 999) / 1000 : ms);
       } else {
@@ -145,42 +145,42 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 // `expires_at_ms` is nullopt. A time in the past deletes the fields.
 class FieldExpiryUpdate {
  public:
-  FieldExpiryUpdate(WriteCall& call, ChangedHash& hash, std::optional<std::uint64_t> expires_at_ms)
+  FieldExpiryUpdate(WriteCall& call, WritableHash& hash, std::optional<std::uint64_t> expires_at_ms)
       : keyspace_(*call.keys), hash_(hash), expires_at_ms_(expires_at_ms) {}
 
   // Returns whether the new expiry time has already passed, so that setting it deletes the fields.
-  [[nodiscard]] bool deletes_fields() const {
+  [[nodiscard]] bool is_expiry_in_past() const {
     return expires_at_ms_ && *expires_at_ms_ <= keyspace_.expiry_cutoff_ms();
   }
   // Returns the name of the keyspace notification for this change.
-  [[nodiscard]] std::string_view event_name() const {
-    return deletes_fields() ? "hdel" : expires_at_ms_ ? "hexpire" : "hpersist";
+  [[nodiscard]] std::string_view keyspace_event_name() const {
+    return is_expiry_in_past() ? "hdel" : expires_at_ms_ ? "hexpire" : "hpersist";
   }
   // Changes the expiry time of `field`, which must exist.
   // Returns the field's status code for the reply of HEXPIRE or HPERSIST.
   int apply_to_field(std::string_view field) {
-    if (!expires_at_ms_ && !hash_->field_expiry_ms(field)) return kNoExpiryCode;
-    has_changed_ = true;
-    deletes_fields() ? (void)hash_->erase_all({&field, 1})
-                     : hash_->set_field_expiry(field, expires_at_ms_);
-    return deletes_fields() ? kFieldDeletedCode : 1;
+    if (!expires_at_ms_ && !hash_->field_expires_at_ms(field)) return kNoExpiryCode;
+    has_hash_changed_ = true;
+    is_expiry_in_past() ? (void)hash_->erase_all({&field, 1})
+                        : hash_->set_field_expiry(field, expires_at_ms_);
+    return is_expiry_in_past() ? kFieldDeletedCode : 1;
   }
   // Sets the name of the keyspace event, and stores the hash if it has changed.
-  void save() {
-    keyspace_.set_event_names(event_name());
-    if (has_changed_) hash_.save();
+  void save_hash_if_changed() {
+    keyspace_.set_write_event_names(keyspace_event_name());
+    if (has_hash_changed_) hash_.save();
   }
 
  private:
   Keyspace& keyspace_;
-  ChangedHash& hash_;
+  WritableHash& hash_;
   const std::optional<std::uint64_t> expires_at_ms_;
-  bool has_changed_ = false;
+  bool has_hash_changed_ = false;
 };
 
 // Sets the expiry time of each hash field in `fields`, if `flags` allow it; nullopt removes the
 // expiry time. Replies with one result code per field.
-inline void update_expiries_and_reply(WriteCall& call, ChangedHash& hash, Args fields,
+inline void update_expiries_and_reply(WriteCall& call, WritableHash& hash, Args fields,
                                       std::optional<std::uint64_t> expires_at_ms,
                                       const key_commands::ExpireFlags& flags = {}) {
   if (fields.empty()) return;
@@ -188,22 +188,22 @@ inline void update_expiries_and_reply(WriteCall& call, ChangedHash& hash, Args f
   call.reply.array(fields.size());
   for (const std::string_view field : fields) {
     const bool is_allowed =
-        !expires_at_ms || flags_allow_expiry(flags, hash->field_expiry_ms(field),
-                                             static_cast<std::int64_t>(*expires_at_ms));
+        !expires_at_ms || flags_allow_expiry_change(flags, hash->field_expires_at_ms(field),
+                                                    static_cast<std::int64_t>(*expires_at_ms));
     call.reply.integer(!hash->find(field).found ? kNoSuchFieldCode
                        : is_allowed             ? change.apply_to_field(field)
                                                 : 0);
   }
-  change.save();
+  change.save_hash_if_changed();
 }
 
 // Implements HEXPIRE and its variants.
 // As in Redis, WRONGTYPE takes precedence over invalid arguments.
 inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
-  if (call.is_validating()) return;
-  ChangedHash hash(call, call.args[1]);
-  if (hash.is_refused()) return;
-  const auto expires_at_ms = parse_field_expiry(call, {kind, call.args[2]});
+  if (call.is_validation_only()) return;
+  WritableHash hash(call, call.args[1]);
+  if (hash.failed_to_open()) return;
+  const auto expires_at_ms = parse_field_expiry_ms(call, {kind, call.args[2]});
   if (!expires_at_ms) return;
   Args remaining = call.args.subspan(3);
   const auto take = [&](std::string_view name) {
@@ -217,65 +217,67 @@ inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
   flags.lt = !flags.nx && !flags.gt && take("lt");
   update_expiries_and_reply(
       call, hash,
-      parse_fields(remaining, call.reply, "ERR Parameter `numFields` should be greater than 0"),
+      parse_fields_clause(remaining, call.reply,
+                          "ERR Parameter `numFields` should be greater than 0"),
       expires_at_ms, flags);
 }
 
 inline void hpersist(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedHash hash(call, call.args[1]);
-  if (!hash.is_refused())
-    update_expiries_and_reply(call, hash, parse_fields(call.args.subspan(2), call.reply),
+  if (call.is_validation_only()) return;
+  WritableHash hash(call, call.args[1]);
+  if (!hash.failed_to_open())
+    update_expiries_and_reply(call, hash, parse_fields_clause(call.args.subspan(2), call.reply),
                               std::nullopt);
 }
 
 // Implements HGETEX and HGETDEL: replies with the fields' values and changes their expiry times.
 // The reply size is limited, because a short request can name a large field many times.
 inline void get_fields_and_set_expiry(WriteCall& call, const FieldExpiryOptions& options) {
-  if (call.is_validating() || options.fields.empty()) return;
-  ChangedHash hash(call, call.args[1]);
-  if (hash.is_refused()) return;
+  if (call.is_validation_only() || options.fields.empty()) return;
+  WritableHash hash(call, call.args[1]);
+  if (hash.failed_to_open()) return;
   FieldExpiryUpdate change(call, hash, options.expires_at_ms);
   const std::size_t begin = call.reply.size();
   call.reply.array(options.fields.size());
   for (const std::string_view field : options.fields) {
     const bool is_found = hash->find(field).found;
-    is_found ? call.reply.bulk(hash->value()) : call.reply.null();
-    if (call.reply.size() - begin > call.keys->rows().budget().memory_bytes / 2)
+    is_found ? call.reply.bulk(hash->last_found_value()) : call.reply.null();
+    if (call.reply.size() - begin > call.keys->rows().budget().max_memory_bytes / 2)
       return call.keys->rows().mark_over_budget();
     if (is_found && (options.expires_at_ms || options.has_persist_or_keepttl))
       change.apply_to_field(field);
   }
-  change.save();
+  change.save_hash_if_changed();
 }
 
 inline void hgetex(WriteCall& call) {
-  if (const auto options = parse_field_options(call, false))
+  if (const auto options = parse_field_expiry_options(call, false))
     get_fields_and_set_expiry(call, *options);
 }
 
 inline void hgetdel(WriteCall& call) {
   FieldExpiryOptions options;
-  options.fields = parse_fields(call.args.subspan(2), call.reply);
+  options.fields = parse_fields_clause(call.args.subspan(2), call.reply);
   options.expires_at_ms = 0;
   get_fields_and_set_expiry(call, options);
 }
 
 inline void hsetex(WriteCall& call) {
-  const auto options = parse_field_options(call, true);
-  if (!options || call.is_validating()) return;
-  ChangedHash hash(call, call.args[1]);
-  if (hash.is_refused()) return;
+  const auto options = parse_field_expiry_options(call, true);
+  if (!options || call.is_validation_only()) return;
+  WritableHash hash(call, call.args[1]);
+  if (hash.failed_to_open()) return;
   const Args pairs = options->fields;
   for (std::size_t i = 0; options->fields_must_exist && i < pairs.size(); i += 2) {
     if (hash->find(pairs[i]).found != *options->fields_must_exist) return call.reply.integer(0);
   }
   FieldExpiryUpdate change(call, hash, options->expires_at_ms);
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
-    if (!change.deletes_fields()) hash->put(pairs[i], pairs[i + 1]);
+    if (!change.is_expiry_in_past()) hash->put(pairs[i], pairs[i + 1]);
     if (!options->has_persist_or_keepttl) change.apply_to_field(pairs[i]);
   }
-  call.keys->set_event_names("hset", options->expires_at_ms ? change.event_name() : "");
+  call.keys->set_write_event_names("hset",
+                                   options->expires_at_ms ? change.keyspace_event_name() : "");
   hash.save();
   call.reply.integer(1);
 }
@@ -283,8 +285,8 @@ inline void hsetex(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Command>({
-    {.name = "hexpire", .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kSeconds>,
+inline constexpr auto kExpiryTable = with_default_docs_group("hash", std::to_array<Command>({
+    {.name = "hexpire", .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kSeconds>,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
@@ -292,14 +294,14 @@ inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Co
      .arguments = "key seconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields field "
          "...)"},
     {.name = "hexpireat",
-     .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtSeconds>, .arity = -6,
+     .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kAtSeconds>, .arity = -6,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
     {.name = "hexpiretime",
-     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
+     .read = &bound_read_handler<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in seconds since 1970",
@@ -321,14 +323,14 @@ inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Co
      .summary = "Removes the time to live of fields",
      .arguments = "key (FIELDS fields: numfields field ...)"},
     {.name = "hpexpire",
-     .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kMilliseconds>, .arity = -6,
+     .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kMilliseconds>, .arity = -6,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds from now",
      .arguments = "key milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields "
          "field ...)"},
     {.name = "hpexpireat",
-     .write = &write_with_constants<hexpire, ExpireTimeArgument::Kind::kAtMilliseconds>,
+     .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kAtMilliseconds>,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
@@ -336,12 +338,12 @@ inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Co
      .arguments = "key unix-time-milliseconds [condition: NX | XX | GT | LT] (FIELDS fields: "
          "numfields field ...)"},
     {.name = "hpexpiretime",
-     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>, .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
+     .read = &bound_read_handler<reply_field_expiries, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>, .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in milliseconds since 1970",
      .arguments = "key (FIELDS fields: numfields field ...)"},
     {.name = "hpttl",
-     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
+     .read = &bound_read_handler<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in milliseconds",
@@ -354,7 +356,7 @@ inline constexpr auto kExpiryTable = with_default_group("hash", std::to_array<Co
          "unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] (FIELDS fields: "
          "numfields (data: field value) ...)"},
     {.name = "httl",
-     .read = &read_with_constants<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kSeconds>,
+     .read = &bound_read_handler<reply_field_expiries, TimeOrigin::kNow, TimeUnit::kSeconds>,
      .arity = -5, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in seconds",

@@ -84,7 +84,7 @@ class HyperLogLog {
   [[nodiscard]] const std::string& bytes() const { return bytes_; }
   [[nodiscard]] bool is_sparse() const { return bytes_[kEncodingOffset] != 0; }
 
-  enum class UpdateResult : std::uint8_t { kNone, kChanged, kDamaged };
+  enum class UpdateResult : std::uint8_t { kUnchanged, kChanged, kDamaged };
   [[nodiscard]] UpdateResult add(std::string_view element) { return add_all({&element, 1}); }
   // Adds all `elements`. The resulting bytes are the same as after one add() for each element.
   [[nodiscard]] UpdateResult add_all(std::span<const std::string_view> elements);
@@ -92,7 +92,7 @@ class HyperLogLog {
   // dense encoding first. Returns false if this HyperLogLog is damaged.
   [[nodiscard]] bool merge_registers(const Registers& registers, bool dense) {
     if (dense && !make_dense()) return false;
-    RunCursor start;
+    SparseRunCursor start;
     for (std::size_t i = 0; i < kRegisterCount; ++i) {
       if (registers[i] != 0 && raise_register(i, registers[i], start) == UpdateResult::kDamaged)
         return false;
@@ -115,9 +115,9 @@ class HyperLogLog {
   static constexpr std::size_t kDenseEncodingBytes =
       kHeaderBytes + kRegisterCount * kRegisterBits / 8;
   static constexpr std::size_t kMaxSparseBytes = 3000;
-  static constexpr std::uint8_t kMaxSparseValue = 32;
+  static constexpr std::uint8_t kMaxSparseRegisterValue = 32;
   // Maximum length of a run of nonzero registers in the sparse encoding.
-  static constexpr std::size_t kMaxValueRunLength = 4;
+  static constexpr std::size_t kMaxNonzeroRunLength = 4;
 
   // A run in the sparse encoding: consecutive registers that have the same value.
   struct SparseRun {
@@ -139,20 +139,20 @@ class HyperLogLog {
 
   // A position in the run-length (sparse) encoding, at which the search for a register begins.
   // Callers that update registers in ascending order reuse one cursor to avoid rescanning.
-  struct RunCursor {
+  struct SparseRunCursor {
     std::size_t previous_offset = 0;    // byte offset of the previous run; 0: there is none
     std::size_t offset = kHeaderBytes;  // byte offset of the current run
     std::size_t first_register = 0;     // index of the first register in the current run
   };
   // Sets register `index` to `value` if `value` is larger than the register's current value.
-  UpdateResult raise_register(std::size_t index, std::uint8_t value, RunCursor& start) {
+  UpdateResult raise_register(std::size_t index, std::uint8_t value, SparseRunCursor& start) {
     return is_sparse() ? raise_sparse_register(index, value, start)
                        : raise_dense_register(index, value);
   }
-  UpdateResult raise_sparse_register(std::size_t index, std::uint8_t value, RunCursor& start);
+  UpdateResult raise_sparse_register(std::size_t index, std::uint8_t value, SparseRunCursor& start);
   UpdateResult raise_dense_register(std::size_t index, std::uint8_t value);
   // Merges adjacent runs of equal value in the sparse encoding.
-  void join_runs(std::size_t at);
+  void merge_adjacent_runs(std::size_t at);
 
   std::string bytes_;
 };
@@ -198,17 +198,17 @@ namespace hyperloglog_detail {
 // Hashes `bytes` with Austin Appleby's MurmurHash64A.
 inline std::uint64_t murmur_hash64a(std::string_view bytes) {
   constexpr std::uint64_t kSeed = 0xadc83b19;
-  constexpr std::uint64_t kFactor = 0xc6a4a7935bd1e995;
+  constexpr std::uint64_t kMultiplier = 0xc6a4a7935bd1e995;
   constexpr int kShift = 47;
-  std::uint64_t hash = kSeed ^ bytes.size() * kFactor;
+  std::uint64_t hash = kSeed ^ bytes.size() * kMultiplier;
   std::size_t at = 0;
   for (; at + 8 <= bytes.size(); at += 8) {
-    std::uint64_t part = load_little_endian<std::uint64_t>(bytes.data() + at) * kFactor;
+    std::uint64_t part = load_little_endian<std::uint64_t>(bytes.data() + at) * kMultiplier;
     part ^= part >> kShift;
-    hash = (hash ^ part * kFactor) * kFactor;
+    hash = (hash ^ part * kMultiplier) * kMultiplier;
   }
-  if (at < bytes.size()) hash = (hash ^ read_little_endian(bytes.substr(at))) * kFactor;
-  hash = (hash ^ hash >> kShift) * kFactor;
+  if (at < bytes.size()) hash = (hash ^ read_little_endian(bytes.substr(at))) * kMultiplier;
+  hash = (hash ^ hash >> kShift) * kMultiplier;
   return hash ^ hash >> kShift;
 }
 
@@ -221,9 +221,10 @@ struct RegisterUpdate {
 // Hashes `element`, and returns the register that it selects and the candidate value for that
 // register.
 inline RegisterUpdate register_update_for(std::string_view element) {
-  constexpr int kIndexBits = 14;
+  constexpr int kRegisterIndexBits = 14;
   const std::uint64_t hash = murmur_hash64a(element);
-  const std::uint64_t remaining_bits = hash >> kIndexBits | std::uint64_t{1} << (64 - kIndexBits);
+  const std::uint64_t remaining_bits =
+      hash >> kRegisterIndexBits | std::uint64_t{1} << (64 - kRegisterIndexBits);
   return {static_cast<std::size_t>(hash % HyperLogLog::kRegisterCount),
           static_cast<std::uint8_t>(std::countr_zero(remaining_bits) + 1)};
 }
@@ -270,7 +271,7 @@ inline double tau_correction(double x) {
 }  // namespace hyperloglog_detail
 
 // Estimates the number of distinct elements from the registers.
-[[nodiscard]] inline std::uint64_t estimated_count(const HyperLogLog::Registers& registers) {
+[[nodiscard]] inline std::uint64_t estimate_cardinality(const HyperLogLog::Registers& registers) {
   constexpr int kMaxRegisterValue = 51;               // a run of 50 zero bits in the hash, plus 1
   constexpr double kAlpha = 0.721347520444481703680;  // the estimator's constant: 1 / (2 ln 2)
   constexpr auto kRegisterCount = static_cast<double>(HyperLogLog::kRegisterCount);
@@ -313,12 +314,12 @@ inline bool HyperLogLogView::merge_into(Registers& maxima) const {
 // ---- Changing
 
 inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std::string& out) {
-  constexpr std::size_t kMaxShortZeroRun = 64;
+  constexpr std::size_t kMaxOneByteZeroRun = 64;
   if (length == 0) return;
   const std::size_t number = length - 1;
   if (value > 0) {
     out += static_cast<char>(0x80U | (value - 1U) << 2 | number);
-  } else if (length <= kMaxShortZeroRun) {
+  } else if (length <= kMaxOneByteZeroRun) {
     out += static_cast<char>(number);
   } else {
     append_big_endian(out, 0x4000U | number, 2);
@@ -330,16 +331,16 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
 // the sparse encoding.
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
   // The minimum number of elements for which decoding a copy of the registers pays off.
-  constexpr std::size_t kMinElementsToDecode = 100;
-  const bool has_copy = elements.size() >= kMinElementsToDecode;
+  constexpr std::size_t kMinElementsForRegisterCopy = 100;
+  const bool has_copy = elements.size() >= kMinElementsForRegisterCopy;
   const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;
   if (has_copy && !HyperLogLogView(bytes_).merge_into(*registers)) return UpdateResult::kDamaged;
-  UpdateResult overall_change = UpdateResult::kNone;
+  UpdateResult overall_change = UpdateResult::kUnchanged;
   for (const std::string_view element : elements) {
     const auto [index, value] = hyperloglog_detail::register_update_for(element);
     if (has_copy && (*registers)[index] >= value) continue;
     if (has_copy) (*registers)[index] = value;
-    RunCursor start;
+    SparseRunCursor start;
     const UpdateResult change = raise_register(index, value, start);
     if (change == UpdateResult::kDamaged) return change;
     if (change == UpdateResult::kChanged) overall_change = change;
@@ -365,7 +366,7 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t i
                                                                    std::uint8_t value) {
   const std::string_view registers = std::string_view(bytes_).substr(kHeaderBytes);
   if (hyperloglog_detail::read_dense_register(registers, index) >= value)
-    return UpdateResult::kNone;
+    return UpdateResult::kUnchanged;
   const std::size_t bit = index * kRegisterBits;
   const std::size_t at = kHeaderBytes + bit / 8;
   const unsigned mask = 63U << bit % 8;
@@ -383,8 +384,8 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t i
 // register into up to three runs. Converts to the dense encoding if the result does not fit.
 inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t index,
                                                                     std::uint8_t value,
-                                                                    RunCursor& start) {
-  RunCursor cursor = start;  // advances to the run that contains register `index`
+                                                                    SparseRunCursor& start) {
+  SparseRunCursor cursor = start;  // advances to the run that contains register `index`
   std::optional<SparseRun> run;
   for (;;) {
     run = cursor.offset < bytes_.size() ? decode_run_at(bytes_, cursor.offset) : std::nullopt;
@@ -394,26 +395,26 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
     cursor = {cursor.offset, cursor.offset + run->encoded_bytes,
               cursor.first_register + run->length};
   }
-  if (run->value >= value) return UpdateResult::kNone;
+  if (run->value >= value) return UpdateResult::kUnchanged;
   std::string runs;
   append_run(run->value, index - cursor.first_register, runs);
-  if (value <= kMaxSparseValue) append_run(value, 1, runs);
+  if (value <= kMaxSparseRegisterValue) append_run(value, 1, runs);
   append_run(run->value, cursor.first_register + run->length - 1 - index, runs);
   const bool is_too_long = runs.size() > run->encoded_bytes &&
                            bytes_.size() + runs.size() - run->encoded_bytes > kMaxSparseBytes;
-  if (value > kMaxSparseValue || is_too_long) {
+  if (value > kMaxSparseRegisterValue || is_too_long) {
     return make_dense() ? raise_dense_register(index, value) : UpdateResult::kDamaged;
   }
   bytes_.replace(cursor.offset, run->encoded_bytes, runs);
-  join_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);
-  // Reset the cursor `start` if join_runs() may have merged the run that it points to.
-  if (cursor.offset == start.offset) start = RunCursor{};
+  merge_adjacent_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);
+  // Reset the cursor `start` if merge_adjacent_runs() may have merged the run that it points to.
+  if (cursor.offset == start.offset) start = SparseRunCursor{};
   return UpdateResult::kChanged;
 }
 
 // Merges adjacent sparse runs of equal value, starting at byte offset `at`. Like Redis, it checks
 // at most five runs, so that Seshat and Redis produce identical bytes.
-inline void HyperLogLog::join_runs(std::size_t at) {
+inline void HyperLogLog::merge_adjacent_runs(std::size_t at) {
   constexpr int kMaxRunsToCheck = 5;
   for (int i = 0; i < kMaxRunsToCheck && at < bytes_.size(); ++i) {
     const auto run = decode_run_at(bytes_, at);
@@ -421,7 +422,7 @@ inline void HyperLogLog::join_runs(std::size_t at) {
     const std::size_t next_at = at + run->encoded_bytes;
     const auto next = next_at < bytes_.size() ? decode_run_at(bytes_, next_at) : std::nullopt;
     const bool are_equal = run->value != 0 && next && next->value == run->value &&
-                           run->length + next->length <= kMaxValueRunLength;
+                           run->length + next->length <= kMaxNonzeroRunLength;
     if (!are_equal) {
       at = next_at;
       continue;
@@ -439,8 +440,8 @@ namespace seshat::hyperloglog_commands {
 inline constexpr std::string_view kCorruptHllError = "INVALIDOBJ Corrupted HLL object detected";
 
 // Writes a WRONGTYPE error and returns true if `value` is not a HyperLogLog.
-inline bool reject_if_not_hll(const StoredValue& value, resp::Writer& reply) {
-  if (arguments::reply_if_not_string(&value, reply)) return true;
+inline bool reply_error_if_not_hll(const StoredValue& value, resp::Writer& reply) {
+  if (arguments::reply_error_if_not_string(&value, reply)) return true;
   if (HyperLogLog::has_valid_header(value.data)) return false;
   reply.error("WRONGTYPE Key is not a valid HyperLogLog string value.");
   return true;
@@ -454,14 +455,14 @@ inline void store_hll(const WriteCall& call, std::string_view key, const HyperLo
 // Replies to PFDEBUG DECODE with the sparse runs as text, such as "Z:10000 v:3,1 z:20". If the
 // value is damaged, the text ends before the damage.
 inline void reply_sparse_runs(resp::Writer& reply, HyperLogLogView counter) {
-  constexpr std::size_t kMaxShortZeroRun = 64;
+  constexpr std::size_t kMaxOneByteZeroRun = 64;
   std::string text;
   (void)counter.for_each_sparse_run([&](std::uint8_t value, std::size_t length) {
     if (!text.empty()) text += ' ';
     const std::string count = std::to_string(length);
-    text += value > 0                    ? "v:" + std::to_string(value) + "," + count
-            : length <= kMaxShortZeroRun ? "z:" + count
-                                         : "Z:" + count;
+    text += value > 0                      ? "v:" + std::to_string(value) + "," + count
+            : length <= kMaxOneByteZeroRun ? "z:" + count
+                                           : "Z:" + count;
   });
   reply.bulk(text);
 }
@@ -474,7 +475,7 @@ inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
   std::optional<std::uint64_t> count;
   const Lookup lookup = visit_string_values(call, keys, [&](const StoredValue* value) {
     if (value == nullptr) return true;
-    if (reject_if_not_hll(*value, reply)) return false;
+    if (reply_error_if_not_hll(*value, reply)) return false;
     const HyperLogLogView counter(value->data);
     if (call.args.size() == 2) count = counter.cached_count();
     const bool is_intact = count || counter.merge_into(*registers);
@@ -484,15 +485,15 @@ inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
   if (lookup != Lookup::kFound) {
     reply.cut_back(begin);
   } else if (reply.size() == begin) {
-    reply.integer(static_cast<std::int64_t>(count ? *count : estimated_count(*registers)));
+    reply.integer(static_cast<std::int64_t>(count ? *count : estimate_cardinality(*registers)));
   }
   return lookup;
 }
 
 inline void pfadd(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
-  if (value != nullptr && reject_if_not_hll(*value, call.reply)) return;
+  if (value != nullptr && reply_error_if_not_hll(*value, call.reply)) return;
   HyperLogLog counter = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   bool is_changed = value == nullptr;
@@ -500,14 +501,14 @@ inline void pfadd(WriteCall& call) {
   const HyperLogLog::UpdateResult change = counter.add_all(call.args.subspan(2));
   if (change == HyperLogLog::UpdateResult::kDamaged) return call.reply.error(kCorruptHllError);
   is_changed = is_changed || change == HyperLogLog::UpdateResult::kChanged;
-  if (!arguments::check_value_size(call, counter.bytes().size())) return;
+  if (!arguments::check_value_size_or_reply(call, counter.bytes().size())) return;
   if (is_changed) store_hll(call, call.args[1], counter, expires_at_ms);
   call.reply.integer(is_changed ? 1 : 0);
 }
 
 // Implements PFMERGE. The destination is also a source. It becomes dense if any source is dense.
 inline void pfmerge(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const auto registers = std::make_unique<HyperLogLog::Registers>();
   bool is_dense = false;
   HyperLogLog merged;
@@ -515,8 +516,8 @@ inline void pfmerge(WriteCall& call) {
   for (const std::string_view key : arguments::distinct_keys(call.args.subspan(1))) {
     const StoredValue* value = call.keys->get_string(key);
     if (value == nullptr) continue;
-    if (reject_if_not_hll(*value, call.reply)) return;
-    if (!call.keys->rows().count_work(kWorkPerLookup + value->data.size())) return;
+    if (reply_error_if_not_hll(*value, call.reply)) return;
+    if (!call.keys->rows().try_charge_work(kWorkPerLookup + value->data.size())) return;
     const HyperLogLogView counter(value->data);
     is_dense = is_dense || !counter.is_sparse();
     if (!counter.merge_into(*registers)) return call.reply.error(kCorruptHllError);
@@ -525,7 +526,7 @@ inline void pfmerge(WriteCall& call) {
     expires_at_ms = value->expires_at_ms;
   }
   if (!merged.merge_registers(*registers, is_dense)) return call.reply.error(kCorruptHllError);
-  if (!arguments::check_value_size(call, merged.bytes().size())) return;
+  if (!arguments::check_value_size_or_reply(call, merged.bytes().size())) return;
   store_hll(call, call.args[1], merged, expires_at_ms);
   call.reply.simple_string("OK");
 }
@@ -533,11 +534,11 @@ inline void pfmerge(WriteCall& call) {
 // Implements `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`.
 // As in Redis, GETREG makes the value dense.
 inline void pfdebug(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const std::string_view name = call.args[1];
   const StoredValue* value = call.keys->get_string(call.args[2]);
   if (value == nullptr) return call.reply.error("ERR The specified key does not exist");
-  if (reject_if_not_hll(*value, call.reply)) return;
+  if (reply_error_if_not_hll(*value, call.reply)) return;
   const bool is_sparse = HyperLogLogView(value->data).is_sparse();
   const bool wants_registers = equals_ignoring_case(name, "getreg");
   if (equals_ignoring_case(name, "encoding")) {
@@ -553,7 +554,7 @@ inline void pfdebug(WriteCall& call) {
   HyperLogLog counter(value->data);
   const auto expires_at_ms = value->expires_at_ms;
   if (!counter.make_dense()) return call.reply.error(kCorruptHllError);
-  if (!arguments::check_value_size(call, counter.bytes().size())) return;
+  if (!arguments::check_value_size_or_reply(call, counter.bytes().size())) return;
   if (is_sparse) store_hll(call, call.args[2], counter, expires_at_ms);
   if (!wants_registers) return call.reply.integer(is_sparse ? 1 : 0);
   HyperLogLog::Registers registers{};
@@ -565,7 +566,7 @@ inline void pfdebug(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("hyperloglog", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("hyperloglog", std::to_array<Command>({
     {.name = "pfadd", .write = &pfadd, .arity = -2, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.8.9", .complexity = "O(1) for each element",
      .summary = "Adds elements to a HyperLogLog, which estimates how many different ones there are",

@@ -34,12 +34,13 @@ inline Lookup reply_import_progress(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.map.get(kImportProgressRowKey, call.scratch.encoded_row);
   if (lookup == Lookup::kFound) reply.bulk(call.scratch.encoded_row);
   if (lookup == Lookup::kAbsent) reply.bulk("");
-  return call.to_read_result(lookup);
+  return call.treat_absent_as_found(lookup);
 }
 
-// Runs the commands of a batch, or only validates them if `call.is_validating()`.
+// Runs the commands of a batch, or only validates them if `call.is_validation_only()`.
 // Returns the error of the first command that fails, or "" if none fails.
-inline std::string run_batch_commands(WriteCall& call, std::optional<std::uint32_t> only_database) {
+inline std::string validate_or_run_batch(WriteCall& call,
+                                         std::optional<std::uint32_t> only_database) {
   std::string reply;
   for (ArgumentReader in(call.args.subspan(only_database ? 6 : 5)); !in.at_end(); reply.clear()) {
     const std::uint32_t database = in.take_database_index();
@@ -47,8 +48,8 @@ inline std::string run_batch_commands(WriteCall& call, std::optional<std::uint32
     const Command* command = in.failed() ? nullptr : kv::find(args);
     // A command that is newer than the cluster's version counts as unknown, as it does on nodes
     // that run an older release.
-    if (command != nullptr && !call.is_validating() &&
-        command->first_version > call.keys->cluster_version())
+    if (command != nullptr && !call.is_validation_only() &&
+        command->min_cluster_version > call.keys->cluster_version())
       command = nullptr;
     const bool is_plain_write =
         command != nullptr && command->has_flag(kWrite) && !command->has_flag(kScripting);
@@ -56,14 +57,14 @@ inline std::string run_batch_commands(WriteCall& call, std::optional<std::uint32
       return "a batch may contain only writes";
     if (only_database && database != *only_database)
       return "a batch may change only its own database";
-    if (call.is_validating()) continue;
+    if (call.is_validation_only()) continue;
     call.keys->select(database);
     (void)kv::apply_command({*call.keys, args, call.max_value_size_bytes, reply});
-    if (call.keys->is_row_budget_exceeded() || call.keys->failed()) break;
+    if (call.keys->is_over_budget() || call.keys->failed()) break;
     // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
     // collection ids (see Keyspace::new_collection_id()).
-    constexpr std::uint64_t kMaxBatchCostBytes = 512 << 20;
-    if (call.keys->charged_memory_bytes() > kMaxBatchCostBytes + call.max_value_size_bytes / 2)
+    constexpr std::uint64_t kMaxBatchMemoryBytes = 512 << 20;
+    if (call.keys->charged_memory_bytes() > kMaxBatchMemoryBytes + call.max_value_size_bytes / 2)
       call.keys->rows().mark_over_budget();
     if (!reply.starts_with('-')) continue;
     return to_upper(command->name) + " " +
@@ -79,17 +80,17 @@ inline std::string run_batch_commands(WriteCall& call, std::optional<std::uint32
 //
 // An empty next-mark ends the import. If a command fails, the later ones do not run, and the mark
 // gets the prefix "failed ", so that no import resumes from it.
-inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_database) {
-  if (call.is_validating()) {
-    if (const std::string problem = run_batch_commands(call, only_database); !problem.empty())
+inline void apply_import_batch(WriteCall& call, std::optional<std::uint32_t> only_database) {
+  if (call.is_validation_only()) {
+    if (const std::string problem = validate_or_run_batch(call, only_database); !problem.empty())
       call.reply.error("ERR " + problem);
     return;
   }
-  if (const auto other = call.keys->imported_database(); other && other != only_database) {
+  if (const auto other = call.keys->database_being_imported(); other && other != only_database) {
     return call.reply.error("OTHERIMPORT an import into database " + std::to_string(*other) +
                             " is not finished yet");
   }
-  if (only_database && !call.keys->imported_database() && call.keys->is_locked_by_import())
+  if (only_database && !call.keys->database_being_imported() && call.keys->is_locked_by_import())
     return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");
   std::string stored_mark;
   const Lookup lookup = call.keys->rows().get(kImportProgressRowKey, stored_mark);
@@ -99,7 +100,7 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
   if (stored_mark == next_mark) return call.reply.simple_string("OK");
   if (stored_mark != call.args[3]) return call.reply.error("CONFLICT the import has another mark");
   call.keys->begin_import_batch(next_mark.empty(), only_database);
-  const std::string problem = run_batch_commands(call, only_database);
+  const std::string problem = validate_or_run_batch(call, only_database);
   if (!problem.empty() && !next_mark.empty()) next_mark.insert(0, "failed ");
   next_mark.empty() ? call.keys->rows().erase(kImportProgressRowKey)
                     : call.keys->rows().put(kImportProgressRowKey, next_mark);
@@ -108,43 +109,43 @@ inline void apply_batch(WriteCall& call, std::optional<std::uint32_t> only_datab
 }
 
 // Implements SESHAT.IMPORT APPLY, whose batch of imported commands may change any database.
-inline void apply_to_all_databases(WriteCall& call) { apply_batch(call, std::nullopt); }
+inline void apply_multi_database_batch(WriteCall& call) { apply_import_batch(call, std::nullopt); }
 
 // Implements SESHAT.IMPORT APPLYDB, which applies a batch of imported commands to one database. Its
 // arguments are those of APPLY, with the database index inserted after `next-mark`.
-inline void apply_to_database(WriteCall& call) {
+inline void apply_single_database_batch(WriteCall& call) {
   ArgumentReader in(call.args.subspan(5));
   const std::uint32_t database = in.take_database_index();
   if (in.failed()) return call.reply.error("ERR DB index is out of range");
-  apply_batch(call, database);
+  apply_import_batch(call, database);
 }
 
 // ---- The table ----------------------------------------------------------------------------------
 
 // Command flags of the SESHAT.IMPORT subcommands. kWrite is left out on purpose: APPLY can change
 // any key, so the ACL category @write must not grant access to APPLY.
-inline constexpr std::uint32_t kImportFlags = kAdmin | kNoScript | kNoMulti;
+inline constexpr std::uint32_t kImportCommandFlags = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off
-inline constexpr auto kImportSubcommands = with_default_group("server", std::to_array<Command>({
-    {.name = "seshat.import|apply", .write = &apply_to_all_databases, .arity = -5,
-     .flags = kImportFlags | kDenyOom | kChecksSizes, .since = "1.0.0",
+inline constexpr auto kImportSubcommands = with_default_docs_group("server", std::to_array<Command>({
+    {.name = "seshat.import|apply", .write = &apply_multi_database_batch, .arity = -5,
+     .flags = kImportCommandFlags | kDenyOom | kChecksSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
      .arguments = "slot expected-mark next-mark [(command: db count word ...) ...]",
      .access_scope = AccessScope::kSlot},
-    {.name = "seshat.import|applydb", .write = &apply_to_database, .arity = -6,
-     .flags = kImportFlags | kDenyOom | kChecksSizes, .since = "1.1.0",
+    {.name = "seshat.import|applydb", .write = &apply_single_database_batch, .arity = -6,
+     .flags = kImportCommandFlags | kDenyOom | kChecksSizes, .since = "1.1.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
      .arguments = "slot expected-mark next-mark database [(command: db count word ...) ...]",
-     .access_scope = AccessScope::kSlot, .first_version = ClusterVersion::k1_1},
+     .access_scope = AccessScope::kSlot, .min_cluster_version = ClusterVersion::k1_1},
     {.name = "seshat.import|mark", .read = &reply_import_progress, .arity = 3,
-     .flags = kImportFlags, .since = "1.0.0", .complexity = "O(1)",
+     .flags = kImportCommandFlags, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",
      .arguments = "slot", .access_scope = AccessScope::kSlot},
 }));
-inline constexpr auto kTable = with_default_group("server", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("server", std::to_array<Command>({
     {.name = "seshat.import", .arity = -2, .since = "1.0.0",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands that import keys", .subcommands = kImportSubcommands},

@@ -23,7 +23,7 @@
 
 namespace seshat::key_commands {
 
-using arguments::kNotAnInteger;
+using arguments::kNotAnIntegerError;
 using arguments::kSyntaxError;
 
 enum class TimeUnit : std::uint8_t { kSeconds, kMilliseconds };
@@ -33,13 +33,13 @@ enum class TimeOrigin : std::uint8_t { kNow, kUnixEpoch };
 
 // Implements TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 // Replies with -2 if the key does not exist, and with -1 if it does not expire.
-inline Lookup reply_expiry(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
-                           TimeUnit unit) {
-  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_ms() : 0;
+inline Lookup reply_ttl_or_expiry_time(const ReadCall& call, resp::Writer& reply, TimeOrigin from,
+                                       TimeUnit unit) {
+  const std::uint64_t from_ms = from == TimeOrigin::kNow ? call.times().latest_time_ms() : 0;
   StoredValue value;
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kAbsent) reply.integer(-2);
-  if (lookup != Lookup::kFound) return call.to_read_result(lookup);
+  if (lookup != Lookup::kFound) return call.treat_absent_as_found(lookup);
   if (!value.expires_at_ms) {
     reply.integer(-1);
   } else {
@@ -87,9 +87,9 @@ inline bool parse_expire_flags(const WriteCall& call, ExpireFlags& flags) {
 
 // Returns whether `flags` allow changing an expiry time from `old_expiry_ms` to `new_expiry_ms`.
 // For GT and LT, a missing expiry time counts as infinitely late.
-inline bool flags_allow_expiry(const ExpireFlags& flags,
-                               const std::optional<std::uint64_t>& old_expiry_ms,
-                               std::int64_t new_expiry_ms) {
+inline bool flags_allow_expiry_change(const ExpireFlags& flags,
+                                      const std::optional<std::uint64_t>& old_expiry_ms,
+                                      std::int64_t new_expiry_ms) {
   if (flags.nx && old_expiry_ms) return false;
   if (flags.xx && !old_expiry_ms) return false;
   if (flags.gt && (!old_expiry_ms || new_expiry_ms <= static_cast<std::int64_t>(*old_expiry_ms)))
@@ -102,9 +102,9 @@ inline void set_time_to_live(WriteCall& call, ExpireTimeArgument::Kind kind) {
   ExpireFlags flags;
   if (!parse_expire_flags(call, flags)) return;
   const auto at_ms = parse_signed_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
-  if (!at_ms || call.is_validating()) return;
+  if (!at_ms || call.is_validation_only()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
-  if (value == nullptr || !flags_allow_expiry(flags, value->expires_at_ms, *at_ms)) {
+  if (value == nullptr || !flags_allow_expiry_change(flags, value->expires_at_ms, *at_ms)) {
     return call.reply.integer(0);
   }
   call.reply.integer(1);
@@ -117,8 +117,8 @@ inline void set_time_to_live(WriteCall& call, ExpireTimeArgument::Kind kind) {
 
 // Copies the value and expiry time of key `from` to key `to`. If `target` is set, the copy goes to
 // that database, which stays selected afterwards. Returns false if `from` does not exist.
-inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view to,
-                       std::optional<std::uint32_t> target = {}) {
+inline bool copy_key_if_exists(Keyspace& keys, std::string_view from, std::string_view to,
+                               std::optional<std::uint32_t> target = {}) {
   const StoredValue* value = keys.get(from);
   if (value == nullptr) return false;
   const ValueType type = value->type;
@@ -129,7 +129,7 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
   if (type == ValueType::kPagedString) {
     collections::String text(keys.rows(), data, true);
     const std::uint64_t min_written_bytes = keys.written_bytes() + text.size();
-    data = text.copy_to(keys.rows(), keys.new_collection_id(to));
+    data = text.copy_pages_to(keys.rows(), keys.new_collection_id(to));
     keys.raise_written_bytes_to(min_written_bytes);  // pages of zeros count, too
     if (text.read_status() != Lookup::kFound) keys.mark_read_failed();
   } else if (header) {
@@ -141,7 +141,7 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
   }
   const auto new_id = [&] { return keys.new_collection_id(to); };
   if (type == ValueType::kHash &&
-      collections::copy_expiry_pages(keys.rows(), data, new_id) != Lookup::kFound)
+      collections::copy_field_expiry_pages(keys.rows(), data, new_id) != Lookup::kFound)
     keys.mark_read_failed();
   keys.put(to, data, expires_at_ms, type);
   return true;
@@ -149,7 +149,7 @@ inline bool copy_value(Keyspace& keys, std::string_view from, std::string_view t
 
 // ---- Databases
 
-inline constexpr std::string_view kSameObjectError =
+inline constexpr std::string_view kSourceIsDestinationError =
     "ERR source and destination objects are the same";
 
 inline bool database_exists(const WriteCall& call, std::int64_t database) {
@@ -173,7 +173,7 @@ inline Lookup type(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kFound) reply.simple_string(value_type_name(value.type));
   if (lookup == Lookup::kAbsent) reply.simple_string("none");
-  return call.to_read_result(lookup);
+  return call.treat_absent_as_found(lookup);
 }
 
 // Implements DBSIZE. As in Redis, expired keys count until they are removed.
@@ -209,7 +209,7 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
-  if (lookup != Lookup::kFound) return call.to_read_result(lookup);
+  if (lookup != Lookup::kFound) return call.treat_absent_as_found(lookup);
   if (is_string(value.type)) {
     reply.bulk(value.type == ValueType::kPagedString ? "raw" : encoding_of_string(value.data));
     return lookup;
@@ -224,22 +224,22 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
 }
 
 // Calls `answer` if the key of an OBJECT subcommand exists. Otherwise, replies with null.
-inline Lookup answer_or_reply_null(const ReadCall& call, resp::Writer& reply, const auto& answer) {
+inline Lookup answer_if_key_exists(const ReadCall& call, resp::Writer& reply, const auto& answer) {
   StoredValue value;
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
   if (lookup == Lookup::kFound) answer();
-  return call.to_read_result(lookup);
+  return call.treat_absent_as_found(lookup);
 }
 
 inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
-  return answer_or_reply_null(call, reply, [&] { reply.integer(1); });
+  return answer_if_key_exists(call, reply, [&] { reply.integer(1); });
 }
 
 // Implements OBJECT FREQ, which fails for every existing key. The error message begins like the one
 // that Redis sends without an LFU policy. `redis-cli --hotkeys` shows the message to the user.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
-  return answer_or_reply_null(call, reply, [&] {
+  return answer_if_key_exists(call, reply, [&] {
     reply.error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
         "such policy, because it never evicts keys. MONITOR shows which keys are used, and `seshat "
@@ -250,9 +250,10 @@ inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
 // Implements OBJECT IDLETIME. The result is a lower bound of the key's idle time on this node. An
 // overestimate would be unsafe, because some clients delete keys that have been idle for long.
 inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
-  return answer_or_reply_null(call, reply, [&] {
+  return answer_if_key_exists(call, reply, [&] {
     if (call.key_access_times != nullptr)
-      return reply.integer(call.key_access_times->idle_seconds(call.database_number, call.args[2]));
+      return reply.integer(
+          call.key_access_times->idle_seconds(call.database_storage_number, call.args[2]));
     reply.error(
         "ERR every node has its own idle times: use OBJECT IDLETIME outside of transactions and "
         "scripts");
@@ -261,7 +262,7 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
 
 // Estimates how many bytes the B-tree pages of a large collection occupy. It measures `samples`
 // elements, or all elements if `samples` is 0.
-inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t samples) {
+inline std::uint64_t estimate_collection_size_bytes(Collection& collection, std::uint64_t samples) {
   constexpr std::uint64_t kElementHeaderBytes = 3;  // overhead of each element in a page
   const std::uint64_t size = collection.size();
   if (samples == 0 || samples > size) samples = size;
@@ -279,19 +280,19 @@ inline std::uint64_t estimated_pages_bytes(Collection& collection, std::uint64_t
   }
   // Scale the sample up. B-tree pages are three quarters full on average, and a sorted set stores
   // its members in two trees.
-  const std::uint64_t trees = collection.member_tree() != nullptr ? 2 : 1;
+  const std::uint64_t trees = collection.member_to_score_tree() != nullptr ? 2 : 1;
   return sampled_bytes * size / samples * trees * 4 / 3;
 }
 
 // Implements MEMORY USAGE: replies with the uncompressed size of the key's rows in storage.
 inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
-  constexpr std::int64_t kDefaultSamples = 5;
-  std::optional<std::int64_t> samples = kDefaultSamples;
+  constexpr std::int64_t kDefaultSampleCount = 5;
+  std::optional<std::int64_t> samples = kDefaultSampleCount;
   if (call.args.size() != 3) {
     const bool has_samples = call.args.size() == 5 && equals_ignoring_case(call.args[3], "samples");
     samples = has_samples ? resp::parse_integer(call.args[4]) : std::nullopt;
     if (!samples || *samples < 0) {
-      reply.error(has_samples && !samples ? kNotAnInteger : kSyntaxError);
+      reply.error(has_samples && !samples ? kNotAnIntegerError : kSyntaxError);
       return Lookup::kFound;
     }
   }
@@ -301,31 +302,32 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   if (lookup == Lookup::kFound) {
     const std::size_t map_key_bytes = call.scratch.row_key.size();
     const std::size_t index_bytes =
-        has_expiry(value) ? map_key_bytes + kExpiryKeyHeaderBytes - kValueKeyHeaderBytes : 0;
+        has_expiry(value) ? map_key_bytes + kExpiryRowKeyHeaderBytes - kValueRowKeyHeaderBytes : 0;
     std::uint64_t bytes = map_key_bytes + call.scratch.encoded_row.size() + index_bytes;
     if (value.type == ValueType::kPagedString) {
-      bytes += collections::element_count_in(value.data);
+      bytes += collections::decode_element_count(value.data);
     } else if (value.type != ValueType::kString && collections::decode_tree_header(value.data)) {
       Collection collection(call.map, value.data, collections::element_order_of(value.type));
-      bytes += estimated_pages_bytes(collection, static_cast<std::uint64_t>(*samples));
+      bytes += estimate_collection_size_bytes(collection, static_cast<std::uint64_t>(*samples));
       if (collection.failed()) {
         return classify_read_failure(collection, call, call.args[2], value.mod_index);
       }
     }
     reply.integer(static_cast<std::int64_t>(bytes));
   }
-  return call.to_read_result(lookup);
+  return call.treat_absent_as_found(lookup);
 }
 
 // Implements the read that WATCH needs. For each key, replies with the four integers of its
 // WatchToken. EXEC later uses the token to detect whether the key has changed.
 inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
-  const ReadTimes times = call.times();
+  const ExpiryCheckTimes times = call.times();
   const std::size_t begin = reply.size();
   reply.array(4 * (call.args.size() - 1));
   for (const std::string_view key : call.args.subspan(1)) {
     WatchToken token;
-    const Lookup lookup = read_watch_token(call.map, key, times, token, call.database_number);
+    const Lookup lookup =
+        read_watch_token(call.map, key, times, token, call.database_storage_number);
     if (lookup != Lookup::kFound) {
       reply.cut_back(begin);
       return lookup;
@@ -341,14 +343,14 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void del(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   std::int64_t count = 0;
   for (const std::string_view key : call.args.subspan(1)) count += call.keys->erase(key) ? 1 : 0;
   call.reply.integer(count);
 }
 
 inline void persist(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const StoredValue* value = call.keys->get(call.args[1]);
   if (value == nullptr || !value->expires_at_ms) return call.reply.integer(0);
   call.keys->set_expiry(call.args[1], std::nullopt);
@@ -356,7 +358,7 @@ inline void persist(WriteCall& call) {
 }
 
 inline void rename(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const bool is_same_key = call.args[1] == call.args[2];
   const bool source_exists = is_same_key ? call.keys->get(call.args[1]) != nullptr
                                          : call.keys->rename(call.args[1], call.args[2]);
@@ -365,7 +367,7 @@ inline void rename(WriteCall& call) {
 }
 
 inline void renamenx(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   if (call.keys->get(call.args[1]) == nullptr) return call.reply.error("ERR no such key");
   if (call.keys->get(call.args[2]) != nullptr) return call.reply.integer(0);
   (void)call.keys->rename(call.args[1], call.args[2]);
@@ -388,7 +390,7 @@ inline bool parse_copy_options(const WriteCall& call, CopyOptions& options) {
       options.replace = true;
     } else if (equals_ignoring_case(call.args[i], "db") && i + 1 < call.args.size()) {
       const auto database = arguments::parse_database_index(call.args[++i]);
-      if (!database) return refuse(arguments::database_index_error(call.args[i]));
+      if (!database) return refuse(arguments::format_database_index_error(call.args[i]));
       if (!database_exists(call, *database)) return refuse("ERR DB index is out of range");
       options.database = static_cast<std::uint32_t>(*database);
     } else {
@@ -403,15 +405,15 @@ inline void copy(WriteCall& call) {
   if (!parse_copy_options(call, options)) return;
   const std::uint32_t target = options.database.value_or(call.database);
   if (call.args[1] == call.args[2] && target == call.database) {
-    return call.reply.error(kSameObjectError);
+    return call.reply.error(kSourceIsDestinationError);
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   Keyspace& keys = *call.keys;
   if (keys.get(call.args[1]) == nullptr) return call.reply.integer(0);
   keys.select(target);
   const bool is_free = options.replace || keys.get(call.args[2]) == nullptr;
   keys.select(call.database);
-  const bool copied = is_free && copy_value(keys, call.args[1], call.args[2], target);
+  const bool copied = is_free && copy_key_if_exists(keys, call.args[1], call.args[2], target);
   keys.select(call.database);
   call.reply.integer(copied ? 1 : 0);
 }
@@ -422,18 +424,18 @@ inline void copy(WriteCall& call) {
 
 inline void move(WriteCall& call) {
   const auto database = arguments::parse_database_index(call.args[2]);
-  if (!database) return call.reply.error(arguments::database_index_error(call.args[2]));
+  if (!database) return call.reply.error(arguments::format_database_index_error(call.args[2]));
   if (!database_exists(call, *database)) {
     return call.reply.error("ERR DB index is out of range");
   }
   const auto target = static_cast<std::uint32_t>(*database);
-  if (target == call.database) return call.reply.error(kSameObjectError);
-  if (call.is_validating()) return;
+  if (target == call.database) return call.reply.error(kSourceIsDestinationError);
+  if (call.is_validation_only()) return;
   Keyspace& keys = *call.keys;
   keys.select(target);
   const bool is_free = keys.get(call.args[1]) == nullptr;
   keys.select(call.database);
-  const bool moved = is_free && copy_value(keys, call.args[1], call.args[1], target);
+  const bool moved = is_free && copy_key_if_exists(keys, call.args[1], call.args[1], target);
   keys.select(call.database);
   if (moved) (void)keys.erase(call.args[1]);
   call.reply.integer(moved ? 1 : 0);
@@ -447,7 +449,7 @@ inline void swapdb(WriteCall& call) {
   if (!database_exists(call, *first) || !database_exists(call, *second)) {
     return call.reply.error("ERR DB index is out of range");
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   call.keys->swap_databases(static_cast<std::uint32_t>(*first),
                             static_cast<std::uint32_t>(*second));
   call.reply.simple_string("OK");
@@ -455,24 +457,24 @@ inline void swapdb(WriteCall& call) {
 
 // Validates the arguments of FLUSHDB or FLUSHALL and returns whether to flush now.
 // Returns false after an error reply, or if the call only checks the arguments.
-inline bool should_flush_now(const WriteCall& call) {
+inline bool check_flush_can_run(const WriteCall& call) {
   const bool is_option = call.args.size() == 2 && (equals_ignoring_case(call.args[1], "async") ||
                                                    equals_ignoring_case(call.args[1], "sync"));
   if (call.args.size() > 1 && !is_option) {
     call.reply.error(kSyntaxError);
     return false;
   }
-  return !call.is_validating();
+  return !call.is_validation_only();
 }
 
 inline void flushdb(WriteCall& call) {
-  if (!should_flush_now(call)) return;
+  if (!check_flush_can_run(call)) return;
   call.keys->flush();
   call.reply.simple_string("OK");
 }
 
 inline void flushall(WriteCall& call) {
-  if (!should_flush_now(call)) return;
+  if (!check_flush_can_run(call)) return;
   call.keys->flush_all();
   call.reply.simple_string("OK");
 }
@@ -488,7 +490,7 @@ inline constexpr auto kMemorySubcommands = std::to_array<Command>({
      .arguments = "key [SAMPLES count]"},
 });
 
-inline constexpr auto kObjectSubcommands = with_default_group("generic", std::to_array<Command>({
+inline constexpr auto kObjectSubcommands = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "object|encoding", .read = &object_encoding, .arity = 3,
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",
      .complexity = "O(1)", .summary = "Returns how Redis would store a value", .arguments = "key"},
@@ -507,7 +509,7 @@ inline constexpr auto kObjectSubcommands = with_default_group("generic", std::to
 }));
 
 // The commands that work on keys of any type.
-inline constexpr auto kTable = with_default_group("generic", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "copy", .write = &copy, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, 2, 1, "RW access"}, .since = "6.2.0", .complexity = "O(1)",
      .summary = "Copies a value to another key, also of another database",
@@ -516,28 +518,28 @@ inline constexpr auto kTable = with_default_group("generic", std::to_array<Comma
     {.name = "dbsize", .read = &dbsize, .arity = 1,
      .flags = kAllowedOnFollowers | kReadOnly | kFast, .group = "server", .since = "1.0.0",
      .complexity = "O(1)", .summary = "Counts the keys of the selected database",
-     .access_scope = AccessScope::kDatabase, .merge = ReplyMergePolicy::kSum},
+     .access_scope = AccessScope::kDatabase, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "del", .write = &del, .arity = -2, .flags = kWrite, .keys = {1, -1, 1, "RM delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Deletes keys and returns how many existed", .arguments = "key ...",
      .plain_operation = OperationType::kDelete, .access_scope = AccessScope::kEachKey,
-     .merge = ReplyMergePolicy::kSum},
+     .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "exists", .read = &exists, .arity = -2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Counts the keys that exist", .arguments = "key ...",
-     .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kSum},
+     .access_scope = AccessScope::kEachKey, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "expire",
-     .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kSeconds>,
+     .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kSeconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds from now",
      .arguments = "key seconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "expireat",
-     .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kAtSeconds>,
+     .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kAtSeconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in seconds since 1970",
      .arguments = "key unix-time-seconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "expiretime",
-     .read = &read_with_constants<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
+     .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kUnixEpoch, TimeUnit::kSeconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(1)",
      .summary = "Returns when a key expires, in seconds since 1970", .arguments = "key"},
@@ -562,22 +564,22 @@ inline constexpr auto kTable = with_default_group("generic", std::to_array<Comma
      .keys = {1, 1, 1, "RW update"}, .since = "2.2.0", .complexity = "O(1)",
      .summary = "Removes the time to live of a key", .arguments = "key"},
     {.name = "pexpire",
-     .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kMilliseconds>,
+     .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds from now",
      .arguments = "key milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "pexpireat",
-     .write = &write_with_constants<set_time_to_live, ExpireTimeArgument::Kind::kAtMilliseconds>,
+     .write = &bound_write_handler<set_time_to_live, ExpireTimeArgument::Kind::kAtMilliseconds>,
      .arity = -3, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.6.0",
      .complexity = "O(1)", .summary = "Sets when a key expires, in milliseconds since 1970",
      .arguments = "key unix-time-milliseconds [condition@7.0.0: NX | XX | GT | LT]"},
     {.name = "pexpiretime",
-     .read = &read_with_constants<reply_expiry, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
+     .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kUnixEpoch, TimeUnit::kMilliseconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "7.0.0", .complexity = "O(1)",
      .summary = "Returns when a key expires, in milliseconds since 1970", .arguments = "key"},
     {.name = "pttl",
-     .read = &read_with_constants<reply_expiry, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
+     .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kNow, TimeUnit::kMilliseconds>,
      .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
      .since = "2.6.0", .complexity = "O(1)",
      .summary = "Returns the time to live of a key in milliseconds", .arguments = "key"},
@@ -594,9 +596,9 @@ inline constexpr auto kTable = with_default_group("generic", std::to_array<Comma
     {.name = "touch", .read = &exists, .arity = -2, .flags = kReadOnly | kFast,
      .keys = {1, -1, 1, "RO"}, .since = "3.2.1", .complexity = "O(N) where N is the number of keys",
      .summary = "Counts the keys that exist", .arguments = "key ...",
-     .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kSum},
+     .access_scope = AccessScope::kEachKey, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "ttl",
-     .read = &read_with_constants<reply_expiry, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = 2,
+     .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = 2,
      .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Returns the time to live of a key in seconds",
      .arguments = "key"},
@@ -607,7 +609,7 @@ inline constexpr auto kTable = with_default_group("generic", std::to_array<Comma
      .keys = {1, -1, 1, "RM delete"}, .since = "4.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Deletes keys, as DEL",
      .arguments = "key ...", .plain_operation = OperationType::kDelete,
-     .access_scope = AccessScope::kEachKey, .merge = ReplyMergePolicy::kSum},
+     .access_scope = AccessScope::kEachKey, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "watch", .read = &watch, .arity = -2,
      .flags = kReadOnly | kNoTouch | kNoScript | kLoading | kStale | kFast | kAllowBusy |
         kNotQueuedInMulti, .keys = {1, -1, 1, "RO"}, .group = "transactions", .since = "2.2.0",

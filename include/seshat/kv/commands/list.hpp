@@ -24,7 +24,7 @@
 namespace seshat::list_commands {
 
 // A list that a write command has opened for modification.
-using ChangedList = ChangedValue<ValueType::kList>;
+using WritableList = WritableCollection<ValueType::kList>;
 enum class ListEnd : std::uint8_t { kLeft, kRight };
 
 inline std::optional<ListEnd> parse_list_end(std::string_view name) {
@@ -58,14 +58,14 @@ inline void reply_elements(resp::Writer& reply, const std::vector<std::string>& 
   for (const std::string& element : elements) reply.bulk(element);
 }
 
-enum class IfKeyMissing : std::uint8_t { kCreate, kIgnore };
+enum class MissingKeyPolicy : std::uint8_t { kCreate, kIgnore };
 
 // Implements LPUSH, RPUSH, LPUSHX and RPUSHX.
-inline void push_and_reply(WriteCall& call, ListEnd end, IfKeyMissing if_absent) {
-  if (call.is_validating()) return;
-  ChangedList list(call, call.args[1]);
-  if (list.is_refused()) return;
-  if (!list.existed() && if_absent == IfKeyMissing::kIgnore) return call.reply.integer(0);
+inline void push_and_reply(WriteCall& call, ListEnd end, MissingKeyPolicy if_absent) {
+  if (call.is_validation_only()) return;
+  WritableList list(call, call.args[1]);
+  if (list.failed_to_open()) return;
+  if (!list.key_existed() && if_absent == MissingKeyPolicy::kIgnore) return call.reply.integer(0);
   std::vector<std::string_view> values(call.args.begin() + 2, call.args.end());
   if (end == ListEnd::kLeft) std::ranges::reverse(values);
   list->insert_all_at(end == ListEnd::kLeft ? 0 : list->size(), values);
@@ -78,11 +78,12 @@ inline void pop_and_reply(WriteCall& call, ListEnd end) {
   const bool has_count = call.args.size() == 3;
   std::optional<std::int64_t> count = 1;
   if (has_count)
-    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
-  if (!count || call.is_validating()) return;
-  ChangedList list(call, call.args[1]);
-  if (list.is_refused()) return;
-  if (!list.existed()) return has_count ? call.reply.raw(kNullArrayReply) : call.reply.null();
+    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0,
+                                              arguments::kNotPositiveError);
+  if (!count || call.is_validation_only()) return;
+  WritableList list(call, call.args[1]);
+  if (list.failed_to_open()) return;
+  if (!list.key_existed()) return has_count ? call.reply.raw(kNullArrayReply) : call.reply.null();
   if (*count == 0) return call.reply.array(0);
   const auto popped = pop_elements(call, *list, end, static_cast<std::uint64_t>(*count));
   list.save();
@@ -91,12 +92,12 @@ inline void pop_and_reply(WriteCall& call, ListEnd end) {
 }
 
 // Implements LMOVE and RPOPLPUSH: pops an element from one list and pushes it onto another.
-inline void move_between_lists(WriteCall& call, ListEnd from_end, ListEnd to_end) {
-  if (call.is_validating()) return;
+inline void move_element_between_lists(WriteCall& call, ListEnd from_end, ListEnd to_end) {
+  if (call.is_validation_only()) return;
   if (call.should_skip_wrong_type(call.args[1], ValueType::kList)) return call.reply.null();
-  ChangedList from(call, call.args[1]);
-  if (from.is_refused()) return;
-  if (!from.existed()) return call.reply.null();
+  WritableList from(call, call.args[1]);
+  if (from.failed_to_open()) return;
+  if (!from.key_existed()) return call.reply.null();
   const bool rotates = call.args[1] == call.args[2];
   std::string moved;
   const auto take = [&] {
@@ -107,8 +108,8 @@ inline void move_between_lists(WriteCall& call, ListEnd from_end, ListEnd to_end
     take();
     push_element(*from, to_end, moved);
   } else {
-    ChangedList to(call, call.args[2]);
-    if (to.is_refused()) return;
+    WritableList to(call, call.args[2]);
+    if (to.failed_to_open()) return;
     take();
     push_element(*to, to_end, moved);
     to.save();
@@ -119,15 +120,15 @@ inline void move_between_lists(WriteCall& call, ListEnd from_end, ListEnd to_end
 
 // Implements LMPOP and BLMPOP: pops from the first non-empty list. `args[0]` is ignored; it is the
 // command name for LMPOP and the timeout for BLMPOP.
-inline void pop_first_non_empty(WriteCall& call, Args args) {
-  const auto parsed = parse_pop_arguments(args, "left", "right", call.reply);
-  if (!parsed || call.is_validating()) return;
+inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
+  const auto parsed = parse_multi_pop_arguments(args, "left", "right", call.reply);
+  if (!parsed || call.is_validation_only()) return;
   const ListEnd end = parsed->pops_from_front ? ListEnd::kLeft : ListEnd::kRight;
   for (const std::string_view key : parsed->keys) {
     if (call.should_skip_wrong_type(key, ValueType::kList)) continue;
-    ChangedList list(call, key);
-    if (list.is_refused()) return;
-    if (!list.existed()) continue;
+    WritableList list(call, key);
+    if (list.failed_to_open()) return;
+    if (!list.key_existed()) continue;
     const auto popped = pop_elements(call, *list, end, parsed->count);
     list.save();
     call.reply.array(2);
@@ -175,8 +176,8 @@ inline bool parse_lpos_options(const ReadCall& call, resp::Writer& reply, LposOp
   return true;
 }
 
-inline std::vector<std::uint64_t> find_positions(Collection& list, std::string_view value,
-                                                 const LposOptions& search) {
+inline std::vector<std::uint64_t> find_matching_positions(Collection& list, std::string_view value,
+                                                          const LposOptions& search) {
   std::vector<std::uint64_t> found;
   const bool forward = search.rank > 0;
   const std::int64_t wanted = search.count.value_or(1);
@@ -204,7 +205,7 @@ inline std::vector<std::uint64_t> positions_to_remove(Collection& list, std::str
   LposOptions search;
   search.rank = count < 0 ? -1 : 1;
   search.count = count < 0 ? -std::max(count, -arguments::kMaxInteger) : count;
-  std::vector<std::uint64_t> found = find_positions(list, value, search);
+  std::vector<std::uint64_t> found = find_matching_positions(list, value, search);
   std::ranges::sort(found);
   return found;
 }
@@ -251,7 +252,7 @@ inline Lookup lpos(const ReadCall& call, resp::Writer& reply) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* list = in.open<ValueType::kList>(call.args[1]);
     std::vector<std::uint64_t> found;
-    if (list != nullptr) found = find_positions(*list, call.args[2], search);
+    if (list != nullptr) found = find_matching_positions(*list, call.args[2], search);
     if (!search.count && found.empty()) return reply.null();
     if (search.count) reply.array(found.size());
     for (const std::uint64_t at : found) reply.integer(static_cast<std::int64_t>(at));
@@ -264,16 +265,16 @@ inline void lmove(WriteCall& call) {
   const auto from = parse_list_end(call.args[3]);
   const auto to = parse_list_end(call.args[4]);
   if (!from || !to) return call.reply.error(arguments::kSyntaxError);
-  move_between_lists(call, *from, *to);
+  move_element_between_lists(call, *from, *to);
 }
 
-inline void lmpop(WriteCall& call) { pop_first_non_empty(call, call.args); }
+inline void lmpop(WriteCall& call) { pop_from_first_nonempty_key(call, call.args); }
 
 inline void lset(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedList list(call, call.args[1]);
-  if (list.is_refused()) return;
-  if (!list.existed()) return call.reply.error("ERR no such key");
+  if (call.is_validation_only()) return;
+  WritableList list(call, call.args[1]);
+  if (list.failed_to_open()) return;
+  if (!list.key_existed()) return call.reply.error("ERR no such key");
   const auto index = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!index) return;
   const auto size = static_cast<std::int64_t>(list->size());
@@ -289,11 +290,11 @@ inline void linsert(WriteCall& call) {
   if (!after && !equals_ignoring_case(call.args[2], "before")) {
     return call.reply.error(arguments::kSyntaxError);
   }
-  if (call.is_validating()) return;
-  ChangedList list(call, call.args[1]);
-  if (list.is_refused()) return;
-  if (!list.existed()) return call.reply.integer(0);
-  const auto pivots = find_positions(*list, call.args[3], {});
+  if (call.is_validation_only()) return;
+  WritableList list(call, call.args[1]);
+  if (list.failed_to_open()) return;
+  if (!list.key_existed()) return call.reply.integer(0);
+  const auto pivots = find_matching_positions(*list, call.args[3], {});
   if (pivots.empty()) return call.reply.integer(-1);
   list->insert_at(pivots.front() + (after ? 1 : 0), {}, call.args[4]);
   list.save();
@@ -302,9 +303,9 @@ inline void linsert(WriteCall& call) {
 
 inline void lrem(WriteCall& call) {
   const auto count = arguments::parse_signed_count(call.reply, call.args[2]);
-  if (!count || call.is_validating()) return;
-  ChangedList list(call, call.args[1]);
-  if (list.is_refused()) return;
+  if (!count || call.is_validation_only()) return;
+  WritableList list(call, call.args[1]);
+  if (list.failed_to_open()) return;
   const auto found = positions_to_remove(*list, call.args[3], *count);
   // Erase each run of adjacent matches with one call. Work backwards from the tail of the list, so
   // that the remaining positions stay valid.
@@ -323,16 +324,16 @@ inline void ltrim(WriteCall& call) {
   const auto first = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   const auto last =
       first ? arguments::parse_integer_or_reply(call.reply, call.args[3]) : std::nullopt;
-  if (!last || call.is_validating()) return;
-  ChangedList list(call, call.args[1]);
-  if (list.is_refused()) return;
+  if (!last || call.is_validation_only()) return;
+  WritableList list(call, call.args[1]);
+  if (list.failed_to_open()) return;
   const arguments::IndexRange kept = arguments::resolve_index_range(*first, *last, list->size());
-  if (list.existed() && kept.count < list->size()) {
+  if (list.key_existed() && kept.count < list->size()) {
     const std::uint64_t end = kept.first + kept.count;
     list->erase_range(end, list->size() - end);
     list->erase_range(0, kept.first);
     list.save();
-  } else if (list.existed()) {
+  } else if (list.key_existed()) {
     call.keys->add_key_event(kListEvents, "ltrim", call.args[1]);
   }
   call.reply.simple_string("OK");
@@ -341,7 +342,7 @@ inline void ltrim(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("list", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("list", std::to_array<Command>({
     {.name = "lindex", .read = &lindex, .arity = 3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(log N) where N is the size of the list",
@@ -363,7 +364,7 @@ inline constexpr auto kTable = with_default_group("list", std::to_array<Command>
      .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes elements from the first list that has any, and returns them",
      .arguments = "numkeys key ... (where: LEFT | RIGHT) [COUNT count]"},
-    {.name = "lpop", .write = &write_with_constants<pop_and_reply, ListEnd::kLeft>, .arity = -2,
+    {.name = "lpop", .write = &bound_write_handler<pop_and_reply, ListEnd::kLeft>, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the first elements of a list and returns them",
@@ -373,12 +374,12 @@ inline constexpr auto kTable = with_default_group("list", std::to_array<Command>
      .summary = "Finds the positions of an element",
      .arguments = "key element [RANK rank] [COUNT num-matches] [MAXLEN len]"},
     {.name = "lpush",
-     .write = &write_with_constants<push_and_reply, ListEnd::kLeft, IfKeyMissing::kCreate>,
+     .write = &bound_write_handler<push_and_reply, ListEnd::kLeft, MissingKeyPolicy::kCreate>,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list", .arguments = "key element ..."},
     {.name = "lpushx",
-     .write = &write_with_constants<push_and_reply, ListEnd::kLeft, IfKeyMissing::kIgnore>,
+     .write = &bound_write_handler<push_and_reply, ListEnd::kLeft, MissingKeyPolicy::kIgnore>,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "2.2.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list that exists",
@@ -398,24 +399,24 @@ inline constexpr auto kTable = with_default_group("list", std::to_array<Command>
      .since = "1.0.0", .complexity = "O(log N) where N is the size of the list",
      .summary = "Removes all elements that are not between two positions",
      .arguments = "key start stop"},
-    {.name = "rpop", .write = &write_with_constants<pop_and_reply, ListEnd::kRight>, .arity = -2,
+    {.name = "rpop", .write = &bound_write_handler<pop_and_reply, ListEnd::kRight>, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the last elements of a list and returns them",
      .arguments = "key [count@6.2.0]"},
     {.name = "rpoplpush",
-     .write = &write_with_constants<move_between_lists, ListEnd::kRight, ListEnd::kLeft>,
+     .write = &bound_write_handler<move_element_between_lists, ListEnd::kRight, ListEnd::kLeft>,
      .arity = 3, .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one and returns it",
      .arguments = "source destination"},
     {.name = "rpush",
-     .write = &write_with_constants<push_and_reply, ListEnd::kRight, IfKeyMissing::kCreate>,
+     .write = &bound_write_handler<push_and_reply, ListEnd::kRight, MissingKeyPolicy::kCreate>,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list", .arguments = "key element ..."},
     {.name = "rpushx",
-     .write = &write_with_constants<push_and_reply, ListEnd::kRight, IfKeyMissing::kIgnore>,
+     .write = &bound_write_handler<push_and_reply, ListEnd::kRight, MissingKeyPolicy::kIgnore>,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "2.2.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list that exists", .arguments = "key element ..."},

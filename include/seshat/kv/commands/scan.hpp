@@ -34,12 +34,12 @@
 
 namespace seshat::key_commands {
 
-using arguments::kNotAnInteger;
+using arguments::kNotAnIntegerError;
 using arguments::kSyntaxError;
 
 // The exclusive upper bound of key positions. A position (ValueRowKeyParts::slot_and_hash) combines
 // a key's slot and hash, and defines the order of a scan.
-inline constexpr std::uint64_t kScanPositionLimit = std::uint64_t{kSlotCount} << 48;
+inline constexpr std::uint64_t kEndScanPosition = std::uint64_t{kSlotCount} << 48;
 
 // Layout of a SCAN cursor. A cursor stays below 2^53, because many clients keep it in a double:
 //
@@ -56,13 +56,13 @@ inline constexpr int kBucketPartBits = 6;  // cursor bits that select a part of 
 // The number of low bits of a cursor that hold kCursorMagic, which marks the cursor as valid.
 inline constexpr int kCursorMagicBits = 16;
 inline constexpr std::uint64_t kCursorMagic = 0x5ca7;
-inline constexpr std::uint64_t kCursorLimit = 1ULL << 53;  // exclusive upper bound of cursors
+inline constexpr std::uint64_t kCursorUpperBound = 1ULL << 53;  // exclusive upper bound of cursors
 // A bucket that is too large for one reply is split into this many parts.
 inline constexpr std::uint64_t kPartsPerBucket = 1ULL << kBucketPartBits;
 // The number of buckets. A bucket consists of the keys that share a slot and a hash prefix.
 inline constexpr std::uint64_t kScanBucketCount = std::uint64_t{kSlotCount} << kBucketHashBits;
 inline constexpr std::uint64_t kPositionsPerBucket = 1ULL << (kKeyHashBits - kBucketHashBits);
-static_assert(kScanBucketCount << (kBucketPartBits + kCursorMagicBits) == kCursorLimit);
+static_assert(kScanBucketCount << (kBucketPartBits + kCursorMagicBits) == kCursorUpperBound);
 // A bucket with more keys than this is split into parts, and each SCAN call returns one part.
 inline constexpr std::uint64_t kMaxUnsplitBucketRows = 256;
 
@@ -89,7 +89,7 @@ inline std::uint64_t cursor_at_slot(Slot slot) {
 
 inline DecodedCursor decode_cursor(std::uint64_t cursor) {
   const bool has_magic = (cursor & ((1ULL << kCursorMagicBits) - 1)) == kCursorMagic;
-  if (cursor < kCursorLimit && has_magic) {
+  if (cursor < kCursorUpperBound && has_magic) {
     const std::uint64_t place = cursor >> kCursorMagicBits;
     return {(place >> kBucketPartBits) * kPositionsPerBucket, place % kPartsPerBucket};
   }
@@ -99,7 +99,7 @@ inline DecodedCursor decode_cursor(std::uint64_t cursor) {
 // Returns which part `key` belongs to when its bucket is too large for one
 // SCAN reply. The part comes from a second hash function, which usually separates keys whose first
 // hashes collide by accident or by attack.
-inline std::uint64_t bucket_part_of(std::string_view key) {
+inline std::uint64_t bucket_part_of_key(std::string_view key) {
   const std::uint64_t hash = fnv1a(key, kSplitmix64Step);
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kBucketPartBits);
 }
@@ -110,13 +110,13 @@ inline std::uint64_t bucket_part_of(std::string_view key) {
 class DatabaseRowFilter {
  public:
   DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
-      : database_(database), first_position_(from), end_position_(to) {}
+      : database_index_(database), first_position_(from), end_position_(to) {}
 
   // Sets the database's storage number, for callers that already know it. Returns the row key at
   // which to start the scan.
-  [[nodiscard]] std::string start_with_database_number(std::uint32_t number) {
-    database_number_ = number;
-    return first_row_key_at(number, first_position_);
+  [[nodiscard]] std::string begin_scan_with_storage_number(std::uint32_t number) {
+    database_storage_number_ = number;
+    return value_row_key_lower_bound(number, first_position_);
   }
 
   enum class RowKind : std::uint8_t { kInRange, kSkip, kEnd, kDamaged };
@@ -125,61 +125,62 @@ class DatabaseRowFilter {
   // key to read and returns kSkip.
   [[nodiscard]] RowKind classify_row(std::string_view row, std::string_view record,
                                      ValueRowKeyParts& key_parts, std::string& skip_to) {
-    if (!database_number_) return read_database_number(row, record, skip_to);
+    if (!database_storage_number_) return load_storage_number(row, record, skip_to);
     const std::optional<ValueRowKeyParts> found = parse_value_row_key(row);
     if (!found) return RowKind::kDamaged;
     key_parts = *found;
-    const bool is_numbered = *database_number_ != 0;
-    if (row.starts_with(kValueWithDatabasePrefix) != is_numbered) return RowKind::kEnd;
-    if (key_parts.slot_copy == 0 && key_parts.database_number == *database_number_) {
+    const bool is_numbered = *database_storage_number_ != 0;
+    if (row.starts_with(kDatabaseValueRowPrefix) != is_numbered) return RowKind::kEnd;
+    if (key_parts.slot_copy == 0 && key_parts.storage_number == *database_storage_number_) {
       return key_parts.slot_and_hash < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
     // This row belongs to no key of the scanned database, so seek to the next position where the
     // database can have keys. Within a slot, rows are sorted by database number.
     const std::uint64_t slot = key_parts.slot_and_hash >> 48;
     const bool comes_later =
-        key_parts.slot_copy == 0 && key_parts.database_number < *database_number_;
+        key_parts.slot_copy == 0 && key_parts.storage_number < *database_storage_number_;
     const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
     if (next >= end_position_) return RowKind::kEnd;
-    skip_to = first_row_key_at(*database_number_, std::max(next, first_position_));
+    skip_to = value_row_key_lower_bound(*database_storage_number_, std::max(next, first_position_));
     return RowKind::kSkip;
   }
 
   // Returns a lower bound for the positions (slot and hash) of the keys that the scan can still
   // find after reaching `row`. Returns nullopt if no bound is known.
-  [[nodiscard]] std::optional<std::uint64_t> min_position_after(std::string_view row) const {
+  [[nodiscard]] std::optional<std::uint64_t> min_remaining_scan_position(
+      std::string_view row) const {
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
-    if (!database_number_ || !key_parts) return std::nullopt;
-    if (key_parts->database_number == *database_number_) return key_parts->slot_and_hash;
-    if (*database_number_ == 0) return kScanPositionLimit;
+    if (!database_storage_number_ || !key_parts) return std::nullopt;
+    if (key_parts->storage_number == *database_storage_number_) return key_parts->slot_and_hash;
+    if (*database_storage_number_ == 0) return kEndScanPosition;
     const std::uint64_t slot = (key_parts->slot_and_hash >> kKeyHashBits) +
-                               (key_parts->database_number > *database_number_ ? 1 : 0);
+                               (key_parts->storage_number > *database_storage_number_ ? 1 : 0);
     return std::max(first_position_, slot << kKeyHashBits);
   }
 
  private:
   // Handles the first row of the scan: reads the database's storage number from the MachineState.
   // If no MachineState is stored yet, the database still has its initial number.
-  [[nodiscard]] RowKind read_database_number(std::string_view row, std::string_view record,
-                                             std::string& skip_to) {
-    database_number_ = DatabaseStates::initial_storage_number(database_);
+  [[nodiscard]] RowKind load_storage_number(std::string_view row, std::string_view record,
+                                            std::string& skip_to) {
+    database_storage_number_ = DatabaseStates::initial_storage_number(database_index_);
     if (row == kMachineStateRowKey) {
       const Result<MachineState> state = codec::decode_machine_state(record);
       if (!state) return RowKind::kDamaged;
-      database_number_ = state->databases.storage_number(database_);
+      database_storage_number_ = state->databases.storage_number(database_index_);
     }
-    skip_to = first_row_key_at(*database_number_, first_position_);
+    skip_to = value_row_key_lower_bound(*database_storage_number_, first_position_);
     return RowKind::kSkip;
   }
 
-  const std::uint32_t database_;  // database index, as in SELECT
+  const std::uint32_t database_index_;  // database index, as in SELECT
   const std::uint64_t first_position_;
   const std::uint64_t end_position_;
-  std::optional<std::uint32_t> database_number_;  // the database's storage number
+  std::optional<std::uint32_t> database_storage_number_;  // the database's storage number
 };
 
 // Charges the cost of a scan to the work limit of the enclosing transaction or script. charge_row()
-// and charge_scan_end() return false once the limit is exceeded.
+// and charge_finished_scan() return false once the limit is exceeded.
 class ScanWorkMeter {
  public:
   ScanWorkMeter(const ReadCall& call, std::uint64_t from)
@@ -187,13 +188,13 @@ class ScanWorkMeter {
 
   [[nodiscard]] bool charge_row(std::uint64_t position, std::string_view key,
                                 std::string_view record) {
-    return charge_up_to_position(position,
-                                 kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
+    return charge_work_and_passed_slots(position,
+                                        kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
   }
   // Charges a scan's fixed cost, and the slots passed up to `position`. Returns false if the work
   // budget is exceeded.
-  [[nodiscard]] bool charge_scan_end(std::uint64_t position) {
-    return charge_up_to_position(position, kWorkPerScan);
+  [[nodiscard]] bool charge_finished_scan(std::uint64_t position) {
+    return charge_work_and_passed_slots(position, kWorkPerScan);
   }
 
  private:
@@ -207,11 +208,12 @@ class ScanWorkMeter {
 
   // Charges `work_units`, plus the work for each slot that the scan has passed to reach `position`.
   // Returns false if the work limit is exceeded. Only scans in a transaction or script are charged.
-  [[nodiscard]] bool charge_up_to_position(std::uint64_t position, std::uint64_t work_units) {
+  [[nodiscard]] bool charge_work_and_passed_slots(std::uint64_t position,
+                                                  std::uint64_t work_units) {
     const std::uint64_t before =
         std::exchange(current_slot_, std::max(current_slot_, position >> kKeyHashBits));
-    return !call_.is_nested ||
-           call_.map.count_work(work_units + kWorkPerSlot * (current_slot_ - before));
+    return !call_.is_in_transaction_or_script ||
+           call_.map.try_charge_work(work_units + kWorkPerSlot * (current_slot_ - before));
   }
 
   const ReadCall& call_;
@@ -227,16 +229,17 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint
                              Visit visit, std::optional<ValueType> type = {}) {
   if (from >= to) return Lookup::kFound;
   bool damaged = false;
-  const std::uint64_t now_ms = call.times().latest_ms();
-  const ReadTimes times{now_ms, now_ms};
+  const std::uint64_t now_ms = call.times().latest_time_ms();
+  const ExpiryCheckTimes times{now_ms, now_ms};
   DatabaseRowFilter rows(call.database, from, to);
   ValueRowKeyParts key_parts;
   ScanWorkMeter work(call, from);
   bool continues = true;
-  const std::string first = call.is_nested ? rows.start_with_database_number(call.database_number)
-                                           : std::string(kMachineStateRowKey);
+  const std::string first = call.is_in_transaction_or_script
+                                ? rows.begin_scan_with_storage_number(call.database_storage_number)
+                                : std::string(kMachineStateRowKey);
   const Lookup lookup = call.map.scan_with_tombstone_limit(
-      first, std::string(1, kValueWithDatabasePrefix + 1),
+      first, std::string(1, kDatabaseValueRowPrefix + 1),
       [&](std::string_view row, std::string_view record, std::string& skip_to) {
         const DatabaseRowFilter::RowKind kind = rows.classify_row(row, record, key_parts, skip_to);
         damaged = kind == DatabaseRowFilter::RowKind::kDamaged;
@@ -245,9 +248,9 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint
         const auto slot = static_cast<KeyUnit>(key_parts.slot_and_hash >> kKeyHashBits);
         if (call.unowned_keys != nullptr && call.database == 0 &&
             call.unowned_keys->contains(slot)) {
-          skip_to = first_row_key_at(key_parts.database_number,
-                                     (call.unowned_keys->first_range_from(slot)->last + 1ULL)
-                                         << kKeyHashBits);
+          skip_to = value_row_key_lower_bound(
+              key_parts.storage_number,
+              (call.unowned_keys->find_range_at_or_after(slot)->last + 1ULL) << kKeyHashBits);
           return true;
         }
         const auto value = codec::decode_stored_value(record);
@@ -260,11 +263,11 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint
         return continues;
       },
       [&](std::string_view row) {
-        const std::optional<std::uint64_t> position = rows.min_position_after(row);
+        const std::optional<std::uint64_t> position = rows.min_remaining_scan_position(row);
         return !position || (*position < to && visit(*position, std::string_view(), false));
       });
   if (damaged) return Lookup::kFailed;
-  return work.charge_scan_end(continues ? to : from) ? lookup : Lookup::kNotInMemory;
+  return work.charge_finished_scan(continues ? to : from) ? lookup : Lookup::kNotInMemory;
 }
 
 inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply) {
@@ -274,15 +277,15 @@ inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply
 
 // Matches keys against the glob pattern of KEYS or SCAN. To stop pathological patterns, matching
 // may take only about as long as reading the keys.
-class KeyFilter {
+class KeyPatternFilter {
  public:
-  explicit KeyFilter(std::string_view pattern) : pattern_(pattern) {}
+  explicit KeyPatternFilter(std::string_view pattern) : pattern_(pattern) {}
 
   [[nodiscard]] bool matches(std::string_view key) {
-    glob_.raise_step_limit(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
-    return glob_.matches(pattern_, key);
+    glob_matcher_.raise_step_limit(kGlobStepsPerKey + kGlobStepsPerByte * key.size());
+    return glob_matcher_.matches(pattern_, key);
   }
-  [[nodiscard]] bool has_exceeded_work_limit() const { return glob_.is_over_step_limit(); }
+  [[nodiscard]] bool has_exceeded_work_limit() const { return glob_matcher_.is_over_step_limit(); }
 
  private:
   static constexpr std::uint64_t kGlobStepsPerKey = 256;
@@ -290,7 +293,7 @@ class KeyFilter {
   static constexpr std::uint64_t kGlobStepsPerByte = 32;
 
   std::string_view pattern_;
-  GlobMatcher glob_{16 * GlobMatcher::kMaxStepsOnEventLoop};
+  GlobMatcher glob_matcher_{16 * GlobMatcher::kMaxStepsOnEventLoop};
 };
 
 // Limits on one SCAN reply. COUNT is only a hint, so a larger COUNT is silently reduced.
@@ -300,7 +303,7 @@ inline constexpr std::size_t kMaxScanReplyBytes = 8 << 20;
 struct ScanOptions {
   std::uint64_t cursor = 0;
   std::uint64_t count = 10;
-  KeyFilter filter{"*"};
+  KeyPatternFilter filter{"*"};
   std::optional<ValueType> type = {};
   bool has_unknown_type = false;  // TYPE names a type that Seshat does not have
 
@@ -319,17 +322,17 @@ inline bool parse_scan_arguments(const ReadCall& call, resp::Writer& reply, Scan
     if (has_next && equals_ignoring_case(call.args[i], "count")) {
       const auto count = resp::parse_integer(call.args[i + 1]);
       if (!count || *count < 1) {
-        reply.error(count ? kSyntaxError : kNotAnInteger);
+        reply.error(count ? kSyntaxError : kNotAnIntegerError);
         return false;
       }
       options.count = std::min(static_cast<std::uint64_t>(*count), kMaxScanCount);
     } else if (has_next && equals_ignoring_case(call.args[i], "match")) {
-      options.filter = KeyFilter(call.args[i + 1]);
+      options.filter = KeyPatternFilter(call.args[i + 1]);
     } else if (has_next && equals_ignoring_case(call.args[i], "type")) {
       options.type = parse_value_type(call.args[i + 1]);
       options.has_unknown_type = !options.type;
     } else {
-      reply.error(arguments::scan_option_error(call.args[i]));
+      reply.error(arguments::invalid_scan_option_error(call.args[i]));
       return false;
     }
   }
@@ -356,7 +359,7 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
   std::size_t size_bytes = 0;
   const std::uint64_t from = decode_cursor(std::exchange(page.cursor, 0)).position;
   return for_each_key_in_range(
-      call, from, kScanPositionLimit,
+      call, from, kEndScanPosition,
       [&](std::uint64_t position, std::string_view key, bool key_exists) {
         if (const std::uint64_t next = position / kPositionsPerBucket; next != bucket) {
           bucket = next;
@@ -388,7 +391,7 @@ inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanP
   return for_each_key_in_range(
       call, bucket * kPositionsPerBucket, (bucket + 1) * kPositionsPerBucket,
       [&](std::uint64_t, std::string_view key, bool key_exists) {
-        if (key_exists && bucket_part_of(key) == place.part && options.matches_key(key)) {
+        if (key_exists && bucket_part_of_key(key) == place.part && options.matches_key(key)) {
           page.keys.emplace_back(key);
         }
         return true;
@@ -401,25 +404,25 @@ inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanP
 inline std::optional<std::uint64_t> parse_slot(std::string_view text, resp::Writer& reply) {
   const auto slot = resp::parse_integer(text);
   if (slot && *slot >= 0 && *slot < kSlotCount) return static_cast<std::uint64_t>(*slot);
-  reply.error(slot ? "ERR Invalid slot" : kNotAnInteger);
+  reply.error(slot ? "ERR Invalid slot" : kNotAnIntegerError);
   return std::nullopt;
 }
 
 inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> found;
   std::size_t found_bytes = 0;
-  KeyFilter filter(call.args[1]);
+  KeyPatternFilter filter(call.args[1]);
   const auto take = [&](std::uint64_t, std::string_view key, bool key_exists) {
     if (!key_exists || !filter.matches(key)) return !filter.has_exceeded_work_limit();
     found.emplace_back(key);
     found_bytes += key.size() + sizeof(std::string);
-    return found_bytes <= call.budget.memory_bytes;
+    return found_bytes <= call.budget.max_memory_bytes;
   };
-  const Lookup lookup = for_each_key_in_range(call, 0, kScanPositionLimit, take);
+  const Lookup lookup = for_each_key_in_range(call, 0, kEndScanPosition, take);
   if (lookup != Lookup::kFound) return lookup;
   if (filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
-  } else if (found_bytes > call.budget.memory_bytes) {
+  } else if (found_bytes > call.budget.max_memory_bytes) {
     reply.error("ERR reply too large: ask for fewer keys, or use SCAN");
   } else {
     reply_keys(found, reply);
@@ -459,7 +462,7 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
     if (key_exists) found = std::string(key);
     return !key_exists;
   };
-  Lookup lookup = for_each_key_in_range(call, start_position, kScanPositionLimit, take);
+  Lookup lookup = for_each_key_in_range(call, start_position, kEndScanPosition, take);
   if (lookup == Lookup::kFound && !found) {
     lookup = for_each_key_in_range(call, 0, start_position, take);
   }
@@ -490,7 +493,7 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   if (!slot) return Lookup::kFound;
   const auto max_keys = resp::parse_integer(call.args[3]);
   if (!max_keys || *max_keys < 0) {
-    reply.error(max_keys ? "ERR Invalid number of keys" : kNotAnInteger);
+    reply.error(max_keys ? "ERR Invalid number of keys" : kNotAnIntegerError);
     return Lookup::kFound;
   }
   std::vector<std::string> found;
@@ -509,21 +512,21 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kScanTable = with_default_group("generic", std::to_array<Command>({
+inline constexpr auto kScanTable = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "keys", .read = &keys, .arity = 2, .flags = kReadOnly | kDangerous,
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Lists the keys that match a pattern", .arguments = "pattern",
      .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
-     .merge = ReplyMergePolicy::kConcatenate},
+     .reply_merge_policy = ReplyMergePolicy::kConcatenate},
     {.name = "randomkey", .read = &randomkey, .arity = 1, .flags = kReadOnly,
      .since = "1.0.0", .complexity = "O(1)", .summary = "Returns a random key",
      .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
-     .merge = ReplyMergePolicy::kRandom},
+     .reply_merge_policy = ReplyMergePolicy::kRandom},
     {.name = "scan", .read = &scan, .arity = -2, .flags = kReadOnly, .since = "2.8.0",
      .complexity = "O(1) for each call", .summary = "Lists keys in several steps",
      .arguments = "cursor [MATCH pattern] [COUNT count] [TYPE@6.0.0 type]",
      .kind = CommandKind::kScan, .access_scope = AccessScope::kDatabase,
-     .merge = ReplyMergePolicy::kCursor},
+     .reply_merge_policy = ReplyMergePolicy::kCursor},
 }));
 // clang-format on
 

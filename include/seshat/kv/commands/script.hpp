@@ -87,7 +87,7 @@ inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
       call.reply.error(kScriptTooLargeError);
       return false;
     }
-    if (!call.keys->rows().count_work(call.args[1].size() * kWorkPerHashedByte)) return false;
+    if (!call.keys->rows().try_charge_work(call.args[1].size() * kWorkPerHashedByte)) return false;
     body = call.args[1];
     sha1 = sha1_hex(body);
     return true;
@@ -105,10 +105,10 @@ inline void apply_eval(WriteCall& call) {
   std::string sha1;
   if (!find_script(call, sha1, body)) return;
   const ParsedShebang header = parse_shebang(body);
-  if (!header.problem.empty()) return call.reply.error(header.problem);
-  const std::string_view count_error = numkeys_error(call.args);
+  if (!header.error.empty()) return call.reply.error(header.error);
+  const std::string_view count_error = validate_numkeys(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
-  const bool is_compiled = run_script_for_entry(
+  const bool is_compiled = run_script_for_log_entry(
       *call.entry, make_script(call.args, sha1, header.source),
       header.flags | (is_read_only_variant(call.name) ? script::kNoWritesFlag : 0));
   if (!is_compiled || is_evalsha(call.name)) return;
@@ -120,23 +120,23 @@ inline void apply_eval(WriteCall& call) {
 // Compiles the script `body` for SCRIPT LOAD and sets `sha1` to its digest.
 // On failure, reports the error through `call` and returns false.
 inline bool compile_script(WriteCall& call, std::string_view body, std::string& sha1) {
-  if (!allow_or_defer_compile(*call.keys)) return false;
-  if (!thread_interpreter().init_error().empty()) {
+  if (!try_begin_compile(*call.keys)) return false;
+  if (!thread_local_interpreter().init_error().empty()) {
     call.keys->mark_read_failed();
     return false;
   }
   const ParsedShebang header = parse_shebang(body);
-  if (!header.problem.empty()) {
-    call.reply.error(header.problem);
+  if (!header.error.empty()) {
+    call.reply.error(header.error);
     return false;
   }
   sha1 = sha1_hex(body);
-  const bool is_compiled =
-      thread_interpreter(call.keys->cluster_version()).compile({sha1, header.source}, call.reply);
+  const bool is_compiled = thread_local_interpreter(call.keys->cluster_version())
+                               .compile({sha1, header.source}, call.reply);
   const std::uint64_t work_units =
       body.size() * kWorkPerHashedByte +
-      thread_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;
-  return call.keys->rows().count_work(work_units) && is_compiled;
+      thread_local_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;
+  return call.keys->rows().try_charge_work(work_units) && is_compiled;
 }
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
@@ -159,14 +159,14 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
     }
   }
   const ParsedShebang header = parse_shebang(body);
-  if (!header.problem.empty()) return reply_with_error(reply, header.problem);
-  const std::string_view count_error = numkeys_error(call.args);
+  if (!header.error.empty()) return reply_with_error(reply, header.error);
+  const std::string_view count_error = validate_numkeys(call.args);
   if (!count_error.empty()) return reply_with_error(reply, count_error);
   const Lookup lookup =
       run_script_as_read(call, RepeatableReadMap(call), make_script(call.args, sha1, header.source),
                          (header.flags & script::kNoWritesFlag) != 0 || only_reads, reply);
   const bool is_new = stored == Lookup::kAbsent && !has_sha1;
-  if (is_new && thread_interpreter().is_script_cached(sha1))
+  if (is_new && thread_local_interpreter().is_script_cached(sha1))
     read_only_script_cache().add(sha1, body);
   return lookup;
 }
@@ -189,11 +189,11 @@ inline Lookup try_eval_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
 #endif
 
 inline void eval(WriteCall& call) {
-  if (!call.is_validating()) return apply_eval(call);
-  const std::string_view count_error = numkeys_error(call.args);
+  if (!call.is_validation_only()) return apply_eval(call);
+  const std::string_view count_error = validate_numkeys(call.args);
   if (!count_error.empty()) return call.reply.error(count_error);
   if (!is_evalsha(call.name)) {
-    call.reply.raw(precheck_error_reply(call.args[1]));
+    call.reply.raw(validate_without_compiling(call.args[1]));
   } else if (!script::kIsLuaAvailable) {
     call.reply.error(script::kLuaUnavailableError);
   }
@@ -203,7 +203,7 @@ inline void eval(WriteCall& call) {
 
 inline void script_load(WriteCall& call) {
   const std::string_view body = call.args[2];
-  if (call.is_validating()) return call.reply.raw(precheck_error_reply(body));
+  if (call.is_validation_only()) return call.reply.raw(validate_without_compiling(body));
   std::string sha1;
   if (!compile_script(call, body, sha1)) return;
   ScriptStore scripts(call.keys->rows());
@@ -219,7 +219,7 @@ inline void script_flush(WriteCall& call) {
   if (!are_flush_options_valid(call.args)) {
     return call.reply.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   ScriptStore scripts(call.keys->rows());
   scripts.erase_all();
 #ifdef SESHAT_WITH_LUA
@@ -255,11 +255,11 @@ inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kScriptCommands = with_default_group("scripting", std::to_array<Command>({
+inline constexpr auto kScriptSubcommands = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "script|exists", .read = &script_exists, .arity = -3, .flags = kReadOnly | kNoScript,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
-     .access_scope = AccessScope::kStoredScripts, .merge = ReplyMergePolicy::kLogicalAnd},
+     .access_scope = AccessScope::kStoredScripts, .reply_merge_policy = ReplyMergePolicy::kLogicalAnd},
     {.name = "script|flush", .write = &script_flush, .arity = -2,
      .flags = kWrite | kNoScript | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the number of scripts", .summary = "Removes all scripts",
@@ -274,7 +274,7 @@ inline constexpr auto kScriptCommands = with_default_group("scripting", std::to_
      .access_scope = AccessScope::kStoredScripts},
 }));
 
-inline constexpr auto kTable = with_default_group("scripting", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("scripting", std::to_array<Command>({
     {.name = "eval", .read = &try_eval_as_read, .write = &eval, .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "2.6.0", .complexity = "Depends on the script.", .summary = "Runs a script",
@@ -294,7 +294,7 @@ inline constexpr auto kTable = with_default_group("scripting", std::to_array<Com
      .summary = "Runs a stored script that may not write",
      .arguments = "sha1 numkeys [key ...] [arg ...]"},
     {.name = "script", .arity = -2, .since = "2.6.0", .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about scripts", .subcommands = kScriptCommands},
+     .summary = "A container for commands about scripts", .subcommands = kScriptSubcommands},
 }));
 // clang-format on
 

@@ -25,7 +25,7 @@
 namespace seshat::set_commands {
 
 // A set that a write command has opened for modification.
-using ChangedSet = ChangedValue<ValueType::kSet>;
+using WritableSet = WritableCollection<ValueType::kSet>;
 using Members = std::vector<std::string>;
 enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
 
@@ -37,7 +37,7 @@ void collect_members(CollectionReader& in, Collection& set, std::size_t max_memb
   set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
     if (!predicate(element.key)) return true;
     found.emplace_back(element.key);
-    return found.size() < max_members && in.charge_element(element.key.size());
+    return found.size() < max_members && in.charge_buffered_element(element.key.size());
   });
 }
 
@@ -74,7 +74,7 @@ inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
   for (Collection* set : sets) {
     if (!in.is_within_memory_limit()) break;
     collect_members(in, *set, arguments::kMaxInteger, found, [&](std::string_view member) {
-      return sets.size() == 1 || (in.charge_lookup() && seen.emplace(member).second);
+      return sets.size() == 1 || (in.charge_lookup_work() && seen.emplace(member).second);
     });
   }
   return found;
@@ -97,8 +97,8 @@ inline Members combine_sets(CollectionReader& in, Args keys, SetOperation operat
                                                 : intersection_of(in, std::move(sets), max_members);
 }
 
-inline Lookup reply_set_operation(const ReadCall& call, resp::Writer& reply,
-                                  SetOperation operation) {
+inline Lookup reply_set_operation_result(const ReadCall& call, resp::Writer& reply,
+                                         SetOperation operation) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     const Members members = combine_sets(in, call.args.subspan(1), operation);
     reply.set(members.size());
@@ -119,15 +119,15 @@ std::uint64_t add_members(Collection& set, const Names& members) {
 }
 
 // Implements SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
-inline void store_set_operation(WriteCall& call, SetOperation operation) {
-  if (call.is_validating()) return;
+inline void store_set_operation_result(WriteCall& call, SetOperation operation) {
+  if (call.is_validation_only()) return;
   Members members;
-  if (!read_during_write(call, [&](CollectionReader& in) {
+  if (!read_collections_during_write(call, [&](CollectionReader& in) {
         members = combine_sets(in, call.args.subspan(2), operation);
       })) {
     return;
   }
-  ChangedSet set(call, call.args[1], ChangedSet::ReplaceTag{});
+  WritableSet set(call, call.args[1], WritableSet::DiscardOldValueTag{});
   add_members(*set, members);
   set.save();
   call.reply.integer(static_cast<std::int64_t>(members.size()));
@@ -135,7 +135,7 @@ inline void store_set_operation(WriteCall& call, SetOperation operation) {
 
 inline Members pop_random_members(const WriteCall& call, Collection& set, std::uint64_t count) {
   // One lookup by rank costs about as much as iterating over this many members.
-  constexpr std::uint64_t kLookupCostInMembers = 32;
+  constexpr std::uint64_t kRankLookupToScanCostRatio = 32;
   Members popped;
   const auto take = [&](const Element& element) {
     popped.emplace_back(element.key);
@@ -149,7 +149,7 @@ inline Members pop_random_members(const WriteCall& call, Collection& set, std::u
   if (!call.keys->rows().charge_memory(count * kElementOverheadBytes)) return popped;
   RandomGenerator random(call.keys->next_random());
   const std::vector<std::uint64_t> ranks = random.sample_distinct(count, set.size());
-  if (count > set.size() / kLookupCostInMembers) {
+  if (count > set.size() / kRankLookupToScanCostRatio) {
     auto next = ranks.begin();
     std::uint64_t rank = 0;
     set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
@@ -204,10 +204,10 @@ inline Lookup srandmember(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup sscan(const ReadCall& call, resp::Writer& reply) {
-  return answer_scan<ValueType::kSet>(
+  return reply_to_element_scan<ValueType::kSet>(
       call, reply, [](Collection& set, auto& scan, std::vector<std::string>& found) {
         return set.scan(scan.cursor, scan.count, [&](const Element& element) {
-          if (scan.matches(element.key)) found.emplace_back(element.key);
+          if (scan.matches_pattern(element.key)) found.emplace_back(element.key);
         });
       });
 }
@@ -226,9 +226,9 @@ inline Lookup sintercard(const ReadCall& call, resp::Writer& reply) {
 // ---- Writing ------------------------------------------------------------------------------------
 
 inline void sadd(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedSet set(call, call.args[1]);
-  if (set.is_refused()) return;
+  if (call.is_validation_only()) return;
+  WritableSet set(call, call.args[1]);
+  if (set.failed_to_open()) return;
   const std::uint64_t added = add_members(*set, call.args.subspan(2));
   if (added > 0) set.save();
   call.reply.integer(static_cast<std::int64_t>(added));
@@ -239,10 +239,11 @@ inline void spop(WriteCall& call) {
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   std::optional<std::int64_t> count = 1;
   if (has_count)
-    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
-  if (!count || call.is_validating()) return;
-  ChangedSet set(call, call.args[1]);
-  if (set.is_refused()) return;
+    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0,
+                                              arguments::kNotPositiveError);
+  if (!count || call.is_validation_only()) return;
+  WritableSet set(call, call.args[1]);
+  if (set.failed_to_open()) return;
   if (!has_count && set->empty()) return call.reply.null();
   const auto popped =
       pop_random_members(call, *set, std::min(static_cast<std::uint64_t>(*count), set->size()));
@@ -252,14 +253,14 @@ inline void spop(WriteCall& call) {
 }
 
 inline void smove(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const std::string_view member = call.args[3];
-  ChangedSet from(call, call.args[1]);
-  if (from.is_refused()) return;
-  if (!from.existed()) return call.reply.integer(0);
+  WritableSet from(call, call.args[1]);
+  if (from.failed_to_open()) return;
+  if (!from.key_existed()) return call.reply.integer(0);
   if (call.args[1] == call.args[2]) return call.reply.integer(from->find(member).found ? 1 : 0);
-  ChangedSet to(call, call.args[2]);
-  if (to.is_refused()) return;
+  WritableSet to(call, call.args[2]);
+  if (to.failed_to_open()) return;
   if (!from->erase(member)) return call.reply.integer(0);
   from.save();
   if (!to->find(member).found) {
@@ -272,7 +273,7 @@ inline void smove(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("set", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("set", std::to_array<Command>({
     {.name = "sadd", .write = &sadd, .arity = -3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members",
@@ -280,19 +281,19 @@ inline constexpr auto kTable = with_default_group("set", std::to_array<Command>(
     {.name = "scard", .read = &reply_collection_size<ValueType::kSet>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts the members of a set", .arguments = "key"},
-    {.name = "sdiff", .read = &read_with_constants<reply_set_operation, SetOperation::kDifference>,
+    {.name = "sdiff", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kDifference>,
      .arity = -2, .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members of the first set that no other set has",
      .arguments = "key ..."},
     {.name = "sdiffstore",
-     .write = &write_with_constants<store_set_operation, SetOperation::kDifference>, .arity = -3,
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members of the first set that no other set has",
      .arguments = "destination key ..."},
     {.name = "sinter",
-     .read = &read_with_constants<reply_set_operation, SetOperation::kIntersection>, .arity = -2,
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kIntersection>, .arity = -2,
      .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Returns the members that all sets have", .arguments = "key ..."},
@@ -302,7 +303,7 @@ inline constexpr auto kTable = with_default_group("set", std::to_array<Command>(
      .summary = "Counts the members that all sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
     {.name = "sinterstore",
-     .write = &write_with_constants<store_set_operation, SetOperation::kIntersection>, .arity = -3,
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Stores the members that all sets have", .arguments = "destination key ..."},
@@ -336,12 +337,12 @@ inline constexpr auto kTable = with_default_group("set", std::to_array<Command>(
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the members of a set in several steps",
      .arguments = "key cursor [MATCH pattern] [COUNT count]"},
-    {.name = "sunion", .read = &read_with_constants<reply_set_operation, SetOperation::kUnion>,
+    {.name = "sunion", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kUnion>,
      .arity = -2, .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members that any set has", .arguments = "key ..."},
     {.name = "sunionstore",
-     .write = &write_with_constants<store_set_operation, SetOperation::kUnion>, .arity = -3,
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kUnion>, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members that any set has", .arguments = "destination key ..."},

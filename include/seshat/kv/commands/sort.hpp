@@ -83,7 +83,7 @@ inline std::optional<std::string> lookup_by_pattern(CollectionReader& in, std::s
   if (pattern == "#") return std::string(element);
   // The reader `in` keeps the name of every key that it looks up. Count the name towards the
   // command's memory limit.
-  if (!in.charge_element(pattern.size() + element.size())) return std::nullopt;
+  if (!in.charge_buffered_element(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
   if (star == pattern.npos || !in.charge_read_bytes(pattern.size())) return std::nullopt;
   std::string_view suffix = pattern.substr(star + 1);
@@ -98,7 +98,7 @@ inline std::optional<std::string> lookup_by_pattern(CollectionReader& in, std::s
   if (!has_field) return type && is_string(*type) ? in.read_string(key) : std::nullopt;
   Hash* hash = type == ValueType::kHash ? in.open<ValueType::kHash>(key) : nullptr;
   if (hash == nullptr || !hash->find(field).found) return std::nullopt;
-  return std::string(hash->value());
+  return std::string(hash->last_found_value());
 }
 
 // Returns the elements of the list, set or sorted set `key`, as the input of SORT.
@@ -113,7 +113,7 @@ inline std::vector<std::string> read_elements_to_sort(CollectionReader& in, std:
     set->visit(0, set->size(), is_descending ? Direction::kBackward : Direction::kForward,
                [&](std::string_view member, double) {
                  elements.emplace_back(member);
-                 return in.charge_element(member.size() + 2 * kElementOverheadBytes);
+                 return in.charge_buffered_element(member.size() + 2 * kElementOverheadBytes);
                });
     return elements;
   }
@@ -121,11 +121,12 @@ inline std::vector<std::string> read_elements_to_sort(CollectionReader& in, std:
   Collection* contents = is_set ? in.open<ValueType::kSet>(key) : in.open<ValueType::kList>(key);
   if (contents == nullptr) return elements;
   const bool is_backward = is_descending && in.cluster_version() >= ClusterVersion::k1_1;
-  contents->visit(0, contents->size(), is_backward ? Direction::kBackward : Direction::kForward,
-                  [&](const Element& element) {
-                    elements.emplace_back(is_set ? element.key : element.value);
-                    return in.charge_element(elements.back().size() + 2 * kElementOverheadBytes);
-                  });
+  contents->visit(
+      0, contents->size(), is_backward ? Direction::kBackward : Direction::kForward,
+      [&](const Element& element) {
+        elements.emplace_back(is_set ? element.key : element.value);
+        return in.charge_buffered_element(elements.back().size() + 2 * kElementOverheadBytes);
+      });
   return elements;
 }
 
@@ -151,7 +152,8 @@ inline bool sort_elements(CollectionReader& in, const SortQuery& query,
     SortItem item{std::move(element)};
     item.alphabetic_key = query.by_pattern ? lookup_by_pattern(in, *query.by_pattern, item.element)
                                            : std::optional(item.element);
-    if (item.alphabetic_key && !in.charge_element(item.alphabetic_key->size())) return true;
+    if (item.alphabetic_key && !in.charge_buffered_element(item.alphabetic_key->size()))
+      return true;
     if (!query.is_alphabetic && item.alphabetic_key) {
       const auto number = sorted_set_commands::parse_lenient_double(*item.alphabetic_key);
       if (!number) return false;
@@ -193,7 +195,7 @@ inline std::optional<std::vector<std::optional<std::string>>> run_sort_query(Col
     std::string& element = elements[static_cast<std::size_t>(i)];
     for (const std::string_view pattern : query.get_patterns) {
       found.push_back(lookup_by_pattern(in, pattern, element));
-      if (!in.charge_element(found.back() ? found.back()->size() : 0)) return std::nullopt;
+      if (!in.charge_buffered_element(found.back() ? found.back()->size() : 0)) return std::nullopt;
     }
     if (query.get_patterns.empty()) found.emplace_back(std::move(element));
   }
@@ -217,16 +219,17 @@ inline Lookup sort_ro(const ReadCall& call, resp::Writer& reply) {
 
 inline void sort(WriteCall& call) {
   SortQuery query;
-  if (!parse_sort_options(call.args.subspan(2), true, query, call.reply) || call.is_validating())
+  if (!parse_sort_options(call.args.subspan(2), true, query, call.reply) ||
+      call.is_validation_only())
     return;
   std::optional<std::vector<std::optional<std::string>>> found;
-  const bool read_ok = read_during_write(call, [&](CollectionReader& in) {
+  const bool read_ok = read_collections_during_write(call, [&](CollectionReader& in) {
     found = run_sort_query(in, call.args[1], query, call.reply);
   });
   if (!read_ok || !found) return;
   if (!query.destination_key) return reply_sorted_values(call.reply, *found);
-  using ChangedList = ChangedValue<ValueType::kList>;
-  ChangedList list(call, *query.destination_key, ChangedList::ReplaceTag{});
+  using WritableList = WritableCollection<ValueType::kList>;
+  WritableList list(call, *query.destination_key, WritableList::DiscardOldValueTag{});
   std::vector<std::string_view> values;
   values.reserve(found->size());
   for (const auto& item : *found) values.push_back(item ? std::string_view(*item) : "");
@@ -238,7 +241,7 @@ inline void sort(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("generic", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "sort", .write = &sort, .arity = -2, .flags = kWrite | kDangerous | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 2}, .since = "1.0.0",
      .complexity = "O(N log N) where N is the number of elements",

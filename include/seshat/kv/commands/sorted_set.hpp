@@ -28,7 +28,7 @@
 namespace seshat::sorted_set_commands {
 
 // A sorted set that a write command has opened for modification.
-using ChangedSortedSet = ChangedValue<ValueType::kSortedSet>;
+using WritableSortedSet = WritableCollection<ValueType::kSortedSet>;
 struct ScoredMember {
   std::string member;
   double score;
@@ -50,10 +50,10 @@ struct RangeQuery {
   RangeKind range_kind = RangeKind::kRank;
   bool is_reverse = false;
   bool with_scores = false;
-  std::int64_t first = 0;  // start index of a range by rank
-  std::int64_t last = 0;   // stop index (inclusive) of a range by rank
-  RangeBound min;          // lower bound for BYSCORE or BYLEX
-  RangeBound max;          // upper bound for BYSCORE or BYLEX
+  std::int64_t start_index = 0;  // start index of a range by rank
+  std::int64_t stop_index = 0;   // stop index (inclusive) of a range by rank
+  RangeBound min;                // lower bound for BYSCORE or BYLEX
+  RangeBound max;                // upper bound for BYSCORE or BYLEX
   std::int64_t offset = 0;
   std::int64_t limit = -1;  // negative: no limit
 };
@@ -106,8 +106,8 @@ inline bool parse_bounds(std::string_view min, std::string_view max, RangeQuery&
     const auto first = arguments::parse_integer_or_reply(reply, min);
     const auto last = first ? arguments::parse_integer_or_reply(reply, max) : std::nullopt;
     if (!last) return false;
-    query.first = *first;
-    query.last = *last;
+    query.start_index = *first;
+    query.stop_index = *last;
     return true;
   }
   const bool by_score = query.range_kind == RangeKind::kScore;
@@ -180,7 +180,8 @@ inline std::optional<RangeQuery> parse_range_query(Args args, const ImpliedRange
 // Converts a score bound to a rank. For a lower bound, returns the rank of the first member in the
 // range. For an upper bound (`is_end`), returns the rank just past the last member in the range.
 inline std::uint64_t rank_of_score_bound(SortedSet& set, const RangeBound& bound, bool is_end) {
-  return bound.is_exclusive == is_end ? set.count_below(bound.score) : set.count_up_to(bound.score);
+  return bound.is_exclusive == is_end ? set.count_scores_below(bound.score)
+                                      : set.count_scores_at_most(bound.score);
 }
 
 // Converts a BYLEX bound to a rank, assuming that all members have the same score. For a lower
@@ -196,7 +197,7 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, 
   std::string member(bound.member);
   // Appending a zero byte gives the next larger string, so that `bound.member` itself is counted.
   if (bound.is_exclusive != is_end) member += '\0';
-  return set.count_below(score, member);
+  return set.count_scores_below(score, member);
 }
 
 // Returns the range of ranks that `query` selects.
@@ -204,7 +205,7 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, 
 inline arguments::IndexRange rank_range_of(SortedSet& set, const RangeQuery& query) {
   arguments::IndexRange range;
   if (query.range_kind == RangeKind::kRank) {
-    range = arguments::resolve_index_range(query.first, query.last, set.size());
+    range = arguments::resolve_index_range(query.start_index, query.stop_index, set.size());
     if (query.is_reverse) range.first = set.size() - range.first - range.count;
     return range;
   }
@@ -260,8 +261,8 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
 }
 
 // Implements the older forms of ZRANGE, such as ZRANGEBYSCORE and ZREVRANGE.
-inline Lookup reply_legacy_range(const ReadCall& call, resp::Writer& reply, RangeKind range_kind,
-                                 Direction direction) {
+inline Lookup reply_zrange_variant(const ReadCall& call, resp::Writer& reply, RangeKind range_kind,
+                                   Direction direction) {
   return reply_range(call, reply, {range_kind, direction == Direction::kBackward});
 }
 
@@ -280,9 +281,10 @@ inline Lookup reply_range_count(const ReadCall& call, resp::Writer& reply, Range
 inline void remove_range(WriteCall& call, RangeKind range_kind) {
   RangeQuery query;
   query.range_kind = range_kind;
-  if (!parse_bounds(call.args[2], call.args[3], query, call.reply) || call.is_validating()) return;
-  ChangedSortedSet set(call, call.args[1]);
-  if (set.is_refused()) return;
+  if (!parse_bounds(call.args[2], call.args[3], query, call.reply) || call.is_validation_only())
+    return;
+  WritableSortedSet set(call, call.args[1]);
+  if (set.failed_to_open()) return;
   const arguments::IndexRange range = rank_range_of(*set, query);
   set->erase_range(range.first, range.count);
   if (range.count > 0) set.save();
@@ -389,8 +391,8 @@ inline ZaddOutcome add_or_update_member(SortedSet& set, std::string_view member,
 // Returns whether to insert the score-member `pairs` in bulk with SortedSet::add_all().
 // Bulk insertion is faster only for many members, and requires distinct members.
 inline bool should_add_in_bulk(Args pairs) {
-  constexpr std::size_t kMinBulkMembers = 32;
-  if (pairs.size() < 2 * kMinBulkMembers) return false;
+  constexpr std::size_t kMinMembersForBulkAdd = 32;
+  if (pairs.size() < 2 * kMinMembersForBulkAdd) return false;
   std::vector<std::string_view> members;
   for (std::size_t i = 1; i < pairs.size(); i += 2) members.push_back(pairs[i]);
   std::ranges::sort(members);
@@ -399,8 +401,8 @@ inline bool should_add_in_bulk(Args pairs) {
 
 inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector<double>& scores,
                                   const ZaddOptions& options) {
-  ChangedSortedSet set(call, call.args[1]);
-  if (set.is_refused()) return;
+  WritableSortedSet set(call, call.args[1]);
+  if (set.failed_to_open()) return;
   std::int64_t added = 0;
   std::int64_t changed = 0;
   ZaddOutcome last_outcome;
@@ -447,10 +449,11 @@ inline void pop_members_and_reply(WriteCall& call, bool is_min) {
   const bool has_count = call.args.size() == 3;
   std::optional<std::int64_t> count = 1;
   if (has_count)
-    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0, arguments::kNotPositive);
-  if (!count || call.is_validating()) return;
-  ChangedSortedSet set(call, call.args[1]);
-  if (set.is_refused()) return;
+    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0,
+                                              arguments::kNotPositiveError);
+  if (!count || call.is_validation_only()) return;
+  WritableSortedSet set(call, call.args[1]);
+  if (set.failed_to_open()) return;
   const auto popped = pop_members(call, *set, is_min, static_cast<std::uint64_t>(*count));
   if (!popped.empty()) set.save();
   // Without a count argument, the reply is a flat [member, score] array, even in RESP3.
@@ -472,7 +475,7 @@ inline void pop_members_and_reply(WriteCall& call, bool is_min) {
 // Replaces the value of `key` with a sorted set of `members`, and replies with the set's size.
 inline void store_members_and_reply(WriteCall& call, std::string_view key,
                                     const std::vector<ScoredMember>& members) {
-  ChangedSortedSet set(call, key, ChangedSortedSet::ReplaceTag{});
+  WritableSortedSet set(call, key, WritableSortedSet::DiscardOldValueTag{});
   std::vector<SortedSet::ScoredMember> added;
   added.reserve(members.size());
   for (const ScoredMember& item : members) added.push_back({item.member, item.score});
@@ -483,14 +486,14 @@ inline void store_members_and_reply(WriteCall& call, std::string_view key,
 
 // Implements ZMPOP and BZMPOP: pops from the first non-empty sorted set. `args[0]` is ignored; it
 // is the command name for ZMPOP and the timeout for BZMPOP.
-inline void pop_first_non_empty(WriteCall& call, Args args) {
-  const auto parsed = parse_pop_arguments(args, "min", "max", call.reply);
-  if (!parsed || call.is_validating()) return;
+inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
+  const auto parsed = parse_multi_pop_arguments(args, "min", "max", call.reply);
+  if (!parsed || call.is_validation_only()) return;
   for (const std::string_view key : parsed->keys) {
     if (call.should_skip_wrong_type(key, ValueType::kSortedSet)) continue;
-    ChangedSortedSet set(call, key);
-    if (set.is_refused()) return;
-    if (!set.existed()) continue;
+    WritableSortedSet set(call, key);
+    if (set.failed_to_open()) return;
+    if (!set.key_existed()) continue;
     const auto popped = pop_members(call, *set, parsed->pops_from_front, parsed->count);
     set.save();
     call.reply.array(2);
@@ -546,10 +549,10 @@ inline Lookup zrandmember(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup zscan(const ReadCall& call, resp::Writer& reply) {
-  return answer_scan<ValueType::kSortedSet>(
+  return reply_to_element_scan<ValueType::kSortedSet>(
       call, reply, [](SortedSet& set, auto& scan, std::vector<std::string>& found) {
         return set.scan(scan.cursor, scan.count, [&](std::string_view member, double score) {
-          if (!scan.matches(member)) return;
+          if (!scan.matches_pattern(member)) return;
           found.emplace_back(member);
           found.push_back(resp::number_text(score));
         });
@@ -567,25 +570,25 @@ inline void zadd(WriteCall& call) {
   std::vector<double> scores;
   for (std::size_t i = 0; i < pairs.size(); i += 2) {
     const auto score = arguments::parse_double(pairs[i]);
-    if (!score) return call.reply.error(arguments::kNotAFloat);
+    if (!score) return call.reply.error(arguments::kNotAFloatError);
     scores.push_back(*score);
   }
-  if (!call.is_validating()) add_members_and_reply(call, pairs, scores, options);
+  if (!call.is_validation_only()) add_members_and_reply(call, pairs, scores, options);
 }
 
 inline void zincrby(WriteCall& call) {
   const auto increment = arguments::parse_double(call.args[2]);
-  if (!increment) return call.reply.error(arguments::kNotAFloat);
-  if (call.is_validating()) return;
+  if (!increment) return call.reply.error(arguments::kNotAFloatError);
+  if (call.is_validation_only()) return;
   ZaddOptions options;
   options.increments_score = true;
   add_members_and_reply(call, call.args.subspan(2), {*increment}, options);
 }
 
 inline void zrem(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedSortedSet set(call, call.args[1]);
-  if (set.is_refused()) return;
+  if (call.is_validation_only()) return;
+  WritableSortedSet set(call, call.args[1]);
+  if (set.failed_to_open()) return;
   std::int64_t removed = 0;
   for (const std::string_view member : call.args.subspan(2)) removed += set->erase(member) ? 1 : 0;
   if (removed > 0) set.save();
@@ -595,22 +598,22 @@ inline void zrem(WriteCall& call) {
 inline void zpopmin(WriteCall& call) { pop_members_and_reply(call, true); }
 inline void zpopmax(WriteCall& call) { pop_members_and_reply(call, false); }
 
-inline void zmpop(WriteCall& call) { pop_first_non_empty(call, call.args); }
+inline void zmpop(WriteCall& call) { pop_from_first_nonempty_key(call, call.args); }
 
 inline void zrangestore(WriteCall& call) {
   ImpliedRangeOptions implied;
   implied.stores_result = true;
   const auto query = parse_range_query(call.args.subspan(3), implied, call.reply);
-  if (!query || call.is_validating()) return;
+  if (!query || call.is_validation_only()) return;
   std::vector<ScoredMember> found;
-  const bool read_ok = read_during_write(call, [&](CollectionReader& in) {
+  const bool read_ok = read_collections_during_write(call, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[2]);
     if (set == nullptr) return;
     const arguments::IndexRange range = rank_range_of(*set, *query);
     set->visit(range.first, range.count, Direction::kForward,
                [&](std::string_view member, double score) {
                  found.push_back({std::string(member), score});
-                 return in.charge_element(member.size());
+                 return in.charge_buffered_element(member.size());
                });
   });
   if (read_ok) store_members_and_reply(call, call.args[1], found);
@@ -619,7 +622,7 @@ inline void zrangestore(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("sorted-set", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("sorted-set", std::to_array<Command>({
     {.name = "zadd", .write = &zadd, .arity = -4, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
@@ -629,7 +632,7 @@ inline constexpr auto kTable = with_default_group("sorted-set", std::to_array<Co
     {.name = "zcard", .read = &reply_collection_size<ValueType::kSortedSet>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.2.0", .complexity = "O(1)",
      .summary = "Counts the members of a sorted set", .arguments = "key"},
-    {.name = "zcount", .read = &read_with_constants<reply_range_count, RangeKind::kScore>,
+    {.name = "zcount", .read = &bound_read_handler<reply_range_count, RangeKind::kScore>,
      .arity = 4, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members with scores in a range",
@@ -638,7 +641,7 @@ inline constexpr auto kTable = with_default_group("sorted-set", std::to_array<Co
      .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Adds to the score of a member", .arguments = "key increment member"},
-    {.name = "zlexcount", .read = &read_with_constants<reply_range_count, RangeKind::kLex>,
+    {.name = "zlexcount", .read = &bound_read_handler<reply_range_count, RangeKind::kLex>,
      .arity = 4, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members in a range of names", .arguments = "key min max"},
@@ -656,44 +659,44 @@ inline constexpr auto kTable = with_default_group("sorted-set", std::to_array<Co
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the highest scores and returns them",
-     .arguments = "key [count]", .resp2 = Resp2Conversion::kFlatPairs},
+     .arguments = "key [count]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zpopmin", .write = &zpopmin, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the lowest scores and returns them",
-     .arguments = "key [count]", .resp2 = Resp2Conversion::kFlatPairs},
+     .arguments = "key [count]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrandmember", .read = &zrandmember, .arity = -2, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N log M) where N is the number of members returned and M the size of the set",
      .summary = "Returns random members of a sorted set",
-     .arguments = "key [options: count [WITHSCORES]]", .resp2 = Resp2Conversion::kFlatPairs},
+     .arguments = "key [options: count [WITHSCORES]]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrange", .read = &zrange, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, scores or names",
      .arguments = "key start=string stop=string [sortby@6.2.0: BYSCORE | BYLEX] [REV@6.2.0] "
-         "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+         "[LIMIT@6.2.0 offset_count: offset count] [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrangebylex",
-     .read = &read_with_constants<reply_legacy_range, RangeKind::kLex, Direction::kForward>,
+     .read = &bound_read_handler<reply_zrange_variant, RangeKind::kLex, Direction::kForward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names",
      .arguments = "key min max [LIMIT offset_count: offset count]"},
-    {.name = "zrangebyscore", .read = &read_with_constants<reply_legacy_range, RangeKind::kScore,
+    {.name = "zrangebyscore", .read = &bound_read_handler<reply_zrange_variant, RangeKind::kScore,
      Direction::kForward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.5",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members with scores in a range",
      .arguments = "key min=double max=double [WITHSCORES@2.0.0] [LIMIT offset_count: offset count]",
-     .resp2 = Resp2Conversion::kFlatPairs},
+     .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrangestore", .write = &zrangestore, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 2, 1, "OW update"}, .since = "6.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Stores members in a range of ranks, scores or names",
      .arguments = "dst=key src=key min max [sortby: BYSCORE | BYLEX] [REV] [LIMIT offset_count: "
          "offset count]"},
-    {.name = "zrank", .read = &read_with_constants<reply_rank, Direction::kForward>, .arity = -3,
+    {.name = "zrank", .read = &bound_read_handler<reply_rank, Direction::kForward>, .arity = -3,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the rank of a member, from the lowest score",
@@ -702,39 +705,39 @@ inline constexpr auto kTable = with_default_group("sorted-set", std::to_array<Co
      .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members from a sorted set", .arguments = "key member ..."},
-    {.name = "zremrangebylex", .write = &write_with_constants<remove_range, RangeKind::kLex>,
+    {.name = "zremrangebylex", .write = &bound_write_handler<remove_range, RangeKind::kLex>,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.8.9",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of names", .arguments = "key min max"},
-    {.name = "zremrangebyrank", .write = &write_with_constants<remove_range, RangeKind::kRank>,
+    {.name = "zremrangebyrank", .write = &bound_write_handler<remove_range, RangeKind::kRank>,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of ranks", .arguments = "key start stop"},
-    {.name = "zremrangebyscore", .write = &write_with_constants<remove_range, RangeKind::kScore>,
+    {.name = "zremrangebyscore", .write = &bound_write_handler<remove_range, RangeKind::kScore>,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members with scores in a range", .arguments = "key min=double max=double"},
     {.name = "zrevrange",
-     .read = &read_with_constants<reply_legacy_range, RangeKind::kRank, Direction::kBackward>,
+     .read = &bound_read_handler<reply_zrange_variant, RangeKind::kRank, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of ranks, from the highest score",
-     .arguments = "key start stop [WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
-    {.name = "zrevrangebylex", .read = &read_with_constants<reply_legacy_range, RangeKind::kLex,
+     .arguments = "key start stop [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
+    {.name = "zrevrangebylex", .read = &bound_read_handler<reply_zrange_variant, RangeKind::kLex,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names, in reverse order",
      .arguments = "key max min [LIMIT offset_count: offset count]"},
-    {.name = "zrevrangebyscore", .read = &read_with_constants<reply_legacy_range, RangeKind::kScore,
+    {.name = "zrevrangebyscore", .read = &bound_read_handler<reply_zrange_variant, RangeKind::kScore,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members with scores in a range, from the highest score",
      .arguments = "key max=double min=double [WITHSCORES] [LIMIT offset_count: offset count]",
-     .resp2 = Resp2Conversion::kFlatPairs},
-    {.name = "zrevrank", .read = &read_with_constants<reply_rank, Direction::kBackward>,
+     .resp2_conversion = Resp2Conversion::kFlatPairs},
+    {.name = "zrevrank", .read = &bound_read_handler<reply_rank, Direction::kBackward>,
      .arity = -3, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the rank of a member, from the highest score",

@@ -31,21 +31,21 @@
 namespace seshat::sorted_set_commands {
 
 enum class SetOperation : std::uint8_t { kUnion, kIntersection, kDifference };
-enum class Aggregate : std::uint8_t { kSum, kMin, kMax };
+enum class AggregateFunction : std::uint8_t { kSum, kMin, kMax };
 
 struct SetOperationQuery {
   SetOperation operation = SetOperation::kUnion;
   Args keys;
   std::vector<double> weights;  // one weight for each key
-  Aggregate aggregate = Aggregate::kSum;
+  AggregateFunction aggregate = AggregateFunction::kSum;
   bool with_scores = false;
   std::size_t max_members = arguments::kMaxInteger;
 };
 
-inline std::optional<Aggregate> parse_aggregate(std::string_view name) {
-  if (equals_ignoring_case(name, "sum")) return Aggregate::kSum;
-  if (equals_ignoring_case(name, "min")) return Aggregate::kMin;
-  if (equals_ignoring_case(name, "max")) return Aggregate::kMax;
+inline std::optional<AggregateFunction> parse_aggregate(std::string_view name) {
+  if (equals_ignoring_case(name, "sum")) return AggregateFunction::kSum;
+  if (equals_ignoring_case(name, "min")) return AggregateFunction::kMin;
+  if (equals_ignoring_case(name, "max")) return AggregateFunction::kMax;
   return std::nullopt;
 }
 
@@ -75,7 +75,7 @@ inline bool parse_set_operation_options(Args options, bool stores_result, SetOpe
       used = 1 + keys;
     } else if (is_weighted && options.size() > 1 && equals_ignoring_case(options[0], "aggregate")) {
       const auto aggregate = parse_aggregate(options[1]);
-      query.aggregate = aggregate.value_or(Aggregate::kSum);
+      query.aggregate = aggregate.value_or(AggregateFunction::kSum);
       used = aggregate ? 2 : 0;
     } else if (!stores_result && equals_ignoring_case(options[0], "withscores")) {
       query.with_scores = true;
@@ -143,9 +143,9 @@ struct InputSet {
   }
 };
 
-inline double aggregate_scores(Aggregate operation, double total, double value) {
-  if (operation == Aggregate::kMin) return std::min(total, value);
-  if (operation == Aggregate::kMax) return std::max(total, value);
+inline double aggregate_scores(AggregateFunction operation, double total, double value) {
+  if (operation == AggregateFunction::kMin) return std::min(total, value);
+  if (operation == AggregateFunction::kMax) return std::max(total, value);
   const double sum = total + value;
   return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
@@ -156,7 +156,7 @@ inline double aggregate_scores(Aggregate operation, double total, double value) 
 inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOperationQuery& query) {
   std::vector<InputSet> sources;
   const bool is_difference = query.operation == SetOperation::kDifference;
-  const bool sums_scores = !is_difference && query.aggregate == Aggregate::kSum;
+  const bool sums_scores = !is_difference && query.aggregate == AggregateFunction::kSum;
   std::set<std::pair<std::string_view, double>> seen;
   for (std::size_t i = 0; i < query.keys.size(); ++i) {
     const bool is_minuend = is_difference && i == 0;
@@ -179,7 +179,7 @@ inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOper
 
 inline std::vector<ScoredMember> union_of(CollectionReader& in,
                                           const std::vector<InputSet>& sources,
-                                          Aggregate operation) {
+                                          AggregateFunction operation) {
   std::vector<ScoredMember> members;
   // Maps each member to its index in `members`. The map is never iterated, so its order cannot
   // affect the result.
@@ -191,11 +191,11 @@ inline std::vector<ScoredMember> union_of(CollectionReader& in,
       const auto [place, is_new] = member_indexes.try_emplace(std::string(member), members.size());
       if (is_new) {
         members.push_back({place->first, value});
-        return in.charge_element(2 * member.size() + kElementOverheadBytes);
+        return in.charge_buffered_element(2 * member.size() + kElementOverheadBytes);
       }
       double& total = members[place->second].score;
       total = aggregate_scores(operation, total, value);
-      return in.charge_lookup();
+      return in.charge_lookup_work();
     });
   }
   return members;
@@ -213,7 +213,7 @@ inline std::vector<ScoredMember> intersection_of(CollectionReader& in,
       total = aggregate_scores(query.aggregate, total, sources[i].weighted_score(*other));
     }
     members.push_back({std::string(member), total});
-    return members.size() < query.max_members && in.charge_element(member.size());
+    return members.size() < query.max_members && in.charge_buffered_element(member.size());
   });
   return members;
 }
@@ -227,7 +227,7 @@ inline std::vector<ScoredMember> difference_of(CollectionReader& in,
                     [&](const InputSet& source) { return source.score(member).has_value(); });
     if (is_elsewhere) return true;
     members.push_back({std::string(member), score});
-    return in.charge_element(member.size());
+    return in.charge_buffered_element(member.size());
   });
   return members;
 }
@@ -246,8 +246,8 @@ inline std::vector<ScoredMember> combine_sets(CollectionReader& in,
   return members;
 }
 
-inline Lookup reply_set_operation(const ReadCall& call, resp::Writer& reply,
-                                  SetOperation operation) {
+inline Lookup reply_set_operation_result(const ReadCall& call, resp::Writer& reply,
+                                         SetOperation operation) {
   SetOperationQuery query;
   query.operation = operation;
   Args options;
@@ -268,16 +268,17 @@ inline Lookup reply_set_operation(const ReadCall& call, resp::Writer& reply,
   });
 }
 
-inline void store_set_operation(WriteCall& call, SetOperation operation) {
+inline void store_set_operation_result(WriteCall& call, SetOperation operation) {
   SetOperationQuery query;
   query.operation = operation;
   Args options;
   if (!parse_input_keys(call.args.subspan(2), call.name, query, options, call.reply) ||
-      !parse_set_operation_options(options, true, query, call.reply) || call.is_validating()) {
+      !parse_set_operation_options(options, true, query, call.reply) || call.is_validation_only()) {
     return;
   }
   std::vector<ScoredMember> members;
-  if (read_during_write(call, [&](CollectionReader& in) { members = combine_sets(in, query); })) {
+  if (read_collections_during_write(
+          call, [&](CollectionReader& in) { members = combine_sets(in, query); })) {
     store_members_and_reply(call, call.args[1], members);
   }
 }
@@ -287,7 +288,7 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   query.operation = SetOperation::kIntersection;
   // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_input_sets() skip
   // repeated keys.
-  query.aggregate = Aggregate::kMin;
+  query.aggregate = AggregateFunction::kMin;
   Args options;
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;
@@ -307,45 +308,45 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kSetOperationTable = with_default_group("sorted-set", std::to_array<Command>({
-    {.name = "zdiff", .read = &read_with_constants<reply_set_operation, SetOperation::kDifference>,
+inline constexpr auto kSetOperationCommands = with_default_docs_group("sorted-set", std::to_array<Command>({
+    {.name = "zdiff", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kDifference>,
      .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
      .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members of the first sorted set that no other one has",
-     .arguments = "numkeys key ... [WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+     .arguments = "numkeys key ... [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zdiffstore",
-     .write = &write_with_constants<store_set_operation, SetOperation::kDifference>, .arity = -4,
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members of the first sorted set that no other one has",
      .arguments = "destination numkeys key ..."},
     {.name = "zinter",
-     .read = &read_with_constants<reply_set_operation, SetOperation::kIntersection>, .arity = -3,
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kIntersection>, .arity = -3,
      .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that all sorted sets have",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
-         "[WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+         "[WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zintercard", .read = &zintercard, .arity = -3, .flags = kReadOnly,
      .keys = {0, 0, 0, "RO access", 1}, .since = "7.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Counts the members that all sorted sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
     {.name = "zinterstore",
-     .write = &write_with_constants<store_set_operation, SetOperation::kIntersection>, .arity = -4,
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that all sorted sets have",
      .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
-    {.name = "zunion", .read = &read_with_constants<reply_set_operation, SetOperation::kUnion>,
+    {.name = "zunion", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kUnion>,
      .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
      .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that any sorted set has",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
-         "[WITHSCORES]", .resp2 = Resp2Conversion::kFlatPairs},
+         "[WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zunionstore",
-     .write = &write_with_constants<store_set_operation, SetOperation::kUnion>, .arity = -4,
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kUnion>, .arity = -4,
      .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that any sorted set has",

@@ -36,7 +36,7 @@ inline constexpr std::string_view kInvalidIdError =
     "ERR Invalid stream ID specified as stream command argument";
 
 // Says whether an argument is the start or the end of an id range.
-enum class RangeEnd : std::uint8_t { kFirst, kLast };
+enum class RangeSide : std::uint8_t { kFirst, kLast };
 
 // ---- Trimming
 
@@ -54,7 +54,7 @@ struct TrimOptions {
   std::optional<std::uint64_t> limit = {};  // maximum number of entries to remove
 
   // Returns how many of the oldest entries of `stream` these options would remove.
-  [[nodiscard]] std::uint64_t excess_entries(collections::Stream& stream) const;
+  [[nodiscard]] std::uint64_t count_entries_to_trim(collections::Stream& stream) const;
   // Trims `stream` and returns the number of entries removed.
   std::uint64_t apply(collections::Stream& stream) const;
 };
@@ -62,9 +62,9 @@ struct TrimOptions {
 // The arguments of XADD after the key.
 struct XaddArguments {
   TrimOptions trim = {};
-  bool creates_stream = true;         // false if NOMKSTREAM was given
+  bool may_create_stream = true;      // false if NOMKSTREAM was given
   std::optional<StreamId> id = {};    // id of the new entry; nullopt for `*` (auto-generated)
-  bool has_sequence = true;           // false if the sequence number is `*`, as in `5-*`
+  bool has_explicit_sequence = true;  // false if the sequence number is `*`, as in `5-*`
   std::size_t first_field_index = 0;  // index of the first field in the arguments
 };
 
@@ -127,8 +127,8 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 // writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<StreamId> parse_range_bound(resp::Writer& reply,
                                                                std::string_view text,
-                                                               RangeEnd end) {
-  const bool is_first = end == RangeEnd::kFirst;
+                                                               RangeSide end) {
+  const bool is_first = end == RangeSide::kFirst;
   const std::uint64_t sequence = is_first ? 0 : collections::kMaxStreamId.sequence;
   if (text == "-") return StreamId{};
   if (text == "+") return collections::kMaxStreamId;
@@ -150,26 +150,26 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 
 // Returns how many of the oldest entries to remove. As in Redis, approximate trimming (~) removes
 // only whole blocks of entries, so most XADD calls remove nothing and write less to storage.
-inline std::uint64_t TrimOptions::excess_entries(collections::Stream& stream) const {
+inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& stream) const {
   if (strategy == Strategy::kNone) return 0;
   const std::uint64_t length = stream.length();
   std::uint64_t excess_entries = 0;
-  if (strategy == Strategy::kMinId) excess_entries = stream.position_of(min_id);
+  if (strategy == Strategy::kMinId) excess_entries = stream.lower_bound_position(min_id);
   if (strategy == Strategy::kMaxLen) excess_entries = length - std::min(length, max_length);
   if (is_exact) return excess_entries;
   const std::uint64_t max_removed = limit.value_or(std::numeric_limits<std::uint64_t>::max());
   if (excess_entries == length && length <= max_removed) return length;
   excess_entries = std::min(excess_entries, max_removed);
-  return excess_entries - excess_entries % collections::Stream::kTrimBlockEntries;
+  return excess_entries - excess_entries % collections::Stream::kEntriesPerTrimBlock;
 }
 
 inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
-  const std::uint64_t count = excess_entries(stream);
+  const std::uint64_t count = count_entries_to_trim(stream);
   std::vector<collections::ConsumerGroup> groups;
   if (count != 0 &&
       reference_policy.value_or(ReferencePolicy::kKeepRef) != ReferencePolicy::kKeepRef) {
-    visit_groups(stream,
-                 [&](std::string_view name) { return groups.emplace_back(stream, name).exists(); });
+    visit_consumer_group_names(
+        stream, [&](std::string_view name) { return groups.emplace_back(stream, name).exists(); });
   }
   if (groups.empty()) {
     stream.erase_oldest(count);
@@ -181,7 +181,7 @@ inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
                  for (std::size_t i = 0;
                       reference_policy == ReferencePolicy::kAcked && i < groups.size(); ++i) {
                    if (id > groups[i].last_delivered_id()) return false;
-                   if (groups[i].find_pending(id)) return true;
+                   if (groups[i].find_pending_entry(id)) return true;
                  }
                  ids.push_back(id);
                  return ids.size() < count;
@@ -197,9 +197,9 @@ inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
 }
 
 // Parses the trimming options of XADD and XTRIM, one at a time.
-class TrimParser {
+class TrimOptionsParser {
  public:
-  TrimParser(Args args, resp::Writer& reply) : args_(args), reply_(reply) {}
+  TrimOptionsParser(Args args, resp::Writer& reply) : args_(args), reply_(reply) {}
 
   [[nodiscard]] const TrimOptions& parsed_options() const { return options_; }
   [[nodiscard]] bool failed() const { return failed_; }
@@ -214,9 +214,9 @@ class TrimParser {
   // the argument is not a trimming option. Returns true even if the option's value is invalid, so
   // the caller must check failed().
   [[nodiscard]] bool parse_option(std::size_t& at) {
-    constexpr std::array kPolicyNames = {"keepref", "delref", "acked"};
-    for (std::size_t i = 0; i < kPolicyNames.size() && !options_.reference_policy; ++i) {
-      if (!equals_ignoring_case(args_[at], kPolicyNames[i])) continue;
+    constexpr std::array kReferencePolicyNames = {"keepref", "delref", "acked"};
+    for (std::size_t i = 0; i < kReferencePolicyNames.size() && !options_.reference_policy; ++i) {
+      if (!equals_ignoring_case(args_[at], kReferencePolicyNames[i])) continue;
       options_.reference_policy = static_cast<TrimOptions::ReferencePolicy>(i);
       ++at;
       return true;
@@ -237,7 +237,8 @@ class TrimParser {
   // Checks that the parsed options are compatible, and returns the options.
   // On failure, writes an error reply and returns nullopt.
   [[nodiscard]] std::optional<TrimOptions> finish() {
-    constexpr std::uint64_t kDefaultLimit = 100 * collections::Stream::kTrimBlockEntries;
+    constexpr std::uint64_t kDefaultMaxTrimmedEntries =
+        100 * collections::Stream::kEntriesPerTrimBlock;
     const bool has_limit = options_.limit.has_value();
     if (options_.limit.value_or(0) != 0 && options_.strategy == TrimOptions::Strategy::kNone) {
       fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
@@ -245,7 +246,7 @@ class TrimParser {
       fail("ERR syntax error, LIMIT cannot be used without the special ~ option");
     }
     if (failed_) return std::nullopt;
-    if (!has_limit && !options_.is_exact) options_.limit = kDefaultLimit;
+    if (!has_limit && !options_.is_exact) options_.limit = kDefaultMaxTrimmedEntries;
     if (options_.limit == 0) options_.limit.reset();
     return options_;
   }
@@ -285,25 +286,25 @@ class TrimParser {
 // Parses the arguments of XADD. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<XaddArguments> parse_xadd(const WriteCall& call) {
   const Args args = call.args;
-  TrimParser options(args, call.reply);
+  TrimOptionsParser options(args, call.reply);
   XaddArguments xadd_arguments;
   std::size_t at = 2;
   while (at < args.size() && args[at] != "*") {
     if (options.parse_option(at)) {
       if (options.failed()) return std::nullopt;
     } else if (equals_ignoring_case(args[at], "nomkstream")) {
-      xadd_arguments.creates_stream = false;
+      xadd_arguments.may_create_stream = false;
       ++at;
     } else {
       const std::string_view id = args[at];
       // Seshat 1.0 accepts the malformed id `5-3-*` as `5-*`. All nodes must agree, so the id is
       // rejected only once the cluster's version is at least 1.1.
       const bool is_strict =
-          !call.is_validating() && call.keys->cluster_version() >= ClusterVersion::k1_1;
-      xadd_arguments.has_sequence =
+          !call.is_validation_only() && call.keys->cluster_version() >= ClusterVersion::k1_1;
+      xadd_arguments.has_explicit_sequence =
           !id.ends_with("-*") || (is_strict && std::ranges::count(id, '-') > 1);
       xadd_arguments.id = stream_arguments::parse_id_or_reply(
-          call.reply, xadd_arguments.has_sequence ? id : id.substr(0, id.size() - 2));
+          call.reply, xadd_arguments.has_explicit_sequence ? id : id.substr(0, id.size() - 2));
       if (!xadd_arguments.id) return std::nullopt;
       break;
     }
@@ -316,7 +317,7 @@ class TrimParser {
     call.reply.error(wrong_arity_error(call.name));
     return std::nullopt;
   }
-  if (xadd_arguments.id == StreamId{} && xadd_arguments.has_sequence) {
+  if (xadd_arguments.id == StreamId{} && xadd_arguments.has_explicit_sequence) {
     call.reply.error("ERR The ID specified in XADD must be greater than 0-0");
     return std::nullopt;
   }
@@ -325,7 +326,7 @@ class TrimParser {
 
 // Parses the arguments of XTRIM. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<TrimOptions> parse_xtrim(const WriteCall& call) {
-  TrimParser options(call.args, call.reply);
+  TrimOptionsParser options(call.args, call.reply);
   for (std::size_t at = 2; at < call.args.size();) {
     if (!options.parse_option(at)) options.fail(arguments::kSyntaxError);
     if (options.failed()) return std::nullopt;
@@ -430,17 +431,17 @@ namespace seshat::stream_commands {
 
 using collections::Stream;
 using collections::StreamId;
-using ChangedStream = ChangedValue<ValueType::kStream>;
+using WritableStream = WritableCollection<ValueType::kStream>;
 
-inline void reply_id(resp::Writer& reply, const StreamId& id) { reply.bulk(text_of(id)); }
+inline void reply_id(resp::Writer& reply, const StreamId& id) { reply.bulk(format_stream_id(id)); }
 
 // Writes one stream entry to the reply: its id, then its fields and values.
 inline void reply_entry(resp::Writer& reply, const StreamId& id, std::string_view fields) {
   collections::StreamEntryFields next(fields);
   reply.array(2);
   reply_id(reply, id);
-  reply.array(next.count());
-  for (std::size_t i = 0; i < next.count(); ++i) reply.bulk(next.next());
+  reply.array(next.field_and_value_count());
+  for (std::size_t i = 0; i < next.field_and_value_count(); ++i) reply.bulk(next.next());
 }
 
 // Writes the entries in `range` as an array. Returns false if the reply has become too large.
@@ -459,7 +460,7 @@ inline void begin_xread_reply(resp::Writer& reply, std::size_t streams) {
 }
 
 // Begins one stream's part of an XREAD or XREADGROUP reply. The caller writes the entries next.
-inline void begin_stream_reply(resp::Writer& reply, std::string_view key) {
+inline void begin_per_stream_reply(resp::Writer& reply, std::string_view key) {
   if (reply.protocol() == resp::Protocol::kResp2) reply.array(2);
   reply.bulk(key);
 }
@@ -484,13 +485,13 @@ inline std::optional<std::uint64_t> parse_count_option(Args options, resp::Write
 
 // Implements XRANGE and XREVRANGE.
 inline Lookup reply_range(const ReadCall& call, resp::Writer& reply, Direction direction) {
-  using stream_arguments::RangeEnd;
+  using stream_arguments::RangeSide;
   const bool forward = direction == Direction::kForward;
   const auto first =
-      stream_arguments::parse_range_bound(reply, call.args[forward ? 2 : 3], RangeEnd::kFirst);
+      stream_arguments::parse_range_bound(reply, call.args[forward ? 2 : 3], RangeSide::kFirst);
   if (!first) return Lookup::kFound;
   const auto last =
-      stream_arguments::parse_range_bound(reply, call.args[forward ? 3 : 2], RangeEnd::kLast);
+      stream_arguments::parse_range_bound(reply, call.args[forward ? 3 : 2], RangeSide::kLast);
   if (!last) return Lookup::kFound;
   const auto count = parse_count_option(call.args.subspan(4), reply);
   if (!count) return Lookup::kFound;
@@ -535,7 +536,7 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 // Returns the arguments with which a blocked XREAD is retried: "$" is replaced by its resolved id.
 inline std::vector<std::string> xread_retry_args(Args args, const std::vector<StreamId>& ids) {
   std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
-  for (const StreamId& id : ids) next.push_back(text_of(id));
+  for (const StreamId& id : ids) next.push_back(format_stream_id(id));
   return next;
 }
 
@@ -564,7 +565,7 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
       // As in Redis, a blocked client keeps waiting if its key now holds a value of another type.
       const bool is_gone = call.has_waited && in.type_of(key) != ValueType::kStream;
       Stream* stream = is_gone ? nullptr : in.open<ValueType::kStream>(key);
-      if (in.has_wrong_type()) return;
+      if (in.found_wrong_type_key()) return;
       const auto from = resolve_start_id(xread_arguments->ids[i], stream, reply);
       if (!from) return;
       ids.push_back(*from);
@@ -578,7 +579,7 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
     }
     begin_xread_reply(reply, results.size());
     for (const StreamResult& result : results) {
-      begin_stream_reply(reply, result.key);
+      begin_per_stream_reply(reply, result.key);
       if (!reply_entries(reply, *result.stream, result.range, Direction::kForward, in)) return;
     }
   });
@@ -597,7 +598,7 @@ inline std::optional<StreamId> new_entry_id(const stream_arguments::XaddArgument
     return now_ms > last_id.time_ms ? StreamId{now_ms, 0} : next_stream_id(last_id);
   }
   StreamId id = *xadd_arguments.id;
-  if (!xadd_arguments.has_sequence && id.time_ms == last_id.time_ms) {
+  if (!xadd_arguments.has_explicit_sequence && id.time_ms == last_id.time_ms) {
     if (last_id.sequence == collections::kMaxStreamId.sequence) return std::nullopt;
     id.sequence = last_id.sequence + 1;
   }
@@ -606,10 +607,10 @@ inline std::optional<StreamId> new_entry_id(const stream_arguments::XaddArgument
 
 inline void xadd(WriteCall& call) {
   const auto xadd_arguments = stream_arguments::parse_xadd(call);
-  if (!xadd_arguments || call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
-  if (stream.is_refused()) return;
-  if (!stream.existed() && !xadd_arguments->creates_stream) return call.reply.null();
+  if (!xadd_arguments || call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
+  if (stream.failed_to_open()) return;
+  if (!stream.key_existed() && !xadd_arguments->may_create_stream) return call.reply.null();
   const StreamId& last_id = stream->metadata().last_id;
   if (last_id == collections::kMaxStreamId) {
     return call.reply.error(
@@ -626,10 +627,10 @@ inline void xadd(WriteCall& call) {
 
 // Implements XDEL. As in Redis, an invalid id is an error only if the key exists.
 inline void xdel(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
-  if (stream.is_refused()) return;
-  if (!stream.existed()) return call.reply.integer(0);
+  if (call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
+  if (stream.failed_to_open()) return;
+  if (!stream.key_existed()) return call.reply.integer(0);
   const auto ids = stream_arguments::parse_ids_or_reply(call.reply, call.args.subspan(2));
   if (!ids) return;
   std::int64_t count = 0;
@@ -640,9 +641,9 @@ inline void xdel(WriteCall& call) {
 
 inline void xtrim(WriteCall& call) {
   const auto xtrim_options = stream_arguments::parse_xtrim(call);
-  if (!xtrim_options || call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
-  if (stream.is_refused()) return;
+  if (!xtrim_options || call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
+  if (stream.failed_to_open()) return;
   const std::uint64_t excess_entries = xtrim_options->apply(*stream);
   if (excess_entries > 0) stream.save();
   call.reply.integer(static_cast<std::int64_t>(excess_entries));
@@ -687,10 +688,10 @@ inline std::optional<XsetidArguments> parse_xsetid(const WriteCall& call) {
 
 inline void xsetid(WriteCall& call) {
   const auto parsed = parse_xsetid(call);
-  if (!parsed || call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
-  if (stream.is_refused()) return;
-  if (!stream.existed()) return call.reply.error("ERR no such key");
+  if (!parsed || call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
+  if (stream.failed_to_open()) return;
+  if (!stream.key_existed()) return call.reply.error("ERR no such key");
   Stream::Metadata& head = stream->metadata();
   if (parsed->last_id < head.max_deleted_id) {
     return call.reply.error(
@@ -714,7 +715,7 @@ inline void xsetid(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("stream", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<Command>({
     {.name = "xadd", .write = &xadd, .arity = -5, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(log N) where N is the number of entries",
@@ -730,7 +731,7 @@ inline constexpr auto kTable = with_default_group("stream", std::to_array<Comman
     {.name = "xlen", .read = &xlen, .arity = 2, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"},
      .since = "5.0.0", .complexity = "O(1)", .summary = "Counts the entries of a stream",
      .arguments = "key"},
-    {.name = "xrange", .read = &read_with_constants<reply_range, Direction::kForward>, .arity = -4,
+    {.name = "xrange", .read = &bound_read_handler<reply_range, Direction::kForward>, .arity = -4,
      .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range",
@@ -740,8 +741,8 @@ inline constexpr auto kTable = with_default_group("stream", std::to_array<Comman
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries after the given ids; can wait until there is one",
      .arguments = "[COUNT count] [BLOCK milliseconds] (STREAMS streams: key ... id ...)",
-     .block_timeout = &stream_arguments::block_timeout_ms, .resp2 = Resp2Conversion::kPairsByKey},
-    {.name = "xrevrange", .read = &read_with_constants<reply_range, Direction::kBackward>,
+     .block_timeout = &stream_arguments::block_timeout_ms, .resp2_conversion = Resp2Conversion::kPairsByKey},
+    {.name = "xrevrange", .read = &bound_read_handler<reply_range, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "5.0.0", .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries with ids in a range, the last one first",

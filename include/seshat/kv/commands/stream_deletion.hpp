@@ -68,15 +68,15 @@ inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp
 // (XDELEX) or is not pending (XACKDEL).
 inline void delete_entries(WriteCall& call, bool is_xackdel) {
   const auto deletion = parse_deletion_arguments(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
-  if (!deletion || call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
-  if (stream.is_refused()) return;
+  if (!deletion || call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
+  if (stream.failed_to_open()) return;
   std::optional<ConsumerGroup> acking_group;
   if (is_xackdel) acking_group.emplace(*stream, call.args[2]);
   const bool deletes_references = deletion->reference_policy == "DELREF";
   std::vector<ConsumerGroup> groups;
   if (deletes_references || deletion->reference_policy == "ACKED") {
-    visit_groups(*stream, [&](std::string_view name) {
+    visit_consumer_group_names(*stream, [&](std::string_view name) {
       return groups.emplace_back(*stream, name).exists();
     });
   }
@@ -88,25 +88,25 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
       return -1;
     for (ConsumerGroup& group : groups) {
       if (deletes_references) group.acknowledge(id);
-      if (!deletes_references && (id > group.last_delivered_id() || group.find_pending(id)))
+      if (!deletes_references && (id > group.last_delivered_id() || group.find_pending_entry(id)))
         return 2;
     }
     return stream->erase(id) || is_xackdel ? 1 : -1;
   };
   call.reply.array(deletion->ids.size());
   for (const StreamId& id : deletion->ids) call.reply.integer(delete_one(id));
-  if (stream->length() != length) call.keys->set_event_names("xdel");
+  if (stream->length() != length) call.keys->set_write_event_names("xdel");
   if (stream->collection().size() != elements) stream.save();
 }
 
 // clang-format off
-inline constexpr auto kDeletionTable = with_default_group("stream", std::to_array<Command>({
-    {.name = "xackdel", .write = &write_with_constants<delete_entries, true>, .arity = -6,
+inline constexpr auto kEntryDeletionCommands = with_default_docs_group("stream", std::to_array<Command>({
+    {.name = "xackdel", .write = &bound_write_handler<delete_entries, true>, .arity = -6,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Acknowledges entries and deletes them",
      .arguments = "key group [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
-    {.name = "xdelex", .write = &write_with_constants<delete_entries, false>, .arity = -5,
+    {.name = "xdelex", .write = &bound_write_handler<delete_entries, false>, .arity = -5,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Deletes entries, with regard to consumer groups",

@@ -38,14 +38,14 @@ using collections::kMaxStreamId;
 using collections::PendingEntry;
 using collections::Stream;
 using collections::StreamId;
-using stream_commands::ChangedStream;
 using stream_commands::reply_entry;
 using stream_commands::reply_id;
+using stream_commands::WritableStream;
 
 // Buffers the elements of a RESP array whose length is not known in advance.
-class BufferedArray {
+class ArrayReplyBuffer {
  public:
-  explicit BufferedArray(const resp::Writer& reply)
+  explicit ArrayReplyBuffer(const resp::Writer& reply)
       : element_writer_(encoded_elements_, reply.protocol()) {}
   // Starts a new array element and returns the writer to which the caller must write the element.
   [[nodiscard]] resp::Writer& begin_element() {
@@ -68,12 +68,12 @@ class BufferedArray {
   std::size_t count_ = 0;
 };
 
-inline std::string no_key_or_group_error(std::string_view key, std::string_view group) {
+inline std::string missing_key_or_group_error(std::string_view key, std::string_view group) {
   return "NOGROUP No such key '" + std::string(key) + "' or consumer group '" + std::string(group) +
          "'";
 }
 
-inline std::string no_group_error(std::string_view group, std::string_view key) {
+inline std::string missing_group_error(std::string_view group, std::string_view key) {
   return "NOGROUP No such consumer group '" + std::string(group) + "' for key name '" +
          std::string(key) + "'";
 }
@@ -96,13 +96,13 @@ inline void reply_count(resp::Writer& reply, std::uint64_t count) {
 
 // ---- XGROUP -------------------------------------------------------------------------------------
 
-inline constexpr std::string_view kKeyRequiredError =
+inline constexpr std::string_view kKeyMustExistError =
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
     "the MKSTREAM option to create an empty stream automatically.";
 
 // The options of XGROUP CREATE and SETID.
 struct GroupOptions {
-  bool creates_stream = false;  // true if MKSTREAM was given
+  bool may_create_stream = false;  // true if MKSTREAM was given
   ConsumerGroup::EntriesRead entries_read = {};
 };
 
@@ -113,7 +113,7 @@ inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
   GroupOptions options;
   for (std::size_t i = 5; i < call.args.size(); ++i) {
     if (allows_mkstream && equals_ignoring_case(call.args[i], "mkstream")) {
-      options.creates_stream = true;
+      options.may_create_stream = true;
     } else if (i + 1 < call.args.size() && equals_ignoring_case(call.args[i], "entriesread")) {
       const auto entries = arguments::parse_integer_or_reply(call.reply, call.args[++i]);
       if (!entries) return std::nullopt;
@@ -134,22 +134,22 @@ inline std::optional<GroupOptions> parse_group_options(const WriteCall& call,
 // The stream and consumer group on which an XGROUP subcommand operates.
 struct XgroupTarget {
   explicit XgroupTarget(WriteCall& call) : stream(call, call.args[2]) {
-    if (stream.is_refused()) return;
-    if (stream.existed()) {
+    if (stream.failed_to_open()) return;
+    if (stream.key_existed()) {
       group.emplace(*stream, call.args[3]);
     } else {
-      call.reply.error(kKeyRequiredError);
+      call.reply.error(kKeyMustExistError);
     }
   }
   // Returns whether the group exists. If it returns false, an error reply has been written.
-  [[nodiscard]] bool require_group(const WriteCall& call) const {
+  [[nodiscard]] bool check_group_exists_or_reply(const WriteCall& call) const {
     if (!group) return false;
     if (group->exists()) return true;
-    call.reply.error(no_group_error(call.args[3], call.args[2]));
+    call.reply.error(missing_group_error(call.args[3], call.args[2]));
     return false;
   }
 
-  ChangedStream stream;
+  WritableStream stream;
   // The consumer group that the command names. It is nullopt if the key is missing or not a stream;
   // in that case the constructor has written an error reply.
   std::optional<ConsumerGroup> group;
@@ -158,10 +158,11 @@ struct XgroupTarget {
 inline void xgroup_create(WriteCall& call) {
   constexpr std::size_t kMaxArguments = 8;
   const auto options = parse_group_options(call, true);
-  if (!options || call.is_validating()) return;
-  ChangedStream stream(call, call.args[2]);
-  if (stream.is_refused()) return;
-  if (!stream.existed() && !options->creates_stream) return call.reply.error(kKeyRequiredError);
+  if (!options || call.is_validation_only()) return;
+  WritableStream stream(call, call.args[2]);
+  if (stream.failed_to_open()) return;
+  if (!stream.key_existed() && !options->may_create_stream)
+    return call.reply.error(kKeyMustExistError);
   if (call.args.size() > kMaxArguments) {
     return call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
   }
@@ -177,9 +178,9 @@ inline void xgroup_create(WriteCall& call) {
 
 inline void xgroup_setid(WriteCall& call) {
   const auto options = parse_group_options(call, false);
-  if (!options || call.is_validating()) return;
+  if (!options || call.is_validation_only()) return;
   XgroupTarget target(call);
-  if (!target.require_group(call)) return;
+  if (!target.check_group_exists_or_reply(call)) return;
   if (call.args.size() != 5 && call.args.size() != 7) {
     return call.reply.error(subcommand_syntax_error("XGROUP", call.args[1]));
   }
@@ -196,7 +197,7 @@ inline void xgroup_setid(WriteCall& call) {
 }
 
 inline void xgroup_destroy(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   XgroupTarget target(call);
   if (!target.group) return;
   const bool exists = target.group->exists();
@@ -208,9 +209,9 @@ inline void xgroup_destroy(WriteCall& call) {
 }
 
 inline void xgroup_createconsumer(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   XgroupTarget target(call);
-  if (!target.require_group(call)) return;
+  if (!target.check_group_exists_or_reply(call)) return;
   const bool is_new = !target.group->find_consumer(call.args[4]);
   if (is_new) {
     target.group->add_or_touch_consumer(call.args[4], call.keys->now_ms());
@@ -220,9 +221,9 @@ inline void xgroup_createconsumer(WriteCall& call) {
 }
 
 inline void xgroup_delconsumer(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   XgroupTarget target(call);
-  if (!target.require_group(call)) return;
+  if (!target.check_group_exists_or_reply(call)) return;
   const bool existed = target.group->find_consumer(call.args[4]).has_value();
   const std::uint64_t pending = target.group->erase_consumer(call.args[4]);
   if (existed) target.stream.save();
@@ -232,8 +233,8 @@ inline void xgroup_delconsumer(WriteCall& call) {
 // ---- XREADGROUP ---------------------------------------------------------------------------------
 
 // Updates a consumer's last-seen time, and creates the consumer if necessary.
-inline void touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
-                           std::string_view name) {
+inline void add_or_touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
+                                  std::string_view name) {
   if (!group.find_consumer(name))
     call.keys->add_key_event(kStreamEvents, "xgroup-createconsumer", key);
   group.add_or_touch_consumer(name, call.keys->now_ms());
@@ -242,13 +243,13 @@ inline void touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup&
 // Opens the consumer group in the i-th stream of an XREADGROUP request, and validates the id given
 // for that stream. On failure, writes an error reply and returns nullopt.
 inline std::optional<ConsumerGroup> open_group_for_read(
-    const WriteCall& call, ChangedStream& stream,
+    const WriteCall& call, WritableStream& stream,
     const stream_arguments::XreadArguments& xread_arguments, std::size_t i) {
-  if (stream.is_refused()) return std::nullopt;
+  if (stream.failed_to_open()) return std::nullopt;
   std::optional<ConsumerGroup> group;
-  if (stream.existed()) group.emplace(*stream, *xread_arguments.group);
+  if (stream.key_existed()) group.emplace(*stream, *xread_arguments.group);
   if (!group || !group->exists()) {
-    call.reply.error(no_key_or_group_error(xread_arguments.keys[i], *xread_arguments.group) +
+    call.reply.error(missing_key_or_group_error(xread_arguments.keys[i], *xread_arguments.group) +
                      " in XREADGROUP with GROUP option");
     return std::nullopt;
   }
@@ -277,7 +278,7 @@ inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
 // As in Redis, the counter may become unknown (nullopt) after XDEL.
 inline void update_entries_read(Stream& stream, const StreamId& id,
                                 ConsumerGroup::EntriesRead& read) {
-  if (read && !stream.has_deletions_from(id)) {
+  if (read && !stream.has_deletions_at_or_after(id)) {
     ++*read;
   } else if (stream.metadata().entries_added > 0) {
     read = stream.entries_added_up_to(id);
@@ -288,7 +289,7 @@ inline void update_entries_read(Stream& stream, const StreamId& id,
 // `entries`. Leaves the group unchanged if there are no new entries.
 inline void deliver_new_entries(WriteCall& call,
                                 const stream_arguments::XreadArguments& xread_arguments,
-                                Stream& stream, ConsumerGroup& group, BufferedArray& entries) {
+                                Stream& stream, ConsumerGroup& group, ArrayReplyBuffer& entries) {
   const Stream::Range range =
       stream_commands::entries_after(stream, group.last_delivered_id(), xread_arguments.count);
   std::vector<StreamId> ids;
@@ -312,7 +313,7 @@ inline void deliver_new_entries(WriteCall& call,
 inline void redeliver_pending_entries(WriteCall& call,
                                       const stream_arguments::XreadArguments& xread_arguments,
                                       const StreamId& after_id, Stream& stream,
-                                      ConsumerGroup& group, BufferedArray& entries) {
+                                      ConsumerGroup& group, ArrayReplyBuffer& entries) {
   const std::uint64_t now_ms = call.keys->now_ms();
   const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms);
   // `after_id` always has a successor: redelivery_start_id() never returns the highest possible id.
@@ -320,7 +321,7 @@ inline void redeliver_pending_entries(WriteCall& call,
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
   const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
     resp::Writer& next = entries.begin_element();
-    if (const auto fields = stream.fields_of(id)) {
+    if (const auto fields = stream.find_encoded_fields(id)) {
       reply_entry(next, id, *fields);
       delivered.emplace_back(id, entry);
     } else {
@@ -330,29 +331,29 @@ inline void redeliver_pending_entries(WriteCall& call,
     }
     return entries.count() != xread_arguments.count && !entries.is_full();
   };
-  if (first) group.visit_pending(*first, kMaxStreamId, consumer, reply);
+  if (first) group.visit_pending_entries(*first, kMaxStreamId, consumer, reply);
   for (const auto& [id, entry] : delivered) {
-    group.put_pending(id, {consumer, now_ms, entry.delivery_count + 1}, entry);
+    group.put_pending_entry(id, {consumer, now_ms, entry.delivery_count + 1}, entry);
   }
 }
 
 inline void xreadgroup(WriteCall& call) {
   const auto xread_arguments = stream_arguments::parse_xread(call.args, true, call.reply);
-  if (!xread_arguments || call.is_validating()) return;
+  if (!xread_arguments || call.is_validation_only()) return;
   const std::size_t streams = xread_arguments->keys.size();
   // Validate all streams first, so that an error leaves all of them unchanged.
   for (std::size_t i = 0; i < streams && streams > 1; ++i) {
-    ChangedStream stream(call, xread_arguments->keys[i]);
+    WritableStream stream(call, xread_arguments->keys[i]);
     if (!open_group_for_read(call, stream, *xread_arguments, i)) return;
   }
   std::string stream_replies;
   std::size_t count = 0;
   for (std::size_t i = 0; i < streams; ++i) {
-    ChangedStream stream(call, xread_arguments->keys[i]);
+    WritableStream stream(call, xread_arguments->keys[i]);
     auto group = open_group_for_read(call, stream, *xread_arguments, i);
     if (!group) return;
-    BufferedArray entries(call.reply);
-    touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer);
+    ArrayReplyBuffer entries(call.reply);
+    add_or_touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer);
     const std::optional<StreamId> after_id = redelivery_start_id(xread_arguments->ids[i]);
     if (after_id) {
       redeliver_pending_entries(call, *xread_arguments, *after_id, *stream, *group, entries);
@@ -362,7 +363,7 @@ inline void xreadgroup(WriteCall& call) {
     stream.save();
     if (!after_id && entries.count() == 0) continue;
     resp::Writer stream_reply(stream_replies, call.reply.protocol());
-    stream_commands::begin_stream_reply(stream_reply, xread_arguments->keys[i]);
+    stream_commands::begin_per_stream_reply(stream_reply, xread_arguments->keys[i]);
     entries.write_to(stream_reply);
     ++count;
   }
@@ -374,10 +375,10 @@ inline void xreadgroup(WriteCall& call) {
 // ---- Pending entries ----------------------------------------------------------------------------
 
 inline void xack(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
-  if (stream.is_refused()) return;
-  if (!stream.existed()) return call.reply.integer(0);
+  if (call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
+  if (stream.failed_to_open()) return;
+  if (!stream.key_existed()) return call.reply.integer(0);
   ConsumerGroup group(*stream, call.args[2]);
   if (!group.exists()) return call.reply.integer(0);
   const auto ids = stream_arguments::parse_ids_or_reply(call.reply, call.args.subspan(3));
@@ -410,20 +411,21 @@ class PendingEntryClaimer {
         claimed_entries_(call.reply) {}
 
   // Returns the claimed entries, encoded for the reply.
-  [[nodiscard]] BufferedArray& claimed_entries() { return claimed_entries_; }
+  [[nodiscard]] ArrayReplyBuffer& claimed_entries() { return claimed_entries_; }
 
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
   // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if
   // any. If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.
-  Result claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
-    const auto fields = stream_.fields_of(id);
+  Result try_claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
+    const auto fields = stream_.find_encoded_fields(id);
     if (!fields) {
       group_.acknowledge(id);
       return Result::kDeleted;
     }
     const std::uint64_t now_ms = call_.keys->now_ms();
     if (!pending_entry && !options_.force) return Result::kSkipped;
-    if (pending_entry && elapsed_ms(pending_entry->delivered_ms, now_ms) < options_.min_idle_ms) {
+    if (pending_entry &&
+        elapsed_ms(pending_entry->delivered_at_ms, now_ms) < options_.min_idle_ms) {
       return Result::kSkipped;
     }
     options_.returns_only_ids ? reply_id(claimed_entries_.begin_element(), id)
@@ -432,10 +434,10 @@ class PendingEntryClaimer {
       consumer_number_ = group_.add_or_touch_consumer(call_.args[3], now_ms, now_ms);
     PendingEntry entry = pending_entry.value_or(PendingEntry{0, 0, 1});
     entry.consumer = *consumer_number_;
-    entry.delivered_ms = options_.delivery_time_ms.value_or(now_ms);
+    entry.delivered_at_ms = options_.delivery_time_ms.value_or(now_ms);
     entry.delivery_count = options_.delivery_count.value_or(entry.delivery_count +
                                                             (options_.returns_only_ids ? 0 : 1));
-    group_.put_pending(id, entry, pending_entry);
+    group_.put_pending_entry(id, entry, pending_entry);
     return Result::kClaimed;
   }
 
@@ -444,7 +446,7 @@ class PendingEntryClaimer {
   Stream& stream_;
   ConsumerGroup& group_;
   const ClaimOptions& options_;
-  BufferedArray claimed_entries_;
+  ArrayReplyBuffer claimed_entries_;
   std::optional<std::uint32_t> consumer_number_;
 };
 
@@ -461,12 +463,12 @@ inline std::optional<std::uint64_t> parse_min_idle_ms(const WriteCall& call,
 // Opens the consumer group that XCLAIM or XAUTOCLAIM names.
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<ConsumerGroup> open_group_for_claim(const WriteCall& call,
-                                                         ChangedStream& stream) {
-  if (stream.is_refused()) return std::nullopt;
+                                                         WritableStream& stream) {
+  if (stream.failed_to_open()) return std::nullopt;
   std::optional<ConsumerGroup> group;
-  if (stream.existed()) group.emplace(*stream, call.args[2]);
+  if (stream.key_existed()) group.emplace(*stream, call.args[2]);
   if (group && group->exists()) return group;
-  call.reply.error(no_key_or_group_error(call.args[1], call.args[2]));
+  call.reply.error(missing_key_or_group_error(call.args[1], call.args[2]));
   return std::nullopt;
 }
 
@@ -524,8 +526,8 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimAr
 
 // XCLAIM's options begin at the first argument that is not a valid id.
 inline void xclaim(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
+  if (call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
   auto group = open_group_for_claim(call, stream);
   if (!group) return;
   const auto min_idle_ms = parse_min_idle_ms(call, "XCLAIM");
@@ -543,11 +545,11 @@ inline void xclaim(WriteCall& call) {
   }
   const bool advances_last_id = parsed.last_id > group->last_delivered_id();
   if (advances_last_id) group->create_or_update(parsed.last_id, group->entries_read());
-  touch_consumer(call, call.args[1], *group, call.args[3]);
+  add_or_touch_consumer(call, call.args[1], *group, call.args[3]);
   PendingEntryClaimer claimer(call, *stream, *group, parsed.options);
   for (const StreamId& id : parsed.ids) {
     if (claimer.claimed_entries().is_full()) break;
-    claimer.claim(id, group->find_pending(id));
+    claimer.try_claim(id, group->find_pending_entry(id));
   }
   stream.save();
   claimer.claimed_entries().write_to(call.reply);
@@ -567,7 +569,7 @@ inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call
   XautoclaimArguments parsed;
   parsed.options.min_idle_ms = *min_idle_ms;
   const auto start_id = stream_arguments::parse_range_bound(call.reply, call.args[5],
-                                                            stream_arguments::RangeEnd::kFirst);
+                                                            stream_arguments::RangeSide::kFirst);
   if (!start_id) return std::nullopt;
   parsed.start_id = *start_id;
   for (std::size_t i = 6; i < call.args.size(); ++i) {
@@ -590,41 +592,41 @@ inline std::optional<XautoclaimArguments> parse_xautoclaim(const WriteCall& call
 
 // Returns up to `count` + 1 pending entries, starting at `start_id`.
 // The extra entry tells the caller where to continue.
-inline std::vector<std::pair<StreamId, PendingEntry>> next_pending_batch(ConsumerGroup& group,
-                                                                         const StreamId& start_id,
-                                                                         std::uint64_t count) {
+inline std::vector<std::pair<StreamId, PendingEntry>> read_pending_entries_from(
+    ConsumerGroup& group, const StreamId& start_id, std::uint64_t count) {
   std::vector<std::pair<StreamId, PendingEntry>> found;
-  group.visit_pending(start_id, kMaxStreamId, {},
-                      [&](const StreamId& id, const PendingEntry& entry) {
-                        found.emplace_back(id, entry);
-                        return found.size() <= count;
-                      });
+  group.visit_pending_entries(start_id, kMaxStreamId, {},
+                              [&](const StreamId& id, const PendingEntry& entry) {
+                                found.emplace_back(id, entry);
+                                return found.size() <= count;
+                              });
   return found;
 }
 
 // XAUTOCLAIM examines at most 10 * COUNT pending entries.
 inline void xautoclaim(WriteCall& call) {
-  constexpr std::uint64_t kAttemptsPerClaim = 10;
+  constexpr std::uint64_t kMaxEntriesScannedPerClaim = 10;
   constexpr std::uint64_t kBatchSize = 128;
   const auto parsed = parse_xautoclaim(call);
-  if (!parsed || call.is_validating()) return;
-  ChangedStream stream(call, call.args[1]);
+  if (!parsed || call.is_validation_only()) return;
+  WritableStream stream(call, call.args[1]);
   auto group = open_group_for_claim(call, stream);
   if (!group) return;
-  touch_consumer(call, call.args[1], *group, call.args[3]);
+  add_or_touch_consumer(call, call.args[1], *group, call.args[3]);
   PendingEntryClaimer claimer(call, *stream, *group, parsed->options);
   std::vector<StreamId> deleted_ids;
-  std::uint64_t attempts = kAttemptsPerClaim * parsed->count;
+  std::uint64_t attempts = kMaxEntriesScannedPerClaim * parsed->count;
   std::optional<StreamId> start_id = parsed->start_id;
   const auto may_continue = [&] {
     return attempts > 0 && claimer.claimed_entries().count() + deleted_ids.size() < parsed->count &&
            !claimer.claimed_entries().is_full();
   };
   while (start_id && may_continue()) {
-    const auto pending = next_pending_batch(*group, *start_id, std::min(attempts, kBatchSize));
+    const auto pending =
+        read_pending_entries_from(*group, *start_id, std::min(attempts, kBatchSize));
     start_id.reset();
     for (const auto& [id, entry] : pending) {
-      // next_pending_batch() returns one entry more than a full batch. Leave that entry for the
+      // read_pending_entries_from() returns one entry more than a full batch. Leave that entry for the
       // next batch.
       const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
       if (starts_next_batch || !may_continue()) {
@@ -632,7 +634,7 @@ inline void xautoclaim(WriteCall& call) {
         break;
       }
       --attempts;
-      if (claimer.claim(id, entry) == PendingEntryClaimer::Result::kDeleted)
+      if (claimer.try_claim(id, entry) == PendingEntryClaimer::Result::kDeleted)
         deleted_ids.push_back(id);
     }
   }
@@ -647,7 +649,7 @@ inline void xautoclaim(WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kXgroupCommands = with_default_group("stream", std::to_array<Command>({
+inline constexpr auto kXgroupSubcommands = with_default_docs_group("stream", std::to_array<Command>({
     {.name = "xgroup|create", .write = &xgroup_create, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {2, 2, 1, "RW insert"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Creates a consumer group",
@@ -671,7 +673,7 @@ inline constexpr auto kXgroupCommands = with_default_group("stream", std::to_arr
      .arguments = "key groupname (id: id | new_id='$') [ENTRIESREAD entries_read=integer]"},
 }));
 
-inline constexpr auto kTable = with_default_group("stream", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<Command>({
     {.name = "xack", .write = &xack, .arity = -4, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
@@ -690,7 +692,7 @@ inline constexpr auto kTable = with_default_group("stream", std::to_array<Comman
      .arguments = "key group consumer min-idle-time id ... [IDLE ms=integer] [TIME "
          "unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]"},
     {.name = "xgroup", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about consumer groups", .subcommands = kXgroupCommands},
+     .summary = "A container for commands about consumer groups", .subcommands = kXgroupSubcommands},
     {.name = "xreadgroup", .write = &xreadgroup, .arity = -7, .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RO access", 0, 4}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of entries returned and M the number of "
@@ -700,7 +702,7 @@ inline constexpr auto kTable = with_default_group("stream", std::to_array<Comman
      .arguments = "(GROUP group_consumer: group consumer) [COUNT count] [BLOCK milliseconds] "
          "[NOACK] (STREAMS streams: key ... id ...)", .block_timeout = &stream_arguments::block_timeout_ms,
      .consumer_group_of = &stream_arguments::consumer_group_of,
-     .resp2 = Resp2Conversion::kPairsByKey},
+     .resp2_conversion = Resp2Conversion::kPairsByKey},
 }));
 // clang-format on
 

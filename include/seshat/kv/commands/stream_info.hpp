@@ -56,10 +56,10 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   if (!count) return std::nullopt;
   query.count = static_cast<std::uint64_t>(std::max<std::int64_t>(*count, 0));
   const auto first_id =
-      stream_arguments::parse_range_bound(reply, args[at], stream_arguments::RangeEnd::kFirst);
+      stream_arguments::parse_range_bound(reply, args[at], stream_arguments::RangeSide::kFirst);
   if (!first_id) return std::nullopt;
   const auto last_id =
-      stream_arguments::parse_range_bound(reply, args[at + 1], stream_arguments::RangeEnd::kLast);
+      stream_arguments::parse_range_bound(reply, args[at + 1], stream_arguments::RangeSide::kLast);
   if (!last_id) return std::nullopt;
   query.first_id = *first_id;
   query.last_id = *last_id;
@@ -90,7 +90,7 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   reply_count(reply, group.pending_count());
   const std::size_t begin = reply.size();
   for (const Direction end : {Direction::kForward, Direction::kBackward}) {
-    group.visit_pending(
+    group.visit_pending_entries(
         {}, kMaxStreamId, {},
         [&](const StreamId& id, const PendingEntry&) {
           reply_id(reply, id);
@@ -103,7 +103,7 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
     reply.null();
     return reply.null_array();
   }
-  BufferedArray consumers(reply);
+  ArrayReplyBuffer consumers(reply);
   group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
     const std::uint64_t count = group.pending_count(consumer.number);
     if (count == 0) return true;
@@ -124,11 +124,11 @@ inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
     if (!consumer_state) return reply.array(0);
     consumer = consumer_state->number;
   }
-  const std::uint64_t now_ms = call.times().latest_ms();
+  const std::uint64_t now_ms = call.times().latest_time_ms();
   ConsumerNameCache names(group);
-  BufferedArray entries(reply);
+  ArrayReplyBuffer entries(reply);
   const auto show = [&](const StreamId& id, const PendingEntry& entry) {
-    const std::uint64_t idle_ms = elapsed_ms(entry.delivered_ms, now_ms);
+    const std::uint64_t idle_ms = elapsed_ms(entry.delivered_at_ms, now_ms);
     if (idle_ms < query.min_idle_ms) return true;
     resp::Writer& next = entries.begin_element();
     next.array(4);
@@ -136,9 +136,9 @@ inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
     next.bulk(names.name_of(entry.consumer));
     reply_count(next, idle_ms);
     reply_count(next, entry.delivery_count);
-    return entries.count() < query.count && entries.size_bytes() <= call.budget.memory_bytes;
+    return entries.count() < query.count && entries.size_bytes() <= call.budget.max_memory_bytes;
   };
-  if (query.count > 0) group.visit_pending(query.first_id, query.last_id, consumer, show);
+  if (query.count > 0) group.visit_pending_entries(query.first_id, query.last_id, consumer, show);
   entries.write_to(reply);
 }
 
@@ -152,7 +152,7 @@ inline Lookup xpending(const ReadCall& call, resp::Writer& reply) {
     std::optional<ConsumerGroup> group;
     if (stream != nullptr) group.emplace(*stream, call.args[2]);
     if (!group || !group->exists()) {
-      return reply.error(no_key_or_group_error(call.args[1], call.args[2]));
+      return reply.error(missing_key_or_group_error(call.args[1], call.args[2]));
     }
     query ? reply_pending_entries(call, *group, *query, reply)
           : reply_pending_summary(*group, reply);
@@ -170,7 +170,7 @@ inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Wr
   const std::uint64_t added = stream.metadata().entries_added;
   if (added == 0) return reply.integer(0);
   ConsumerGroup::EntriesRead read = group.entries_read();
-  if (!read || stream.has_deletions_from(group.last_delivered_id()))
+  if (!read || stream.has_deletions_at_or_after(group.last_delivered_id()))
     read = stream.entries_added_up_to(group.last_delivered_id());
   if (!read) return reply.null();
   reply.integer(static_cast<std::int64_t>(added - *read));
@@ -181,7 +181,7 @@ inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Wr
 inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
   const Stream::Metadata& head = stream.metadata();
   const std::uint64_t nodes =
-      (head.length + Stream::kTrimBlockEntries - 1) / Stream::kTrimBlockEntries;
+      (head.length + Stream::kEntriesPerTrimBlock - 1) / Stream::kEntriesPerTrimBlock;
   reply.field("length", head.length);
   reply.field("radix-tree-keys", nodes);
   reply.field("radix-tree-nodes", nodes + 1);
@@ -197,7 +197,7 @@ inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
 inline void describe_stream_summary(Stream& stream, resp::Writer& reply) {
   reply.map(10);
   describe_stream_metadata(stream, reply);
-  reply.field("groups", group_count(stream));
+  reply.field("groups", consumer_group_count(stream));
   for (const bool is_first : {true, false}) {
     reply.bulk(is_first ? "first-entry" : "last-entry");
     const std::size_t begin = reply.size();
@@ -220,17 +220,17 @@ inline void describe_pending_entries(CollectionReader& in, ConsumerGroup& group,
   reply.field("pel-count", group.pending_count(consumer));
   reply.bulk("pending");
   ConsumerNameCache names(group);
-  BufferedArray entries(reply);
-  group.visit_pending({}, kMaxStreamId, consumer,
-                      [&](const StreamId& id, const PendingEntry& entry) {
-                        resp::Writer& next = entries.begin_element();
-                        next.array(consumer ? 3 : 4);
-                        reply_id(next, id);
-                        if (!consumer) next.bulk(names.name_of(entry.consumer));
-                        reply_count(next, entry.delivered_ms);
-                        reply_count(next, entry.delivery_count);
-                        return entries.count() != count && in.charge_element(0);
-                      });
+  ArrayReplyBuffer entries(reply);
+  group.visit_pending_entries({}, kMaxStreamId, consumer,
+                              [&](const StreamId& id, const PendingEntry& entry) {
+                                resp::Writer& next = entries.begin_element();
+                                next.array(consumer ? 3 : 4);
+                                reply_id(next, id);
+                                if (!consumer) next.bulk(names.name_of(entry.consumer));
+                                reply_count(next, entry.delivered_at_ms);
+                                reply_count(next, entry.delivery_count);
+                                return entries.count() != count && in.charge_buffered_element(0);
+                              });
   entries.write_to(reply);
 }
 
@@ -252,16 +252,16 @@ inline void describe_group(CollectionReader& in, Stream& stream, std::string_vie
   describe_group_progress(stream, group, reply);
   describe_pending_entries(in, group, {}, count, reply);
   reply.bulk("consumers");
-  BufferedArray consumers(reply);
+  ArrayReplyBuffer consumers(reply);
   group.visit_consumers(
       [&](std::string_view consumer, const collections::Consumer& consumer_state) {
         resp::Writer& next = consumers.begin_element();
         next.map(5);
         next.field("name", consumer);
-        next.field("seen-time", consumer_state.seen_ms);
-        next.field("active-time", consumer_state.active_ms == 0
+        next.field("seen-time", consumer_state.seen_at_ms);
+        next.field("active-time", consumer_state.active_at_ms == 0
                                       ? -1
-                                      : static_cast<std::int64_t>(consumer_state.active_ms));
+                                      : static_cast<std::int64_t>(consumer_state.active_at_ms));
         describe_pending_entries(in, group, consumer_state.number, count, next);
         return in.is_within_memory_limit();
       });
@@ -276,8 +276,8 @@ inline void describe_stream_full(CollectionReader& in, Stream& stream, std::uint
   const std::uint64_t shown = count == 0 ? stream.length() : std::min(stream.length(), count);
   stream_commands::reply_entries(reply, stream, {0, shown}, Direction::kForward, in);
   reply.bulk("groups");
-  reply.array(static_cast<std::size_t>(group_count(stream)));
-  visit_groups(stream, [&](std::string_view name) {
+  reply.array(static_cast<std::size_t>(consumer_group_count(stream)));
+  visit_consumer_group_names(stream, [&](std::string_view name) {
     describe_group(in, stream, name, count, reply);
     return in.is_within_memory_limit();
   });
@@ -314,8 +314,8 @@ inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
-    reply.array(static_cast<std::size_t>(group_count(*stream)));
-    visit_groups(*stream, [&](std::string_view name) {
+    reply.array(static_cast<std::size_t>(consumer_group_count(*stream)));
+    visit_consumer_group_names(*stream, [&](std::string_view name) {
       ConsumerGroup group(*stream, name);
       reply.map(6);
       reply.field("name", name);
@@ -332,17 +332,17 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
     Stream* stream = in.open<ValueType::kStream>(call.args[2]);
     if (stream == nullptr) return reply.error("ERR no such key");
     ConsumerGroup group(*stream, call.args[3]);
-    if (!group.exists()) return reply.error(no_group_error(call.args[3], call.args[2]));
-    const std::uint64_t now_ms = call.times().latest_ms();
+    if (!group.exists()) return reply.error(missing_group_error(call.args[3], call.args[2]));
+    const std::uint64_t now_ms = call.times().latest_time_ms();
     reply.array(static_cast<std::size_t>(group.consumer_count()));
     group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
       reply.map(4);
       reply.field("name", name);
       reply.field("pending", group.pending_count(consumer.number));
-      reply.field("idle", elapsed_ms(consumer.seen_ms, now_ms));
+      reply.field("idle", elapsed_ms(consumer.seen_at_ms, now_ms));
       reply.bulk("inactive");
-      consumer.active_ms == 0 ? reply.integer(-1)
-                              : reply_count(reply, elapsed_ms(consumer.active_ms, now_ms));
+      consumer.active_at_ms == 0 ? reply.integer(-1)
+                                 : reply_count(reply, elapsed_ms(consumer.active_at_ms, now_ms));
       return in.is_within_memory_limit();
     });
   });
@@ -351,7 +351,7 @@ inline Lookup xinfo_consumers(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kXinfoCommands = with_default_group("stream", std::to_array<Command>({
+inline constexpr auto kXinfoSubcommands = with_default_docs_group("stream", std::to_array<Command>({
     {.name = "xinfo|consumers", .read = &xinfo_consumers, .arity = 4,
      .flags = kReadOnly | kReturnsValues, .keys = {2, 2, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of consumers",
@@ -366,15 +366,15 @@ inline constexpr auto kXinfoCommands = with_default_group("stream", std::to_arra
      .summary = "Describes a stream", .arguments = "key [full: FULL [COUNT count]]"},
 }));
 
-inline constexpr auto kStreamInfoTable = with_default_group("stream", std::to_array<Command>({
+inline constexpr auto kStreamInfoCommands = with_default_docs_group("stream", std::to_array<Command>({
     {.name = "xinfo", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
-     .summary = "A container for commands that describe streams", .subcommands = kXinfoCommands},
+     .summary = "A container for commands that describe streams", .subcommands = kXinfoSubcommands},
     {.name = "xpending", .read = &xpending, .arity = -3, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of entries looked at, or of consumers",
      .summary = "Lists entries that a consumer group was given and has not acknowledged",
      .arguments = "key group [filters: [IDLE@6.2.0 min-idle-time=integer] start=string end=string "
-         "count [consumer]]", .resp2 = Resp2Conversion::kEndsWithNullArray},
+         "count [consumer]]", .resp2_conversion = Resp2Conversion::kEndsWithNullArray},
 }));
 // clang-format on
 

@@ -36,7 +36,7 @@ namespace seshat {
 // M. Crochemore et al., "A fast and practical bit-vector algorithm for the LCS problem", 2001.
 //
 // If several subsequences are equally long, this class picks the same one as Redis 7.4.
-class CommonSubsequence {
+class LongestCommonSubsequence {
  public:
   // A contiguous piece of the subsequence: its offset in each string, and its length.
   struct Match {
@@ -55,20 +55,20 @@ class CommonSubsequence {
   }
   // Returns whether computing the LCS takes less than a millisecond.
   [[nodiscard]] static bool is_quick_to_compute(std::string_view first, std::string_view second) {
-    return table_bytes(first, second) <= kMaxQuickTableBytes;
+    return table_bytes(first, second) <= kMaxTableBytesForQuickLcs;
   }
   // Returns the size of the dynamic programming table for the LCS of the two strings.
   [[nodiscard]] static std::size_t table_bytes(std::string_view first, std::string_view second) {
-    return first.size() * word_count_for(second) * sizeof(Word);
+    return first.size() * bitmap_words_for(second) * sizeof(Word);
   }
 
   // Computes the LCS table. Both strings must outlive this object.
-  CommonSubsequence(std::string_view first, std::string_view second)
+  LongestCommonSubsequence(std::string_view first, std::string_view second)
       : first_text_(first),
         second_text_(second),
-        words_per_row_(word_count_for(second)),
-        table_(first.size() * words_per_row_) {
-    if (table_.empty()) return;
+        words_per_row_(bitmap_words_for(second)),
+        lcs_table_(first.size() * words_per_row_) {
+    if (lcs_table_.empty()) return;
     // For each byte value that occurs in `first`, a bitmap of its positions in `second`.
     std::array<std::vector<Word>, 256> position_masks;
     for (const char c : first) position_masks[static_cast<unsigned char>(c)].resize(words_per_row_);
@@ -87,7 +87,7 @@ class CommonSubsequence {
         carry = sum < common || total < sum ? 1 : 0;
         row[k] = total | (row[k] & ~equal[k]);
       }
-      std::ranges::copy(row, table_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
+      std::ranges::copy(row, lcs_table_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
     }
     for (std::size_t j = 1; j <= second.size(); ++j)
       lcs_length_ += lcs_grows_at(first.size(), j) ? 1U : 0U;
@@ -128,21 +128,21 @@ class CommonSubsequence {
   static constexpr std::size_t kWordBits = 64;
   static constexpr std::size_t kMaxTableBytes = 32U << 20;
   // An LCS whose table is at most this large counts as quick to compute.
-  static constexpr std::size_t kMaxQuickTableBytes = 512U << 10;
-  [[nodiscard]] static std::size_t word_count_for(std::string_view text) {
+  static constexpr std::size_t kMaxTableBytesForQuickLcs = 512U << 10;
+  [[nodiscard]] static std::size_t bitmap_words_for(std::string_view text) {
     return (text.size() + kWordBits - 1) / kWordBits;
   }
   // Returns whether L(i, j) > L(i, j - 1), where L(i, j) is the LCS length of the first i bytes of
   // `first_text_` and the first j bytes of `second_text_`.
   [[nodiscard]] bool lcs_grows_at(std::size_t i, std::size_t j) const {
-    return (table_[(i - 1) * words_per_row_ + (j - 1) / kWordBits] >> (j - 1) % kWordBits & 1U) ==
-           0;
+    return (lcs_table_[(i - 1) * words_per_row_ + (j - 1) / kWordBits] >> (j - 1) % kWordBits &
+            1U) == 0;
   }
 
   const std::string_view first_text_;
   const std::string_view second_text_;
   const std::size_t words_per_row_;
-  std::vector<Word> table_;
+  std::vector<Word> lcs_table_;
   std::size_t lcs_length_ = 0;
 };
 
@@ -150,11 +150,11 @@ class CommonSubsequence {
 
 namespace seshat::string_commands {
 
-using arguments::check_value_size;
-using arguments::kNotAFloat;
-using arguments::kNotAnInteger;
+using arguments::check_value_size_or_reply;
+using arguments::kNotAFloatError;
+using arguments::kNotAnIntegerError;
 using arguments::kSyntaxError;
-using arguments::reply_if_not_string;
+using arguments::reply_error_if_not_string;
 
 // ---- Options of SET and GETEX
 
@@ -170,14 +170,13 @@ struct SetOptions {
 };
 
 // Selects which command's options parse_set_options() accepts.
-enum class OptionSyntax : std::uint8_t { kSet, kGetex };
+enum class SetOrGetex : std::uint8_t { kSet, kGetex };
 
 // Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error. As
 // in Redis, an expiry time, KEEPTTL and PERSIST are mutually exclusive. NX, XX, IFEQ and IFNE are
 // also mutually exclusive.
-inline bool parse_set_options(Args args, std::size_t from, OptionSyntax syntax,
-                              SetOptions& options) {
-  const bool is_set = syntax == OptionSyntax::kSet;
+inline bool parse_set_options(Args args, std::size_t from, SetOrGetex syntax, SetOptions& options) {
+  const bool is_set = syntax == SetOrGetex::kSet;
   for (std::size_t i = from; i < args.size(); ++i) {
     const std::string_view name = args[i];
     const bool has_next = i + 1 < args.size();
@@ -227,21 +226,21 @@ inline void reply_value_or_null(resp::Writer& reply, const StoredValue* value) {
 // Implements SETEX and PSETEX.
 inline void set_with_expiry(WriteCall& call, ExpireTimeArgument::Kind kind) {
   const auto expires_at_ms = parse_expiry_ms(call, ExpireTimeArgument{kind, call.args[2]});
-  if (!expires_at_ms || call.is_validating()) return;
+  if (!expires_at_ms || call.is_validation_only()) return;
   call.keys->put(call.args[1], call.args[3], expires_at_ms);
   call.reply.simple_string("OK");
 }
 
 inline void increment_by(WriteCall& call, std::int64_t increment) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   std::int64_t number = 0;
   std::optional<std::uint64_t> expires_at_ms;
   // Read only the start of the value: no valid 64-bit integer has this many characters.
   constexpr std::uint64_t kIntegerReadLimitBytes = 32;
   if (const StoredValue* value = call.keys->get_string(call.args[1], kIntegerReadLimitBytes)) {
-    if (reply_if_not_string(value, call.reply)) return;
+    if (reply_error_if_not_string(value, call.reply)) return;
     const auto parsed = resp::parse_integer(value->data);
-    if (!parsed) return call.reply.error(kNotAnInteger);
+    if (!parsed) return call.reply.error(kNotAnIntegerError);
     number = *parsed;
     expires_at_ms = value->expires_at_ms;
   }
@@ -263,7 +262,7 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
                               [&](String* text) { reply.bulk(text->read_prefix(text->size())); });
   if (lookup == Lookup::kFound) reply.bulk(value.data);
   if (lookup == Lookup::kAbsent) reply.null();
-  return call.to_read_result(lookup);
+  return call.treat_absent_as_found(lookup);
 }
 
 // Implements MGET. If a value can't be read, for example because it must first be loaded from disk,
@@ -274,7 +273,7 @@ inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
   reply.array(call.args.size() - 1);
   const Lookup lookup =
       visit_string_values(call, call.args.subspan(1), [&](const StoredValue* value) {
-        fits = reply.size() - begin <= call.budget.memory_bytes;
+        fits = reply.size() - begin <= call.budget.max_memory_bytes;
         const bool is_string = value != nullptr && value->type == ValueType::kString;
         if (fits) is_string ? reply.bulk(value->data) : reply.null();
         return fits;
@@ -296,7 +295,7 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
   const auto first = resp::parse_integer(call.args[2]);
   const auto last = resp::parse_integer(call.args[3]);
   if (!first || !last) {
-    reply.error(kNotAnInteger);
+    reply.error(kNotAnIntegerError);
     return Lookup::kFound;
   }
   return answer_from_string(call, reply, [&](String* text) {
@@ -324,7 +323,7 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
 
 inline void set(WriteCall& call) {
   SetOptions options;
-  if (!parse_set_options(call.args, 3, OptionSyntax::kSet, options)) {
+  if (!parse_set_options(call.args, 3, SetOrGetex::kSet, options)) {
     return call.reply.error(kSyntaxError);
   }
   std::optional<std::uint64_t> expires_at_ms;
@@ -332,12 +331,12 @@ inline void set(WriteCall& call) {
     expires_at_ms = parse_expiry_ms(call, *options.expire);
     if (!expires_at_ms) return;
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const bool reads_value = options.returns_old_value || options.if_equal || options.if_not_equal;
   const StoredValue* before =
       reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
                   : call.keys->get(call.args[1]);
-  if (reads_value && reply_if_not_string(before, call.reply)) return;
+  if (reads_value && reply_error_if_not_string(before, call.reply)) return;
   if (options.returns_old_value) reply_value_or_null(call.reply, before);
   if (!is_set_condition_met(options, before)) {
     if (!options.returns_old_value) call.reply.null();
@@ -349,24 +348,24 @@ inline void set(WriteCall& call) {
 }
 
 inline void setnx(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const bool absent = call.keys->get(call.args[1]) == nullptr;
   if (absent) call.keys->put(call.args[1], call.args[2], std::nullopt);
   call.reply.integer(absent ? 1 : 0);
 }
 
 inline void getset(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const StoredValue* before = call.keys->get_string(call.args[1]);
-  if (reply_if_not_string(before, call.reply)) return;
+  if (reply_error_if_not_string(before, call.reply)) return;
   reply_value_or_null(call.reply, before);
   call.keys->put(call.args[1], call.args[2], std::nullopt);
 }
 
 inline void getdel(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
-  if (reply_if_not_string(value, call.reply)) return;
+  if (reply_error_if_not_string(value, call.reply)) return;
   reply_value_or_null(call.reply, value);
   if (value != nullptr) (void)call.keys->erase(call.args[1]);
 }
@@ -374,13 +373,13 @@ inline void getdel(WriteCall& call) {
 // Implements GETEX. As in Redis, an invalid expiry time is an error only if the key exists.
 inline void getex(WriteCall& call) {
   SetOptions options;
-  if (!parse_set_options(call.args, 2, OptionSyntax::kGetex, options)) {
+  if (!parse_set_options(call.args, 2, SetOrGetex::kGetex, options)) {
     return call.reply.error(kSyntaxError);
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
   if (value == nullptr) return call.reply.null();
-  if (reply_if_not_string(value, call.reply)) return;
+  if (reply_error_if_not_string(value, call.reply)) return;
   std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
   if (options.expire) {
     expires_at_ms = parse_expiry_ms(call, *options.expire);
@@ -401,21 +400,21 @@ inline void delex(WriteCall& call) {
   } else if (call.args.size() != 2) {
     return call.reply.error(kSyntaxError);
   }
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const bool reads_value = call.args.size() > 2;
   const StoredValue* value =
       reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
                   : call.keys->get(call.args[1]);
-  if (reads_value && reply_if_not_string(value, call.reply)) return;
+  if (reads_value && reply_error_if_not_string(value, call.reply)) return;
   const bool should_delete = value != nullptr && is_set_condition_met(options, value);
   if (should_delete) (void)call.keys->erase(call.args[1]);
   call.reply.integer(should_delete ? 1 : 0);
 }
 
 inline void delifeq(WriteCall& call) {
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const StoredValue* value = call.keys->get_string(call.args[1], call.args[2].size() + 1);
-  if (reply_if_not_string(value, call.reply)) return;
+  if (reply_error_if_not_string(value, call.reply)) return;
   call.reply.integer(
       value != nullptr && value->data == call.args[2] && call.keys->erase(call.args[1]) ? 1 : 0);
 }
@@ -428,12 +427,12 @@ inline void msetex(WriteCall& call) {
   if (words > call.args.size() - 2) return call.reply.error("ERR wrong number of key-value pairs");
   const Args pairs = call.args.subspan(2, words);
   SetOptions options;
-  if (!parse_set_options(call.args, 2 + words, OptionSyntax::kSet, options) ||
+  if (!parse_set_options(call.args, 2 + words, SetOrGetex::kSet, options) ||
       options.returns_old_value || options.if_equal || options.if_not_equal) {
     return call.reply.error(kSyntaxError);
   }
   const auto expires_at_ms = options.expire ? parse_expiry_ms(call, *options.expire) : std::nullopt;
-  if ((options.expire && !expires_at_ms) || call.is_validating()) return;
+  if ((options.expire && !expires_at_ms) || call.is_validation_only()) return;
   for (std::size_t i = 0; (options.nx || options.xx) && i < words; i += 2) {
     if (!is_set_condition_met(options, call.keys->get(pairs[i]))) return call.reply.integer(0);
   }
@@ -446,7 +445,7 @@ inline void msetex(WriteCall& call) {
 
 inline void mset(WriteCall& call) {
   if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_error("mset"));
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   for (std::size_t i = 1; i < call.args.size(); i += 2) {
     call.keys->put(call.args[i], call.args[i + 1], std::nullopt);
   }
@@ -455,7 +454,7 @@ inline void mset(WriteCall& call) {
 
 inline void msetnx(WriteCall& call) {
   if (call.args.size() % 2 == 0) return call.reply.error(wrong_arity_error("msetnx"));
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   for (std::size_t i = 1; i < call.args.size(); i += 2) {
     if (call.keys->get(call.args[i]) != nullptr) return call.reply.integer(0);
   }
@@ -468,9 +467,10 @@ inline void msetnx(WriteCall& call) {
 // ---- Changing a part ----------------------------------------------------------------------------
 
 inline void append(WriteCall& call) {
-  if (call.is_validating()) return;
-  ChangedString text(call);
-  if (text.is_refused() || !check_value_size(call, text->size() + call.args[2].size())) return;
+  if (call.is_validation_only()) return;
+  WritableString text(call);
+  if (text.failed_to_open() || !check_value_size_or_reply(call, text->size() + call.args[2].size()))
+    return;
   text->write(text->size(), call.args[2]);
   call.reply.integer(static_cast<std::int64_t>(text->size()));
   text.save();
@@ -480,13 +480,13 @@ inline void setrange(WriteCall& call) {
   const auto offset = arguments::parse_integer_or_reply(call.reply, call.args[2]);
   if (!offset) return;
   if (*offset < 0) return call.reply.error("ERR offset is out of range");
-  if (call.is_validating()) return;
+  if (call.is_validation_only()) return;
   const std::string_view part = call.args[3];
-  ChangedString text(call);
-  if (text.is_refused()) return;
+  WritableString text(call);
+  if (text.failed_to_open()) return;
   if (part.empty()) return call.reply.integer(static_cast<std::int64_t>(text->size()));
   const auto begin = static_cast<std::uint64_t>(*offset);
-  if (!check_value_size(call, begin + part.size())) return;
+  if (!check_value_size_or_reply(call, begin + part.size())) return;
   text->write(begin, part);
   call.reply.integer(static_cast<std::int64_t>(text->size()));
   text.save();
@@ -510,19 +510,20 @@ inline void decrby(WriteCall& call) {
 
 inline void incrbyfloat(WriteCall& call) {
   const std::optional<Decimal> increment = Decimal::parse(call.args[2]);
-  if (!increment) return call.reply.error(kNotAFloat);
-  if (call.is_validating()) return;
+  if (!increment) return call.reply.error(kNotAFloatError);
+  if (call.is_validation_only()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
-  if (reply_if_not_string(value, call.reply)) return;
+  if (reply_error_if_not_string(value, call.reply)) return;
   const std::string_view stored = value != nullptr ? value->data : "0";
-  if (!call.count_work_from_version(ClusterVersion::k1_1, Decimal::kWorkPerDigit * stored.size()))
+  if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
+                                          Decimal::kWorkPerDigit * stored.size()))
     return;
   const std::optional<Decimal> before = Decimal::parse(stored);
-  if (!before) return call.reply.error(kNotAFloat);
+  if (!before) return call.reply.error(kNotAFloatError);
   if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
-      (before->is_misread() || increment->is_misread()))
-    return call.reply.error(kNotAFloat);
-  const std::optional<Decimal> total = sum(*before, *increment);
+      (before->has_exponent_overflow() || increment->has_exponent_overflow()))
+    return call.reply.error(kNotAFloatError);
+  const std::optional<Decimal> total = checked_sum(*before, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   const std::string text = total->to_string();
@@ -562,10 +563,10 @@ inline bool parse_lcs_options(Args options, LcsOptions& parsed, resp::Writer& re
   return false;
 }
 
-inline void reply_lcs_matches(const CommonSubsequence& common, const LcsOptions& options,
+inline void reply_lcs_matches(const LongestCommonSubsequence& common, const LcsOptions& options,
                               resp::Writer& reply) {
-  std::vector<CommonSubsequence::Match> matches = common.matches();
-  std::erase_if(matches, [&](const CommonSubsequence::Match& match) {
+  std::vector<LongestCommonSubsequence::Match> matches = common.matches();
+  std::erase_if(matches, [&](const LongestCommonSubsequence::Match& match) {
     return static_cast<std::int64_t>(match.size) < options.min_match_length;
   });
   const auto reply_range = [&](std::size_t begin, std::size_t size) {
@@ -576,7 +577,7 @@ inline void reply_lcs_matches(const CommonSubsequence& common, const LcsOptions&
   reply.map(2);
   reply.bulk("matches");
   reply.array(matches.size());
-  for (const CommonSubsequence::Match& match : matches) {
+  for (const LongestCommonSubsequence::Match& match : matches) {
     reply.array(options.with_match_lengths ? 3 : 2);
     reply_range(match.first_offset, match.size);
     reply_range(match.second_offset, match.size);
@@ -600,22 +601,22 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
   // not used in that case, so do not write it.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
   if (call.budget.must_finish_quickly &&
-      !CommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
+      !LongestCommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
     return Lookup::kNotInMemory;
   LcsOptions options;
   if (!are_strings) {
     reply.error("ERR The specified keys must contain string values");
   } else if (!parse_lcs_options(call.args.subspan(3), options, reply)) {
     return lookup;
-  } else if (!CommonSubsequence::fits_size_limit(texts[0], texts[1])) {
+  } else if (!LongestCommonSubsequence::fits_size_limit(texts[0], texts[1])) {
     reply.error("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
-  } else if (!call.map.count_work(CommonSubsequence::table_bytes(texts[0], texts[1]))) {
+  } else if (!call.map.try_charge_work(LongestCommonSubsequence::table_bytes(texts[0], texts[1]))) {
     return Lookup::kNotInMemory;
   } else {
-    const CommonSubsequence common(texts[0], texts[1]);
+    const LongestCommonSubsequence common(texts[0], texts[1]);
     // Charge the LCS table to the read limit of a transaction or script: filling it takes about as
     // long as reading the same number of bytes.
-    call.scratch.read_bytes += CommonSubsequence::table_bytes(texts[0], texts[1]);
+    call.scratch.read_bytes += LongestCommonSubsequence::table_bytes(texts[0], texts[1]);
     if (options.with_match_positions) {
       reply_lcs_matches(common, options, reply);
     } else {
@@ -629,11 +630,11 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kTable = with_default_group("string", std::to_array<Command>({
+inline constexpr auto kTable = with_default_docs_group("string", std::to_array<Command>({
     {.name = "append", .write = &append, .arity = 3, .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Appends to a value", .arguments = "key value"},
-    {.name = "decr", .write = &write_with_constants<increment_by, -1>, .arity = 2,
+    {.name = "decr", .write = &bound_write_handler<increment_by, -1>, .arity = 2,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Subtracts 1 from a number", .arguments = "key"},
     {.name = "decrby", .write = &decrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
@@ -665,7 +666,7 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
      .flags = kWrite | kDenyOom | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access update"},
      .since = "1.0.0", .complexity = "O(1)", .summary = "Gets the value of a key and sets another",
      .arguments = "key value"},
-    {.name = "incr", .write = &write_with_constants<increment_by, 1>, .arity = 2,
+    {.name = "incr", .write = &bound_write_handler<increment_by, 1>, .arity = 2,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW access update"}, .since = "1.0.0",
      .complexity = "O(1)", .summary = "Adds 1 to a number", .arguments = "key"},
     {.name = "incrby", .write = &incrby, .arity = 3, .flags = kWrite | kDenyOom | kFast,
@@ -683,7 +684,7 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
      .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys", .summary = "Gets the values of keys",
      .arguments = "key ...", .access_scope = AccessScope::kEachKey,
-     .merge = ReplyMergePolicy::kByKey},
+     .reply_merge_policy = ReplyMergePolicy::kByKey},
     {.name = "mset", .write = &mset, .arity = -3, .flags = kWrite | kDenyOom,
      .keys = {1, -1, 2, "OW update"}, .since = "1.0.1",
      .complexity = "O(N) where N is the number of keys",
@@ -702,7 +703,7 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
      .summary = "Sets the values of keys if none of them exists",
      .arguments = "(key_value: key value) ..."},
     {.name = "psetex",
-     .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kMilliseconds>,
+     .write = &bound_write_handler<set_with_expiry, ExpireTimeArgument::Kind::kMilliseconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.6.0",
      .complexity = "O(1)",
      .summary = "Sets the value of a key and when it expires, in milliseconds",
@@ -715,7 +716,7 @@ inline constexpr auto kTable = with_default_group("string", std::to_array<Comman
          "EXAT@6.2.0 unix-time-seconds | PXAT@6.2.0 unix-time-milliseconds | KEEPTTL@6.0.0]",
      .plain_operation = OperationType::kSet},
     {.name = "setex",
-     .write = &write_with_constants<set_with_expiry, ExpireTimeArgument::Kind::kSeconds>,
+     .write = &bound_write_handler<set_with_expiry, ExpireTimeArgument::Kind::kSeconds>,
      .arity = 4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update"}, .since = "2.0.0",
      .complexity = "O(1)", .summary = "Sets the value of a key and when it expires, in seconds",
      .arguments = "key seconds value"},

@@ -5,8 +5,8 @@
 //
 //   read a part     answer_from_string(call, reply, [&](String* text) { ... });   null: no such key
 //   read all        visit_string_values(call, keys, visit), or Keyspace::get_string()
-//   change a part   ChangedString text(call);
-//                   if (text.is_refused()) return;                                wrong type
+//   change a part   WritableString text(call);
+//                   if (text.failed_to_open()) return;                                wrong type
 //                   text->write(offset, bytes);
 //                   text.save();
 //
@@ -38,7 +38,7 @@ namespace string_calls_detail {
 [[nodiscard]] inline Lookup read_if_unchanged(const ReadCall& call, std::string_view key,
                                               Index mod_index, StoredValue& value) {
   const Lookup lookup =
-      read_value(call.map, call.database_number, slot_of(key), key, call.scratch, value);
+      read_value(call.map, call.database_storage_number, slot_of(key), key, call.scratch, value);
   const bool has_changed =
       lookup == Lookup::kAbsent || (lookup == Lookup::kFound && value.mod_index != mod_index);
   return has_changed ? Lookup::kNotInMemory : lookup;
@@ -76,7 +76,7 @@ template <class Answer>
 [[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply,
                                         const StoredValue& value, Answer answer) {
   if (!is_string(value.type)) {
-    reply.error(arguments::kWrongType);
+    reply.error(arguments::kWrongTypeError);
     return Lookup::kFound;
   }
   const std::size_t begin = reply.size();
@@ -95,7 +95,7 @@ template <class Answer>
   const Lookup lookup = call.get(call.args[1], value);
   if (lookup == Lookup::kFound) return answer_from_string(call, reply, value, answer);
   if (lookup == Lookup::kAbsent) answer(nullptr);
-  return call.to_read_result(lookup);
+  return call.treat_absent_as_found(lookup);
 }
 
 // Calls visit() with the value of each key, as ReadCall::get_all() does. A large string that is
@@ -125,50 +125,50 @@ template <class Visit>
 }
 
 // The string at the key args[1], opened for writing. Use no other key while this object exists.
-class ChangedString {
+class WritableString {
  public:
   // Opens the string, or starts an empty one. Replies WRONGTYPE if the key has another type.
-  explicit ChangedString(WriteCall& call) : keys_(*call.keys), key_(call.args[1]) {
-    const StoredValue* found = keys_.get(key_);
+  explicit WritableString(WriteCall& call) : keyspace_(*call.keys), key_(call.args[1]) {
+    const StoredValue* found = keyspace_.get(key_);
     const StoredValue value = found != nullptr ? *found : StoredValue{};
     if (!is_string(value.type)) {
-      call.reply.error(arguments::kWrongType);
+      call.reply.error(arguments::kWrongTypeError);
       return;
     }
     expires_at_ms_ = value.expires_at_ms;
     collections::Collection::IdAllocator new_id;
-    if (keys_.cluster_version() >= ClusterVersion::k1_1)
-      new_id = [this] { return keys_.new_collection_id(key_); };
-    string_.emplace(keys_.rows(), value.data, value.type == ValueType::kPagedString,
+    if (keyspace_.cluster_version() >= ClusterVersion::k1_1)
+      new_id = [this] { return keyspace_.new_collection_id(key_); };
+    string_.emplace(keyspace_.rows(), value.data, value.type == ValueType::kPagedString,
                     std::move(new_id));
     original_size_bytes_ = string_->size();
   }
   // Makes the log entry fail if a page could not be read, even if the command changed nothing.
-  ~ChangedString() {
-    if (string_ && string_->read_status() != Lookup::kFound) keys_.mark_read_failed();
+  ~WritableString() {
+    if (string_ && string_->read_status() != Lookup::kFound) keyspace_.mark_read_failed();
   }
-  ChangedString(const ChangedString&) = delete;
-  ChangedString& operator=(const ChangedString&) = delete;
+  WritableString(const WritableString&) = delete;
+  WritableString& operator=(const WritableString&) = delete;
 
   // Returns whether the key has another type, so that the command was answered with WRONGTYPE.
-  [[nodiscard]] bool is_refused() const { return !string_; }
+  [[nodiscard]] bool failed_to_open() const { return !string_; }
   [[nodiscard]] String& operator*() { return *string_; }
   [[nodiscard]] String* operator->() { return &*string_; }
 
   // Stores the string, which must not be used afterwards. The key keeps its expiry time.
   void save() {
     const std::uint64_t min_written_bytes =
-        keys_.written_bytes() + string_->size() - original_size_bytes_;
-    const std::string data = string_->save(keys_.rows());
+        keyspace_.written_bytes() + string_->size() - original_size_bytes_;
+    const std::string data = string_->write_pages_and_encode(keyspace_.rows());
     // Pages of zeros take no storage, but they do take space in backups. To keep one script from
     // creating terabytes of zeros, charge all growth of the string to the log entry's memory limit.
-    if (string_->is_paged()) keys_.raise_written_bytes_to(min_written_bytes);
-    keys_.put(key_, data, expires_at_ms_,
-              string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
+    if (string_->is_paged()) keyspace_.raise_written_bytes_to(min_written_bytes);
+    keyspace_.put(key_, data, expires_at_ms_,
+                  string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
   }
 
  private:
-  Keyspace& keys_;
+  Keyspace& keyspace_;
   const std::string_view key_;
   std::optional<std::uint64_t> expires_at_ms_;
   std::uint64_t original_size_bytes_ = 0;

@@ -40,7 +40,7 @@ inline constexpr std::string_view kOwnershipKey = "\x7a";
 // The first key byte of the rows that store multi-shard transactions.
 inline constexpr char kTransactionPrefix = '\x7b';
 // The key of the row that stores `max_aborted_stamp` and `last_refused_index`.
-inline constexpr std::string_view kRefusalStateKey = "\x7c";
+inline constexpr std::string_view kAbortAndRefusalRowKey = "\x7c";
 
 [[nodiscard]] inline std::string transaction_row_key(TransactionId id) {
   std::string key(1, kTransactionPrefix);
@@ -69,14 +69,14 @@ struct ReadWriteSet {
 
   std::vector<LockId> keys = {};  // the used keys, sorted
   bool uses_all_keys = false;     // the request uses all keys of the shard
-  bool writes = false;            // the request may change its keys
+  bool may_write = false;         // the request may change its keys
 
   [[nodiscard]] bool empty() const { return keys.empty() && !uses_all_keys; }
   [[nodiscard]] bool uses_exactly_one_key() const {
     return !uses_all_keys && keys.size() == 1 && keys[0].hash != 0;
   }
   [[nodiscard]] bool conflicts_with(const ReadWriteSet& other) const {
-    if (empty() || other.empty() || (!writes && !other.writes)) return false;
+    if (empty() || other.empty() || (!may_write && !other.may_write)) return false;
     if (uses_all_keys || other.uses_all_keys) return true;
     if (keys.size() > other.keys.size()) return other.conflicts_with(*this);
     return std::ranges::any_of(keys, [&](LockId key) {
@@ -100,12 +100,12 @@ struct OpenTransaction {
 // A shard's record of which keys it owns and which of them are locked by transactions.
 struct ShardAccessState {
   // Whether a request may run now, must wait for its keys, or must be routed again.
-  enum class Admission : std::uint8_t { kAllowed, kWait, kMoved };
+  enum class AccessDecision : std::uint8_t { kAllowed, kWait, kMoved };
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
   // The number of buckets into which `last_refused_index` groups the client connections.
-  static constexpr std::uint32_t kConnectionBuckets = 64;
+  static constexpr std::uint32_t kConnectionBucketCount = 64;
   // A log index above all real ones. As the `last` argument of is_locked(), it includes all locks.
-  static constexpr Index kMaxLockIndex{~std::uint64_t{0}};
+  static constexpr Index kMaxLogIndex{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
   Transactions prepared;   // prepared transactions, which hold locks
@@ -115,7 +115,7 @@ struct ShardAccessState {
   // The index of the last refused log entry, for each bucket of client connections. After a
   // refusal, the connection's later pipelined writes are refused too, so that they can't overtake
   // the refused write.
-  std::array<Index, kConnectionBuckets> last_refused_index{};
+  std::array<Index, kConnectionBucketCount> last_refused_index{};
   std::uint64_t version = 0;  // counts the changes of this state since the process started
 
   // Returns whether a request needs no check of its keys, because no key is locked, blocked by a
@@ -129,34 +129,35 @@ struct ShardAccessState {
   }
   // Checks whether this shard serves the keys in `used`. Returns kMoved if the request must be
   // routed again, kWait if a move blocks the keys, and otherwise kAllowed.
-  [[nodiscard]] Admission check_ownership(const ReadWriteSet& used,
-                                          std::uint64_t routing_epoch) const {
+  [[nodiscard]] AccessDecision check_ownership(const ReadWriteSet& used,
+                                               std::uint64_t routing_epoch) const {
     const Ownership& own = *ownership;
-    if (used.empty()) return Admission::kAllowed;
+    if (used.empty()) return AccessDecision::kAllowed;
     if (routing_epoch < own.rules_since || (used.uses_all_keys && routing_epoch < own.changed_in))
-      return Admission::kMoved;
-    if (used.uses_all_keys && own.is_closed) return Admission::kWait;
+      return AccessDecision::kMoved;
+    if (used.uses_all_keys && own.is_closed) return AccessDecision::kWait;
     for (const ReadWriteSet::LockId key : used.keys) {
-      if (own.is_closed && own.keys.contains(key.unit)) return Admission::kWait;
-      if (own.absent.contains(key.unit)) return Admission::kMoved;
+      if (own.is_closed && own.keys.contains(key.unit)) return AccessDecision::kWait;
+      if (own.absent.contains(key.unit)) return AccessDecision::kMoved;
     }
-    return Admission::kAllowed;
+    return AccessDecision::kAllowed;
   }
   // Returns whether `used` conflicts with a transaction prepared at or before the index `last`.
-  [[nodiscard]] bool is_locked(const ReadWriteSet& used, Index last = kMaxLockIndex) const {
+  [[nodiscard]] bool is_locked(const ReadWriteSet& used, Index last = kMaxLogIndex) const {
     return std::ranges::any_of(prepared, [&](const auto& each) {
       return each->index <= last && each->locks.conflicts_with(used);
     });
   }
   // Returns whether a request may use the keys in `used` now: this shard must own them, and they
   // must not be locked. Ignores locks that were taken after the log index `last`.
-  [[nodiscard]] Admission check_access(const ReadWriteSet& used, std::uint64_t routing_epoch,
-                                       Index last = kMaxLockIndex) const {
-    const Admission verdict = check_ownership(used, routing_epoch);
-    return verdict == Admission::kAllowed && is_locked(used, last) ? Admission::kWait : verdict;
+  [[nodiscard]] AccessDecision check_access(const ReadWriteSet& used, std::uint64_t routing_epoch,
+                                            Index last = kMaxLogIndex) const {
+    const AccessDecision verdict = check_ownership(used, routing_epoch);
+    return verdict == AccessDecision::kAllowed && is_locked(used, last) ? AccessDecision::kWait
+                                                                        : verdict;
   }
   // Returns the log index of the newest prepared transaction, or 0 if there is none.
-  [[nodiscard]] Index newest_lock_index() const {
+  [[nodiscard]] Index last_prepare_log_index() const {
     Index newest;
     for (const auto& each : prepared) newest = std::max(newest, each->index);
     return newest;
@@ -177,8 +178,8 @@ class PublishedAccessState {
  public:
   // ---- Called on the event loop
   [[nodiscard]] const std::shared_ptr<const ShardAccessState>& current() const {
-    if (published_version_ != current_state_->version) load_published_state();
-    return current_state_;
+    if (published_version_ != event_loop_state_->version) refresh_event_loop_state();
+    return event_loop_state_;
   }
   // Returns whether any keys were locked or moved after the version of `guard`.
   [[nodiscard]] bool has_changed_since(const ShardAccessState& guard) const {
@@ -186,24 +187,25 @@ class PublishedAccessState {
   }
   // Returns whether a change of the shard's key ownership was announced after `guard` was current.
   [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& guard) const {
-    return last_move_version_ > guard.version;
+    return last_ownership_change_version_ > guard.version;
   }
   // Returns whether a key in `used` may have been locked after the version of `guard`.
-  [[nodiscard]] bool was_locked_since(const ShardAccessState& guard,
-                                      const ReadWriteSet& used) const {
+  [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& guard,
+                                              const ReadWriteSet& used) const {
     return std::ranges::any_of(used.keys, [&](ReadWriteSet::LockId key) {
-      return last_lock_versions_[key.unit % last_lock_versions_.size()] > guard.version;
+      return last_lock_version_by_bucket_[key.unit % last_lock_version_by_bucket_.size()] >
+             guard.version;
     });
   }
 
   // ---- Called on the thread that applies entries
   void announce_ownership_change(std::uint64_t version) {
-    last_move_version_ = last_change_version_ = version;
+    last_ownership_change_version_ = last_change_version_ = version;
   }
   // Tells readers that the state with this `version` will change the locks on the keys in `locks`.
-  void announce_locks(const ReadWriteSet& locks, std::uint64_t version) {
+  void announce_lock_change(const ReadWriteSet& locks, std::uint64_t version) {
     for (const ReadWriteSet::LockId key : locks.keys)
-      last_lock_versions_[key.unit % last_lock_versions_.size()] = version;
+      last_lock_version_by_bucket_[key.unit % last_lock_version_by_bucket_.size()] = version;
     last_change_version_ = version;
   }
   // Makes `guard`, the shard's key ownership and locks, visible to other threads.
@@ -216,20 +218,20 @@ class PublishedAccessState {
 
  private:
   // Replaces the event loop's state with the most recently published one.
-  void load_published_state() const {
+  void refresh_event_loop_state() const {
     const std::lock_guard lock(mutex_);
-    current_state_ = published_state_;
+    event_loop_state_ = published_state_;
   }
 
-  mutable std::shared_ptr<const ShardAccessState> current_state_ =
+  mutable std::shared_ptr<const ShardAccessState> event_loop_state_ =
       std::make_shared<const ShardAccessState>();
   std::atomic<std::uint64_t> published_version_{0};
   // The state version at which key locks or key ownership last changed.
   std::atomic<std::uint64_t> last_change_version_{0};
   // The state version at which the shard's key ownership last changed.
-  std::atomic<std::uint64_t> last_move_version_{0};
+  std::atomic<std::uint64_t> last_ownership_change_version_{0};
   // For each bucket of slots and databases, the state version that last locked one of its keys.
-  std::array<std::atomic<std::uint64_t>, 1024> last_lock_versions_{};
+  std::array<std::atomic<std::uint64_t>, 1024> last_lock_version_by_bucket_{};
   mutable std::mutex mutex_;  // protects `published_state_`
   std::shared_ptr<const ShardAccessState> published_state_;
 };

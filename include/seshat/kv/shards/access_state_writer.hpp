@@ -27,17 +27,17 @@ class AccessStateWriter {
   [[nodiscard]] Result<void> load_from_rows(const OrderedMap& map) {
     ShardAccessState guard;
     Ownership ownership;
-    if (!read_ownership(map, ownership) || !read_refusal_state(map, guard) ||
+    if (!read_ownership(map, ownership) || !read_abort_and_refusal_row(map, guard) ||
         !read_transactions(map, guard))
       return Error{"the locks and the ownership of a shard can't be read"};
     const bool is_unused = ownership.move == 0 && guard.prepared.empty() &&
                            guard.committed.empty() && guard.max_aborted_stamp == 0 &&
                            guard.last_refused_index == ShardAccessState{}.last_refused_index;
-    if (is_unused && version_ == 0) return {};
+    if (is_unused && last_state_version_ == 0) return {};
     guard.ownership = std::make_shared<const Ownership>(std::move(ownership));
-    guard.version = ++version_;
+    guard.version = ++last_state_version_;
     state_ = std::make_shared<const ShardAccessState>(std::move(guard));
-    published_state_.announce_ownership_change(version_);
+    published_state_.announce_ownership_change(last_state_version_);
     return {};
   }
 
@@ -56,17 +56,17 @@ class AccessStateWriter {
   // locked. After a refusal, later pipelined entries of the same client are refused too, to keep
   // their order.
   [[nodiscard]] bool try_admit_entry(const Operation& operation, Index index, Batch& rows) {
-    const std::uint32_t pipeline = operation.pipeline % ShardAccessState::kConnectionBuckets;
+    const std::uint32_t pipeline = operation.pipeline % ShardAccessState::kConnectionBucketCount;
     const bool would_overtake = operation.ordered_since != Index{} &&
                                 state_->last_refused_index[pipeline] >= operation.ordered_since;
     if (would_overtake) return false;
     if (state_->can_skip_key_checks(operation.routing_epoch) ||
         state_->check_access(read_write_set_of(operation), operation.routing_epoch) ==
-            ShardAccessState::Admission::kAllowed)
+            ShardAccessState::AccessDecision::kAllowed)
       return true;
     if (operation.pipeline == 0) return false;
     mutable_state().last_refused_index[pipeline] = index;
-    write_refusal_state(rows);
+    write_abort_and_refusal_row(rows);
     return false;
   }
   void set_ownership(Ownership next, Batch& rows) {
@@ -74,20 +74,21 @@ class AccessStateWriter {
     const bool affects_readers = next.role != before.role || next.is_closed != before.is_closed;
     rows.put(kOwnershipKey, protobuf::encode<proto::Ownership>(next));
     mutable_state().ownership = std::make_shared<const Ownership>(std::move(next));
-    if (affects_readers) published_state_.announce_ownership_change(version_);
+    if (affects_readers) published_state_.announce_ownership_change(last_state_version_);
   }
   // Stores a prepared transaction with its locks, or a commit decision. `operation` is the prepare
   // operation, or the commit operation without its commands.
-  void open_transaction(const CommitStep& step, const Operation& operation, Index index,
-                        std::uint64_t time_ms, Batch& rows) {
+  void store_open_transaction(const CommitStep& step, const Operation& operation, Index index,
+                              std::uint64_t time_ms, Batch& rows) {
     rows.put(transaction_row_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
                                                index, time_ms, codec::encode(operation)}));
-    const ReadWriteSet& locks = add_transaction(mutable_state(), step, operation, index).locks;
-    if (locks.writes) published_state_.announce_locks(locks, version_);
+    const ReadWriteSet& locks =
+        add_transaction_to_state(mutable_state(), step, operation, index).locks;
+    if (locks.may_write) published_state_.announce_lock_change(locks, last_state_version_);
   }
   // Deletes the records of these prepared or committed transactions, which releases any key locks
   // that they hold.
-  void close_transactions(std::span<const TransactionId> ids, Batch& rows) {
+  void erase_open_transactions(std::span<const TransactionId> ids, Batch& rows) {
     const auto is_closed = [&](const auto& each) {
       return std::ranges::find(ids, each->step.id) != ids.end();
     };
@@ -97,10 +98,10 @@ class AccessStateWriter {
     for (const TransactionId id : ids) rows.erase(transaction_row_key(id));
   }
   // Records that transactions with a TransactionId::stamp up to `stamp` can no longer commit.
-  void abort_up_to_stamp(std::uint64_t stamp, Batch& rows) {
+  void abort_transactions_up_to(std::uint64_t stamp, Batch& rows) {
     if (stamp <= state_->max_aborted_stamp) return;
     mutable_state().max_aborted_stamp = stamp;
-    write_refusal_state(rows);
+    write_abort_and_refusal_row(rows);
   }
 
  private:
@@ -112,11 +113,12 @@ class AccessStateWriter {
       unpublished_state_ = copy.get();
       state_before_batch_ = std::exchange(state_, copy);
     }
-    unpublished_state_->version = ++version_;
+    unpublished_state_->version = ++last_state_version_;
     return *unpublished_state_;
   }
-  static const OpenTransaction& add_transaction(ShardAccessState& guard, const CommitStep& step,
-                                                const Operation& operation, Index index) {
+  static const OpenTransaction& add_transaction_to_state(ShardAccessState& guard,
+                                                         const CommitStep& step,
+                                                         const Operation& operation, Index index) {
     ShardAccessState::Transactions& list =
         step.kind == CommitStep::Kind::kPrepare ? guard.prepared : guard.committed;
     return *list.emplace_back(std::make_shared<const OpenTransaction>(
@@ -124,38 +126,39 @@ class AccessStateWriter {
   }
   // Stores the state that decides which later entries are refused: the highest aborted transaction
   // timestamp, and the last refused log index of each bucket of client connections.
-  void write_refusal_state(Batch& rows) const {
+  void write_abort_and_refusal_row(Batch& rows) const {
     std::string row;
     append_big_endian(row, state_->max_aborted_stamp, 8);
     for (const Index index : state_->last_refused_index) append_big_endian(row, index.value, 8);
-    rows.put(kRefusalStateKey, row);
+    rows.put(kAbortAndRefusalRowKey, row);
   }
   // Loads the record of aborted transactions and refused log entries into `guard`. Returns false if
   // the row is unreadable or damaged.
-  [[nodiscard]] static bool read_refusal_state(const OrderedMap& map, ShardAccessState& guard) {
+  [[nodiscard]] static bool read_abort_and_refusal_row(const OrderedMap& map,
+                                                       ShardAccessState& guard) {
     std::string row;
-    const Lookup lookup = map.get(kRefusalStateKey, row);
+    const Lookup lookup = map.get(kAbortAndRefusalRowKey, row);
     if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent;
     if (row.size() != 8 * (1 + guard.last_refused_index.size())) return false;
     guard.max_aborted_stamp = read_big_endian(row.substr(0, 8));
-    for (std::size_t i = 0; i < ShardAccessState::kConnectionBuckets; ++i)
+    for (std::size_t i = 0; i < ShardAccessState::kConnectionBucketCount; ++i)
       guard.last_refused_index[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
     return true;
   }
   [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& guard) {
     bool ok = true;
-    const Lookup lookup =
-        map.scan(std::string(1, kTransactionPrefix), kRefusalStateKey,
-                 [&](std::string_view, std::string_view bytes) {
-                   TransactionRow row;
-                   Operation operation;
-                   ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
-                        codec::decode_operation_into(operation, row.operation) &&
-                        decode_commit_step(operation);
-                   if (ok)
-                     add_transaction(guard, *decode_commit_step(operation), operation, row.index);
-                   return ok;
-                 });
+    const Lookup lookup = map.scan(
+        std::string(1, kTransactionPrefix), kAbortAndRefusalRowKey,
+        [&](std::string_view, std::string_view bytes) {
+          TransactionRow row;
+          Operation operation;
+          ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
+               codec::decode_operation_into(operation, row.operation) &&
+               decode_commit_step(operation);
+          if (ok)
+            add_transaction_to_state(guard, *decode_commit_step(operation), operation, row.index);
+          return ok;
+        });
     return ok && lookup != Lookup::kFailed;
   }
 
@@ -165,7 +168,7 @@ class AccessStateWriter {
   // This batch's modifiable copy of the state. Readers can't see the copy until publish().
   ShardAccessState* unpublished_state_ = nullptr;
   // The last version number that was given to a ShardAccessState.
-  std::uint64_t version_ = 0;
+  std::uint64_t last_state_version_ = 0;
   PublishedAccessState published_state_;
 };
 

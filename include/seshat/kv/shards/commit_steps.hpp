@@ -41,18 +41,18 @@ namespace seshat {
 // A batch that keeps its changes in memory and never writes them to the underlying map.
 class DryRunBatch final : public Batch {
  public:
-  explicit DryRunBatch(const OrderedMap& base) : base_(base) {}
+  explicit DryRunBatch(const OrderedMap& base) : base_map_(base) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     const auto found = changes_.find(key);
-    if (found == changes_.end()) return base_.get(key, value);
+    if (found == changes_.end()) return base_map_.get(key, value);
     if (!found->second) return Lookup::kAbsent;
     value = *found->second;
     return Lookup::kFound;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
-    return scan_with_changes(base_, make_change_finder(changes_), from, to, visit);
+    return scan_with_changes_applied(base_map_, make_change_finder(changes_), from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
     changes_[std::string(key)].emplace(value);
@@ -63,7 +63,7 @@ class DryRunBatch final : public Batch {
   [[nodiscard]] auto take_changes() { return std::exchange(changes_, {}); }
 
  private:
-  const OrderedMap& base_;
+  const OrderedMap& base_map_;
   std::map<std::string, std::optional<std::string>, std::less<>> changes_;
 };
 
@@ -75,8 +75,8 @@ struct CommitStepApplier {
 
   Keyspace& keys;
   MachineState& state;
-  AccessStateWriter& access_state;  // the shard's key locks and key ownership
-  std::function<Result<Outcome>(const Operation&, const TransactionRecord&, Keyspace&)>
+  AccessStateWriter& access_state_writer;  // the shard's key locks and key ownership
+  std::function<Result<Outcome>(const Operation&, const DecodedTransaction&, Keyspace&)>
       run_commands;
   std::function<Budget(const Operation&, std::size_t size_bytes)> budget_of;
 
@@ -84,26 +84,26 @@ struct CommitStepApplier {
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
     const std::optional<CommitStep> step = decode_commit_step(operation);
     if (!step) return damaged_step_error();
-    if (step->kind == CommitStep::Kind::kFinish) return finish_transaction(*step);
+    if (step->kind == CommitStep::Kind::kFinish) return finish_prepared_transaction(*step);
     if (step->kind == CommitStep::Kind::kAbort) return abort_unless_committed(step->id);
     if (step->kind == CommitStep::Kind::kForget) {
-      access_state.close_transactions(step->forgotten, keys.unlimited_rows());
+      access_state_writer.erase_open_transactions(step->forgotten, keys.unbudgeted_rows());
       return Outcome{};
     }
     const auto part = decode_transaction(Args(operation.arguments).subspan(1));
     if (!part) return damaged_step_error();
-    if (keys.is_locked_by_import() && !step->is_broadcast && read_write_set_of(operation).writes)
-      return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::RefusedByImport{}};
+    if (keys.is_locked_by_import() && !step->is_broadcast && read_write_set_of(operation).may_write)
+      return Outcome{.kind = Outcome::Kind::kNone, .detail = Outcome::ReadOnlyDuringImport{}};
     if (!preconditions_hold(*step, *part)) return Outcome{Outcome::Kind::kNone};
     // Start recording key removals, which multi-shard reads need (server/requests/multi_shard.hpp).
     if (state.removals_since == Index{} && !part->commands.empty() &&
-        !read_write_set_of(operation).writes)
+        !read_write_set_of(operation).may_write)
       state.removals_since = keys.entry_index();
     if (step->kind == CommitStep::Kind::kCommit) return commit_transaction(*step, operation, *part);
     if (!has_scripts(operation.type)) return prepare_transaction(*step, operation, *part);
     Scripts scripts;
     const Operation inlined = with_inlined_scripts(operation, *part, scripts);
-    if (keys.failed() || keys.is_row_budget_exceeded()) return Outcome{};
+    if (keys.failed() || keys.is_over_budget()) return Outcome{};
     return prepare_transaction(*step, inlined,
                                *decode_transaction(Args(inlined.arguments).subspan(1)));
   }
@@ -114,13 +114,13 @@ struct CommitStepApplier {
   [[nodiscard]] static Error damaged_step_error() {
     return Error{"a step of a transaction is damaged"};
   }
-  [[nodiscard]] bool has_succeeded(const Result<Outcome>& outcome) const {
-    return outcome && outcome->kind == Outcome::Kind::kReply && !keys.is_row_budget_exceeded() &&
+  [[nodiscard]] bool have_commands_succeeded(const Result<Outcome>& outcome) const {
+    return outcome && outcome->kind == Outcome::Kind::kReply && !keys.is_over_budget() &&
            !keys.failed();
   }
 
   // Returns whether all watched keys are unchanged and, for MSETNX, none of the keys exists.
-  [[nodiscard]] bool preconditions_hold(const CommitStep& step, const TransactionRecord& part) {
+  [[nodiscard]] bool preconditions_hold(const CommitStep& step, const DecodedTransaction& part) {
     const auto is_unchanged = [this](const auto& watched) {
       return keys.is_watched_key_unchanged(watched.first, watched.second);
     };
@@ -134,7 +134,7 @@ struct CommitStepApplier {
   // and may change between prepare and commit. An unknown SHA-1 is replaced by a name that no
   // script can have.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
-                                               const TransactionRecord& part, Scripts& scripts) {
+                                               const DecodedTransaction& part, Scripts& scripts) {
     Operation inlined = operation;
     ScriptStore stored(keys.rows());
     std::uint64_t size_bytes = 0;
@@ -152,7 +152,7 @@ struct CommitStepApplier {
       words[1] = found != scripts.end() ? found->second : std::string_view("unknown");
       size_bytes += words[1].size();
       if (size_bytes > operation.max_transaction_size_bytes) keys.rows().mark_over_budget();
-      if (keys.is_row_budget_exceeded()) break;
+      if (keys.is_over_budget()) break;
     }
     if (stored.failed()) keys.mark_read_failed();
     return inlined;
@@ -162,24 +162,24 @@ struct CommitStepApplier {
   // changes. If they succeed, stores the transaction and locks its keys.
   [[nodiscard]] Result<Outcome> prepare_transaction(const CommitStep& step,
                                                     const Operation& operation,
-                                                    const TransactionRecord& part) {
-    if (access_state->prepared.size() >= kMaxPreparedTransactions)
+                                                    const DecodedTransaction& part) {
+    if (access_state_writer->prepared.size() >= kMaxPreparedTransactions)
       return Outcome{Outcome::Kind::kRetry};
-    raft::require(
-        access_state->prepared.empty() || !access_state->is_locked(read_write_set_of(operation)),
-        "a transaction is prepared on locked keys");
-    DryRunBatch rows(keys.unlimited_rows());
+    raft::require(access_state_writer->prepared.empty() ||
+                      !access_state_writer->is_locked(read_write_set_of(operation)),
+                  "a transaction is prepared on locked keys");
+    DryRunBatch rows(keys.unbudgeted_rows());
     MachineState trial_state = state;
     Keyspace::ScratchBuffers scratch;
     Keyspace trial(rows, trial_state, keys.entry_index(), scratch, keys.rows().budget());
-    trial.set_collection_id_tag(access_state->ownership->id_tag);
+    trial.set_collection_id_prefix(access_state_writer->ownership->id_tag);
     Result<Outcome> outcome = run_commands(operation, part, trial);
-    (void)keys.rows().count_work(trial.rows().used_work_units());
-    if (trial.is_row_budget_exceeded()) keys.rows().mark_over_budget();
+    (void)keys.rows().try_charge_work(trial.rows().used_work_units());
+    if (trial.is_over_budget()) keys.rows().mark_over_budget();
     if (trial.failed()) keys.mark_read_failed();
-    if (has_succeeded(outcome))
-      access_state.open_transaction(step, operation, keys.entry_index(), state.time_ms,
-                                    keys.unlimited_rows());
+    if (have_commands_succeeded(outcome))
+      access_state_writer.store_open_transaction(step, operation, keys.entry_index(), state.time_ms,
+                                                 keys.unbudgeted_rows());
     return outcome;
   }
 
@@ -187,42 +187,45 @@ struct CommitStepApplier {
   // they succeed. Returns kRetry if the transaction was already aborted.
   [[nodiscard]] Result<Outcome> commit_transaction(const CommitStep& step,
                                                    const Operation& operation,
-                                                   const TransactionRecord& part) {
-    if (step.id.stamp <= access_state->max_aborted_stamp)
-      return Outcome{.kind = Outcome::Kind::kRetry,
-                     .detail = Outcome::AbortedUntilStamp{access_state->max_aborted_stamp}};
+                                                   const DecodedTransaction& part) {
+    if (step.id.stamp <= access_state_writer->max_aborted_stamp)
+      return Outcome{
+          .kind = Outcome::Kind::kRetry,
+          .detail = Outcome::AbortCutoffTimestamp{access_state_writer->max_aborted_stamp}};
     Result<Outcome> outcome = run_commands(operation, part, keys);
-    if (step.is_broadcast && has_succeeded(outcome) &&
-        SplitCommand::is_failure_reply(outcome->reply))
+    if (step.is_broadcast && have_commands_succeeded(outcome) &&
+        SplitCommand::is_fatal_error_reply(outcome->reply))
       return outcome;
     const Operation decision{OperationType::kCommitStep, 0, {operation.arguments[0]}};
-    if (has_succeeded(outcome))
-      access_state.open_transaction(step, decision, keys.entry_index(), state.time_ms,
-                                    keys.unlimited_rows());
+    if (have_commands_succeeded(outcome))
+      access_state_writer.store_open_transaction(step, decision, keys.entry_index(), state.time_ms,
+                                                 keys.unbudgeted_rows());
     return outcome;
   }
 
   // Aborts a transaction unless it has committed. The outcome is 1 if it has committed, otherwise
   // 0.
   [[nodiscard]] Outcome abort_unless_committed(TransactionId id) {
-    if (ShardAccessState::find_transaction(access_state->committed, id) != nullptr)
+    if (ShardAccessState::find_transaction(access_state_writer->committed, id) != nullptr)
       return {Outcome::Kind::kInteger, 1};
-    access_state.abort_up_to_stamp(id.stamp, keys.unlimited_rows());
+    access_state_writer.abort_transactions_up_to(id.stamp, keys.unbudgeted_rows());
     return {Outcome::Kind::kInteger, 0};
   }
 
   // Ends a prepared transaction: executes it if it has committed, and releases its locks.
-  [[nodiscard]] Result<Outcome> finish_transaction(const CommitStep& step) {
+  [[nodiscard]] Result<Outcome> finish_prepared_transaction(const CommitStep& step) {
     const OpenTransaction* prepared =
-        ShardAccessState::find_transaction(access_state->prepared, step.id);
+        ShardAccessState::find_transaction(access_state_writer->prepared, step.id);
     if (prepared == nullptr) return Outcome{};
     if (step.is_committed) {
-      if (Result<Outcome> outcome = run_prepared_transaction(step.id); !has_succeeded(outcome))
+      if (Result<Outcome> outcome = run_prepared_transaction(step.id);
+          !have_commands_succeeded(outcome))
         return outcome;
     }
-    access_state.close_transactions({&step.id, 1}, keys.unlimited_rows());
-    raft::require(ShardAccessState::find_transaction(access_state->prepared, step.id) == nullptr,
-                  "a finished transaction keeps its locks");
+    access_state_writer.erase_open_transactions({&step.id, 1}, keys.unbudgeted_rows());
+    raft::require(
+        ShardAccessState::find_transaction(access_state_writer->prepared, step.id) == nullptr,
+        "a finished transaction keeps its locks");
     return Outcome{};
   }
 
@@ -230,11 +233,11 @@ struct CommitStepApplier {
   // need more work than in the prepare phase, to store scripts that were deleted in between. Its
   // limits are therefore raised.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
-    constexpr std::uint64_t kBudgetMultiplier = 64;
+    constexpr std::uint64_t kBudgetHeadroomFactor = 64;
     std::string bytes;
     TransactionRow row;
     Operation operation;
-    if (keys.unlimited_rows().get(transaction_row_key(id), bytes) != Lookup::kFound ||
+    if (keys.unbudgeted_rows().get(transaction_row_key(id), bytes) != Lookup::kFound ||
         !protobuf::decode<proto::TransactionRow>(bytes, row) ||
         !codec::decode_operation_into(operation, row.operation))
       return Error{"a prepared transaction can't be read"};
@@ -242,10 +245,10 @@ struct CommitStepApplier {
     if (!part) return damaged_step_error();
     const Budget budget = budget_of(operation, row.operation.size());
     if (!budget.must_finish_quickly)
-      keys.rows().set_budget({kBudgetMultiplier * budget.memory_bytes,
-                              kBudgetMultiplier * budget.work_units, false,
-                              budget.change_overhead_bytes});
-    operation.max_transaction_size_bytes *= kBudgetMultiplier;
+      keys.rows().set_budget({kBudgetHeadroomFactor * budget.max_memory_bytes,
+                              kBudgetHeadroomFactor * budget.max_work_units, false,
+                              budget.changed_row_overhead_bytes});
+    operation.max_transaction_size_bytes *= kBudgetHeadroomFactor;
     keys.seed_random_from(row.index);
     const std::uint64_t now_ms = std::exchange(state.time_ms, row.time_ms);
     const ClusterVersion version = std::exchange(state.cluster_version, operation.cluster_version);

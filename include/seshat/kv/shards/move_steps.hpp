@@ -35,18 +35,19 @@ namespace seshat {
 class MoveStepApplier {
  public:
   MoveStepApplier(Keyspace& keys, MachineState& state, AccessStateWriter& guard)
-      : keys_(keys),
-        rows_(keys.unlimited_rows()),
-        state_(state),
-        access_state_(guard),
+      : keyspace_(keys),
+        rows_(keys.unbudgeted_rows()),
+        machine_state_(state),
+        access_state_writer_(guard),
         ownership_(*guard->ownership) {}
 
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
     const std::optional<MoveStep> step = decode_move_step(operation);
     if (!step) return Error{"a step of a move is damaged"};
-    keys_.count_written_bytes(step->rows.size());
-    Outcome outcome = step->kind == Kind::kFinish ? finish_move(*step) : Outcome{apply_step(*step)};
-    const Ownership& before = *access_state_->ownership;
+    keyspace_.add_written_bytes(step->rows.size());
+    Outcome outcome =
+        step->kind == Kind::kFinish ? finish_move(*step) : Outcome{apply_non_finish_step(*step)};
+    const Ownership& before = *access_state_writer_->ownership;
     raft::require(ownership_.move == before.move ||
                       (ownership_.move > before.move && before.role == Role::kIdle),
                   "a shard has left a move that has not ended");
@@ -54,7 +55,7 @@ class MoveStepApplier {
                   "keys stay closed after their move");
     raft::require(ownership_.changed_in == before.changed_in || step->kind == Kind::kFinish,
                   "keys have moved without a decision");
-    if (!keys_.failed()) access_state_.set_ownership(std::move(ownership_), rows_);
+    if (!keyspace_.failed()) access_state_writer_.set_ownership(std::move(ownership_), rows_);
     return outcome;
   }
 
@@ -66,42 +67,44 @@ class MoveStepApplier {
   // The outcome of a move step that is refused, for example because it is out of sequence.
   static constexpr Outcome::Kind kStepRefused = Outcome::Kind::kNone;
 
-  [[nodiscard]] Outcome::Kind apply_step(const MoveStep& step) {
+  [[nodiscard]] Outcome::Kind apply_non_finish_step(const MoveStep& step) {
     const bool begins = step.kind == Kind::kSend || step.kind == Kind::kReceive;
     if (begins && step.move > ownership_.move) return begin_move(step);
     if (step.move != ownership_.move) return kStepRefused;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge_listed_rows(step);
-    if (step.kind == Kind::kRelease) return release_old_rows();
+    if (step.kind == Kind::kRelease) return start_deleting_retained_rows();
     const bool is_open = ownership_.has_undecided_move();
-    if (!is_open || step.token != ownership_.token || database_numbers_hash() != ownership_.numbers)
+    if (!is_open || step.token != ownership_.token ||
+        hash_moving_database_numbers() != ownership_.numbers)
       return kStepRefused;
     if (step.sequence <= ownership_.sequence) return kStepDone;
     // A gap in the sequence numbers means that a recovery has lost log entries.
     if (step.sequence != ownership_.sequence + 1) return kStepRefused;
-    if (step.kind == Kind::kClose && access_state_->is_locked(read_write_set_of(ownership_.keys)))
+    if (step.kind == Kind::kClose &&
+        access_state_writer_->is_locked(read_write_set_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
     // Wait until a prepared FLUSHALL has finished in this target shard. Otherwise the FLUSHALL
     // would delete moved keys that were written after the source shard was flushed.
-    if (step.kind == Kind::kComplete && state_.cluster_version >= ClusterVersion::k1_1 &&
-        access_state_->is_locked({read_write_set_of(ownership_.keys).keys}))
+    if (step.kind == Kind::kComplete && machine_state_.cluster_version >= ClusterVersion::k1_1 &&
+        access_state_writer_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
     ownership_.sequence = step.sequence;
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
     // Advance to the source shard's time, or keys that have expired in the source would reappear.
-    state_.time_ms = std::max(state_.time_ms, step.time_ms);
-    for_each_row(step, [this](MovedRow& row) { receive_row(row); });
+    machine_state_.time_ms = std::max(machine_state_.time_ms, step.time_ms);
+    for_each_row_in_step(step, [this](MovedRow& row) { apply_received_row(row); });
     return kStepDone;
   }
 
   // Makes this shard the source or the target of a key move. Returns kRetry if the shard is busy
   // with another move or an import.
   [[nodiscard]] Outcome::Kind begin_move(const MoveStep& step) {
-    if (ownership_.role != Role::kIdle || state_.is_importing) return Outcome::Kind::kRetry;
+    if (ownership_.role != Role::kIdle || machine_state_.is_importing) return Outcome::Kind::kRetry;
     ownership_.move = step.move;
     ownership_.keys = step.keys;
     ownership_.token = step.token;
     ownership_.sequence = step.sequence;
-    ownership_.numbers = database_numbers_hash();
+    ownership_.numbers = hash_moving_database_numbers();
     ownership_.counts.clear();
     ownership_.role = step.kind == Kind::kSend ? Role::kSending : Role::kReceiving;
     ownership_.rules_since = std::max(ownership_.rules_since, step.routing_epoch);
@@ -113,9 +116,9 @@ class MoveStepApplier {
   }
   // Returns a hash of the moving databases' internal numbers. FLUSHDB and FLUSHALL
   // assign new numbers, and so change the hash.
-  [[nodiscard]] std::uint64_t database_numbers_hash() const {
+  [[nodiscard]] std::uint64_t hash_moving_database_numbers() const {
     std::uint64_t hash = 0;
-    for (const auto& [number, database] : databases_of(ownership_.keys, state_))
+    for (const auto& [number, database] : databases_containing(ownership_.keys, machine_state_))
       hash = hash * kSplitmix64Step + number;
     return hash;
   }
@@ -125,15 +128,15 @@ class MoveStepApplier {
     FunctionStore functions(rows_);
     scripts.erase_all();
     functions.erase_all();
-    if (!functions.save() || scripts.failed() || functions.failed()) keys_.mark_read_failed();
+    if (!functions.save() || scripts.failed() || functions.failed()) keyspace_.mark_read_failed();
   }
 
   // ---- Rows
   template <class Visit>
-  void for_each_row(const MoveStep& step, Visit visit) {
+  void for_each_row_in_step(const MoveStep& step, Visit visit) {
     MovedRow row;
-    for (collections::ByteReader in(step.rows); !in.at_end() && !keys_.failed();)
-      row.decode_from(in) ? visit(row) : keys_.mark_read_failed();
+    for (collections::ByteReader in(step.rows); !in.at_end() && !keyspace_.failed();)
+      row.decode_from(in) ? visit(row) : keyspace_.mark_read_failed();
   }
   // Returns the current move's key counter for `database`, and creates the counter if needed.
   [[nodiscard]] KeyCount& moved_key_count_for(std::uint32_t database) {
@@ -143,43 +146,44 @@ class MoveStepApplier {
   }
   // Writes or erases a row that the source shard has sent. The database number in the row key is
   // replaced by this shard's number for that database.
-  void receive_row(MovedRow& row) {
-    const std::uint32_t number = state_.databases.storage_number(row.database);
+  void apply_received_row(MovedRow& row) {
+    const std::uint32_t number = machine_state_.databases.storage_number(row.database);
     if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row.key)) {
-      return receive_value_row(first_row_key_at(number, place->slot_and_hash).append(place->key),
-                               row, number);
+      return apply_received_value_row(
+          value_row_key_lower_bound(number, place->slot_and_hash).append(place->key), row, number);
     }
     if (row.key[0] == kScriptPrefix && row.value) {
       ScriptStore scripts(rows_);
       scripts.add(row.key.substr(1), *row.value, static_cast<ScriptStore::Origin>(row.database));
-      if (scripts.failed()) keys_.mark_read_failed();
+      if (scripts.failed()) keyspace_.mark_read_failed();
       return;
     }
     if (is_collection_row(row.key))
-      row.key.replace(kPageDatabaseOffset, 4, to_big_endian(number).data() + 4, 4);
+      row.key.replace(kDatabaseOffsetInPageKey, 4, to_big_endian(number).data() + 4, 4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
   // Stores or deletes the main row of a key that is moving to this shard. `number` is this shard's
   // internal number for the key's database.
-  void receive_value_row(const std::string& key, const MovedRow& row, std::uint32_t number) {
+  void apply_received_value_row(const std::string& key, const MovedRow& row, std::uint32_t number) {
     KeyCount& count = moved_key_count_for(row.database);
     StoredValue value;
-    const Lookup before = keyspace_detail::read_and_decode_row(rows_, key, record_buffer_, value);
-    if (before != Lookup::kFound && before != Lookup::kAbsent) return keys_.mark_read_failed();
-    if (before == Lookup::kFound) update_counts_and_expiry(key, value, -1, count);
+    const Lookup before =
+        keyspace_detail::read_and_decode_row(rows_, key, encoded_value_buffer_, value);
+    if (before != Lookup::kFound && before != Lookup::kAbsent) return keyspace_.mark_read_failed();
+    if (before == Lookup::kFound) update_counts_and_expiry_index(key, value, -1, count);
     if (!row.value) return rows_.erase(key);
-    if (decode_value_row(*row.value, value) != Lookup::kFound) return keys_.mark_read_failed();
-    update_counts_and_expiry(key, value, 1, count);
+    if (decode_value_row(*row.value, value) != Lookup::kFound) return keyspace_.mark_read_failed();
+    update_counts_and_expiry_index(key, value, 1, count);
     const std::optional<std::string> header = data_with_database_number(value, number);
     if (header) value.data = *header;
-    value.mod_index = keys_.entry_index();
-    codec::encode(value, record_buffer_);
-    rows_.put(key, record_buffer_);
+    value.mod_index = keyspace_.entry_index();
+    codec::encode(value, encoded_value_buffer_);
+    rows_.put(key, encoded_value_buffer_);
   }
   // Updates the key counts and the expiry index for a key that is added (`change` is 1) or removed
   // (`change` is -1).
-  void update_counts_and_expiry(std::string_view key, const StoredValue& value, std::int64_t change,
-                                KeyCount& count) {
+  void update_counts_and_expiry_index(std::string_view key, const StoredValue& value,
+                                      std::int64_t change, KeyCount& count) {
     count.keys += static_cast<std::uint64_t>(change);
     if (value.expires_at_ms) count.expiring += static_cast<std::uint64_t>(change);
     if (expiry_index_time_ms(value) == 0) return;
@@ -193,16 +197,17 @@ class MoveStepApplier {
       const StoredValue& value, std::uint32_t number) {
     if (value.type == ValueType::kString) return std::nullopt;
     std::string_view rest = value.data;
-    std::string head(collections::collection_detail::take_metadata(rest));
+    std::string head(collections::collection_detail::consume_metadata_prefix(rest));
     if (has_field_expiry_times(value)) {
       collections::FieldExpiryTimes times = field_expiry_times(value);
-      const std::string sorted_set = collections::with_database_number(times.sorted_set, number);
+      const std::string sorted_set =
+          collections::replace_header_database_number(times.sorted_set, number);
       times.sorted_set = sorted_set;
       head = times.encoded();
     }
     std::string data;
     collections::collection_detail::append_metadata(data, head);
-    return data + collections::with_database_number(rest, number);
+    return data + collections::replace_header_database_number(rest, number);
   }
 
   // ---- After the move was committed or cancelled
@@ -213,14 +218,15 @@ class MoveStepApplier {
       ownership_.counts.clear();
     }
     if (step.move > ownership_.move && !ownership_.has_undecided_move() &&
-        state_.cluster_version >= ClusterVersion::k1_1)
+        machine_state_.cluster_version >= ClusterVersion::k1_1)
       return {.kind = Outcome::Kind::kReply, .detail = UnownedRows::kPurging};
     if (step.move != ownership_.move) return {kStepRefused};
     if (ownership_.has_undecided_move()) {
       const bool is_source = std::exchange(ownership_.role, Role::kIdle) == Role::kSending;
       ownership_.is_closed = false;
       if (step.has_moved) transfer_key_ownership(step, is_source);
-      if (step.has_moved == is_source && ownership_.role != Role::kKeeping) discard_unowned_rows();
+      if (step.has_moved == is_source && ownership_.role != Role::kKeeping)
+        start_deleting_unowned_rows();
     }
     const UnownedRows old_rows =
         ownership_.role == Role::kKeeping ? UnownedRows::kKept : UnownedRows::kPurging;
@@ -242,60 +248,62 @@ class MoveStepApplier {
       ownership_.received = ownership_.received.value_or(KeySet{}) + ownership_.keys;
     }
     for (const KeyCount& count : ownership_.counts) {
-      const DatabaseState counts_before = database_state_of(state_, count.database);
-      keys_.select(count.database);
-      keys_.adjust_key_count(
+      const DatabaseState counts_before = database_state_of(machine_state_, count.database);
+      keyspace_.select(count.database);
+      keyspace_.adjust_key_count(
           is_source ? -static_cast<std::int64_t>(std::min(count.keys, counts_before.key_count))
                     : static_cast<std::int64_t>(count.keys));
-      keys_.adjust_expiring_key_count(is_source ? -static_cast<std::int64_t>(std::min(
-                                                      count.expiring, counts_before.expiring_count))
-                                                : static_cast<std::int64_t>(count.expiring));
+      keyspace_.adjust_expiring_key_count(
+          is_source
+              ? -static_cast<std::int64_t>(std::min(count.expiring, counts_before.expiring_count))
+              : static_cast<std::int64_t>(count.expiring));
     }
-    keys_.report_all_keys_changed();
+    keyspace_.report_all_keys_changed();
     if (is_source) return;
-    keys_.schedule_expiry_scan(0);
+    keyspace_.schedule_expiry_scan(0);
     // Restart the record of deleted keys that WATCH relies on. A key that was absent at WATCH may
     // since have existed in the source shard, which this shard can't know.
-    if (state_.removals_since != Index{}) state_.removals_since = keys_.entry_index();
+    if (machine_state_.removals_since != Index{})
+      machine_state_.removals_since = keyspace_.entry_index();
   }
   // Starts deleting the rows that this shard has kept after their keys moved to another shard.
-  [[nodiscard]] Outcome::Kind release_old_rows() {
+  [[nodiscard]] Outcome::Kind start_deleting_retained_rows() {
     if (ownership_.role != Role::kKeeping) return kStepDone;
     ownership_.role = Role::kIdle;
-    discard_unowned_rows();
+    start_deleting_unowned_rows();
     return kStepDone;
   }
 
   // Starts deleting the rows of the keys that this shard does not keep. A database without
   // remaining keys just gets a new internal number, and compactions drop its rows.
-  void discard_unowned_rows() {
+  void start_deleting_unowned_rows() {
     for (const KeyCount& count : ownership_.counts) {
-      if (database_state_of(state_, count.database).key_count != 0) {
+      if (database_state_of(machine_state_, count.database).key_count != 0) {
         ownership_.role = Role::kPurging;
         continue;
       }
-      state_.purged_rows += count.keys;
-      keys_.select(count.database);
-      keys_.renumber_database();
+      machine_state_.purged_rows += count.keys;
+      keyspace_.select(count.database);
+      keyspace_.assign_new_storage_number();
     }
   }
   // Deletes the rows listed in `step`, which a key move has left behind in this shard.
   [[nodiscard]] Outcome::Kind purge_listed_rows(const MoveStep& step) {
     if (ownership_.role != Role::kPurging) return kStepRefused;
-    for_each_row(step, [this](const MovedRow& row) {
+    for_each_row_in_step(step, [this](const MovedRow& row) {
       rows_.erase(row.key);
-      ++state_.purged_rows;
+      ++machine_state_.purged_rows;
     });
     if (step.kind == Kind::kPurged) ownership_.role = Role::kIdle;
     return kStepDone;
   }
 
-  Keyspace& keys_;
+  Keyspace& keyspace_;
   Batch& rows_;
-  MachineState& state_;
-  AccessStateWriter& access_state_;
+  MachineState& machine_state_;
+  AccessStateWriter& access_state_writer_;
   Ownership ownership_;
-  std::string record_buffer_;
+  std::string encoded_value_buffer_;
 };
 
 }  // namespace seshat

@@ -46,7 +46,7 @@ inline void add_whole_database(ReadWriteSet& used, std::uint32_t database) {
 // the script may access, because a script may use keys that it does not declare.
 inline void add_command_keys(ReadWriteSet& used, const Command& command, Args args,
                              std::uint32_t database, KeyScope scope) {
-  used.writes = used.writes || command.is_write();
+  used.may_write = used.may_write || command.is_write();
   if (command.has_flag(kScripting) && command.access_scope == AccessScope::kKeys) {
     scope = key_scope_of_command(scope, database, args);
     if (scope.kind == KeyScope::Kind::kAll) used.uses_all_keys = true;
@@ -57,10 +57,10 @@ inline void add_command_keys(ReadWriteSet& used, const Command& command, Args ar
   for_each_key(command, args,
                [&](std::string_view key) { used.keys.push_back(lock_id_of(database, key)); });
   if (command.access_scope == AccessScope::kStoredScripts ||
-      !key_scope::cross_shard_error(command, args, true).empty())
+      !key_scope::find_cross_shard_error(command, args, true).empty())
     return void(used.uses_all_keys = true);
   if (command.access_scope == AccessScope::kSlot ||
-      !key_scope::cross_shard_error(command, args, false).empty())
+      !key_scope::find_cross_shard_error(command, args, false).empty())
     add_whole_database(used, database);
 }
 
@@ -73,7 +73,7 @@ inline void add_command_keys(ReadWriteSet& used, Args args, std::uint32_t databa
 
 // Adds the watched keys and the command keys of an encoded transaction to `used`.
 inline void add_transaction_keys(ReadWriteSet& used, Args arguments, KeyScope scope) {
-  const TransactionRecord record = decode_transaction(arguments).value_or(TransactionRecord{});
+  const DecodedTransaction record = decode_transaction(arguments).value_or(DecodedTransaction{});
   for (const auto& [key, token] : record.watched)
     used.keys.push_back(lock_id_of(token.database, key));
   for (const auto& [database, args] : record.commands)
@@ -84,7 +84,7 @@ inline void add_transaction_keys(ReadWriteSet& used, Args arguments, KeyScope sc
 inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
   const outbox::CommandBatch record =
       outbox::decode_command_batch(operation.arguments).value_or(outbox::CommandBatch{});
-  used.writes = true;
+  used.may_write = true;
   for (const auto& [id, database, args] : record.rows) {
     used.keys.push_back({outbox::key_unit_of_command(database, args)});
     add_command_keys(used, args, database, operation.scope);
@@ -103,8 +103,8 @@ inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
 }
 
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const KeySet& keys) {
-  ReadWriteSet used{.writes = true};
-  keys.for_each([&](KeyUnit unit) { used.keys.push_back({unit}); });
+  ReadWriteSet used{.may_write = true};
+  keys.for_each_unit([&](KeyUnit unit) { used.keys.push_back({unit}); });
   return used;
 }
 
@@ -116,9 +116,9 @@ inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
   if (args.empty()) return used;
   switch (operation.type) {
     case OperationType::kSet:
-      return {.keys = {lock_id_of(0, args[0])}, .writes = true};
+      return {.keys = {lock_id_of(0, args[0])}, .may_write = true};
     case OperationType::kDelete:
-      used.writes = true;
+      used.may_write = true;
       for (const std::string_view key : args) used.keys.push_back(lock_id_of(0, key));
       break;
     case OperationType::kCommand:

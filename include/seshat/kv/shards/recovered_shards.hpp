@@ -7,7 +7,7 @@
 //
 //   1. load_and_replay_shard()  applies the whole log of a shard, in memory
 //   2. resolve_transactions()   commits a transaction if any shard saw it commit; aborts the rest
-//   3. assign_keys()            gives each slot and database to the shard that has its newest
+//   3. assign_keys_to_shards()            gives each slot and database to the shard that has its newest
 //                               complete copy
 //
 // Threads: one thread makes all calls; they block on disk reads.
@@ -48,7 +48,7 @@ namespace seshat {
 class ShardReconciler {
  public:
   // Keeps references to `map` and `plan`, both of which the recovery modifies.
-  ShardReconciler(ShardMap& map, RecoveryPlan& plan) : shard_map_(map), plan_(plan) {}
+  ShardReconciler(ShardMap& map, RecoveryPlan& plan) : shard_map_(map), recovery_plan_(plan) {}
 
   // Loads the surviving replica of shard `id`, and replays its log.
   [[nodiscard]] Result<void> load_and_replay_shard(GroupId id, const SurvivingNode::Group& group);
@@ -58,14 +58,14 @@ class ShardReconciler {
   // Assigns each slot and database to the shard that has the newest complete copy of its keys. Also
   // raises the map's epoch above every epoch that a shard knows, and fills
   // RecoveryPlan::recovered_groups.
-  [[nodiscard]] Result<void> assign_keys();
+  [[nodiscard]] Result<void> assign_keys_to_shards();
 
  private:
   using Role = Ownership::Role;
 
   // The working copy of one shard, on which the recovery replays the shard's log.
-  struct Shard {
-    explicit Shard(const OrderedMap& disk) : rows(disk) {}
+  struct ShardWorkingCopy {
+    explicit ShardWorkingCopy(const OrderedMap& disk) : rows(disk) {}
 
     [[nodiscard]] Result<void> apply(std::span<const raft::Entry> entries) {
       if (Result<void> done = replay_log_entries(machine, entries, state.applied_index, rows);
@@ -84,13 +84,13 @@ class ShardReconciler {
     Ownership ownership;
     // Log entries before this time were compacted away; 0 if the log is complete.
     std::uint64_t log_start_time_ms = 0;
-    KeyUnits stored_keys;    // slots and databases of which the shard has rows
-    KeyUnits served_keys;    // slots and databases that the shard serves at the end of its log
-    KeyUnits assigned_keys;  // slots and databases that the shard gets in the new cluster
+    KeyUnitBitset stored_keys;    // slots and databases of which the shard has rows
+    KeyUnitBitset served_keys;    // slots and databases that the shard serves at the end of its log
+    KeyUnitBitset assigned_keys;  // slots and databases that the shard gets in the new cluster
   };
 
   // What the surviving shards know about one multi-shard transaction.
-  struct Transaction {
+  struct RecoveredTransaction {
     bool is_committed = false;
     std::uint64_t time_ms = 0;
     std::set<GroupId> shards;  // the shards that take part in the transaction
@@ -107,23 +107,24 @@ class ShardReconciler {
   // Records what a two-phase commit entry in the log of shard `id` reveals about its transaction.
   void record_commit_step(GroupId id, const Operation& operation);
   // Records a committed multi-shard transaction as torn if some shards have lost their part of it.
-  void record_if_partly_lost(const Transaction& transaction);
+  void record_if_partly_lost(const RecoveredTransaction& transaction);
   // Computes which slots and databases the shard stores, and which it serves.
-  [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, Shard& shard);
+  [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, ShardWorkingCopy& shard);
   // Returns the shard with the newest data of a slot or database, or null if there is none.
-  [[nodiscard]] Shard* shard_with_newest_copy(KeyUnit unit);
+  [[nodiscard]] ShardWorkingCopy* shard_with_newest_copy(KeyUnit unit);
   // Returns whether the slot or database `unit` was empty when it moved to the shard `owner`.
-  [[nodiscard]] bool was_received_empty(GroupId owner, KeyUnit unit) const;
+  [[nodiscard]] bool was_empty_when_moved(GroupId owner, KeyUnit unit) const;
   // Updates the shard's ownership record, key counts and map entry to match its assigned keys.
-  [[nodiscard]] Result<void> rewrite_ownership(GroupId id, Shard& shard, const KeyUnits& lost);
+  [[nodiscard]] Result<void> rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
+                                               const KeyUnitBitset& lost);
   // Recounts the keys that are assigned to the shard, and stores the counts in the shard's state.
-  [[nodiscard]] static Result<void> recount_keys(Shard& shard);
+  [[nodiscard]] static Result<void> recount_keys(ShardWorkingCopy& shard);
 
   ShardMap& shard_map_;
-  RecoveryPlan& plan_;
+  RecoveryPlan& recovery_plan_;
   const RoutingTable routing_before_recovery_{shard_map_};
-  std::map<GroupId, Shard> shards_;
-  std::map<TransactionId, Transaction> transactions_;
+  std::map<GroupId, ShardWorkingCopy> shards_;
+  std::map<TransactionId, RecoveredTransaction> transactions_;
 };
 
 // =================================================================================================
@@ -132,7 +133,7 @@ class ShardReconciler {
 
 inline Result<void> ShardReconciler::load_and_replay_shard(GroupId id,
                                                            const SurvivingNode::Group& group) {
-  Shard& shard = shards_.try_emplace(id, *group.rows).first->second;
+  ShardWorkingCopy& shard = shards_.try_emplace(id, *group.rows).first->second;
   if (const auto state = shard.machine.restore(*group.rows); !state) return state.error();
   shard.machine.on_batch_visible();
   shard.state = group.state;
@@ -156,7 +157,7 @@ inline void ShardReconciler::record_commit_step(GroupId id, const Operation& ope
   if (!step) return;
   for (const TransactionId forgotten : step->forgotten)
     transactions_[forgotten].is_committed = true;
-  Transaction& transaction = transactions_[step->id];
+  RecoveredTransaction& transaction = transactions_[step->id];
   if (step->kind == CommitStep::Kind::kFinish && transaction.finished_shards.insert(id).second) {
     transaction.is_committed = transaction.is_committed || step->is_committed;
     if (!transaction.surviving_parts[id].empty() && !step->is_committed)
@@ -168,7 +169,7 @@ inline void ShardReconciler::record_commit_step(GroupId id, const Operation& ope
   transaction.shards.insert(step->others.begin(), step->others.end());
   std::vector<std::string>& keys = transaction.surviving_parts[id];
   const auto part = decode_transaction(Args(operation.arguments).subspan(1));
-  if (!part || !read_write_set_of(operation).writes) return;
+  if (!part || !read_write_set_of(operation).may_write) return;
   for (const auto& command : part->commands) {
     const std::vector<std::string_view> named = kv::keys_of(command.args);
     if (keys.empty() && !named.empty()) keys.emplace_back(named.front());
@@ -191,7 +192,7 @@ inline Result<void> ShardReconciler::resolve_transactions() {
     };
     const std::shared_ptr<const ShardAccessState> guard = shard.machine.access_state().current();
     for (const auto& open : guard->prepared) {
-      Transaction& transaction = transactions_[open->step.id];
+      RecoveredTransaction& transaction = transactions_[open->step.id];
       transaction.surviving_parts.try_emplace(id);
       add({.kind = CommitStep::Kind::kFinish,
            .id = open->step.id,
@@ -205,9 +206,9 @@ inline Result<void> ShardReconciler::resolve_transactions() {
   return {};
 }
 
-inline void ShardReconciler::record_if_partly_lost(const Transaction& transaction) {
+inline void ShardReconciler::record_if_partly_lost(const RecoveredTransaction& transaction) {
   if (!transaction.is_committed) return;
-  RecoveryLosses::TornCommand torn;
+  RecoveryLosses::PartlyLostCommand torn;
   for (const GroupId id : transaction.shards) {
     if (const auto part = transaction.surviving_parts.find(id);
         part != transaction.surviving_parts.end()) {
@@ -217,34 +218,35 @@ inline void ShardReconciler::record_if_partly_lost(const Transaction& transactio
     }
   }
   if (!torn.lost_shards.empty() && !torn.keys.empty())
-    plan_.losses.torn_commands.push_back(std::move(torn));
+    recovery_plan_.losses.partly_lost_commands.push_back(std::move(torn));
 }
 
 // ---- Keys ---------------------------------------------------------------------------------------
 
 // Computes which slots and databases the shard stores and serves. It scans the rows, because before
 // version 1.1 a shard did not record which keys it had received.
-inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id, Shard& shard) {
+inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
+                                                                 ShardWorkingCopy& shard) {
   const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
     const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
     if (!place) return true;
     const std::uint64_t slot = place->slot_and_hash >> 48;
-    if (const auto database = shard.state.databases.find_by_storage_number(place->database_number))
+    if (const auto database = shard.state.databases.find_by_storage_number(place->storage_number))
       shard.stored_keys.set(key_unit_of(*database, static_cast<Slot>(slot)));
-    skip_to = place->database_number == 0
-                  ? first_row_key_at(0, (slot + 1) << 48)
-                  : first_row_key_at(place->database_number + 1, slot << 48);
+    skip_to = place->storage_number == 0
+                  ? value_row_key_lower_bound(0, (slot + 1) << 48)
+                  : value_row_key_lower_bound(place->storage_number + 1, slot << 48);
     return true;
   };
-  if (shard.rows.scan_with_skips(std::string(1, kValuePrefix),
-                                 std::string(1, kValueWithDatabasePrefix + 1),
+  if (shard.rows.scan_with_skips(std::string(1, kValueRowPrefix),
+                                 std::string(1, kDatabaseValueRowPrefix + 1),
                                  visit) != Lookup::kFound)
     return unreadable_keys_error();
   const Ownership& ownership = shard.ownership;
-  KeyUnits ever_owned = shard.stored_keys | ownership.keys.to_bitset() |
-                        ownership.received.value_or(KeySet{}).to_bitset();
+  KeyUnitBitset ever_owned = shard.stored_keys | ownership.keys.to_bitset() |
+                             ownership.received.value_or(KeySet{}).to_bitset();
   const RoutingTable initial_routing(
-      initial_shard_map(initial_shard_count(routing_before_recovery_.map())));
+      initial_shard_map(initial_shard_count(routing_before_recovery_.shard_map())));
   for (KeyUnit unit = 0; unit < kKeyUnitCount; ++unit) {
     if (initial_routing.shard_of(unit) == id && unit != kSlotCount) ever_owned.set(unit);
   }
@@ -252,19 +254,20 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id, Sha
   const bool awaits_move_decision =
       shard_map_.move && shard_map_.move->number == ownership.move && ownership.is_closed;
   const GroupInfo& info = *routing_before_recovery_.find_group(id);
-  const bool differs = ownership.changed_in < info.changed_in ||
-                       (ownership.absent.to_bitset() & info.keys().to_bitset()).any() ||
-                       (shard.served_keys & shard.stored_keys & ~info.keys().to_bitset()).any();
-  if (differs && !awaits_move_decision) plan_.lagging_shards.push_back(id);
+  const bool differs =
+      ownership.changed_in < info.changed_in ||
+      (ownership.absent.to_bitset() & info.owned_keys().to_bitset()).any() ||
+      (shard.served_keys & shard.stored_keys & ~info.owned_keys().to_bitset()).any();
+  if (differs && !awaits_move_decision) recovery_plan_.lagging_shards.push_back(id);
   return {};
 }
 
 // Returns the shard with the newest complete copy of the slot or database `unit`, or null. Only one
 // move runs at a time, so the shard with the later move has the newer copy. Within a move, the
 // target wins once it has received all rows, unless the source knows that the move was cancelled.
-inline ShardReconciler::Shard* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
+inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
-  Shard* newest = nullptr;
+  ShardWorkingCopy* newest = nullptr;
   std::pair<std::uint64_t, Stage> newest_move_and_stage;
   for (auto& [id, shard] : shards_) {
     const Role role = shard.ownership.keys.contains(unit) ? shard.ownership.role : Role::kIdle;
@@ -283,7 +286,7 @@ inline ShardReconciler::Shard* ShardReconciler::shard_with_newest_copy(KeyUnit u
 
 // Returns whether the slot or database `unit` was empty when it moved to the shard `owner`. Before
 // version 1.1, moving an empty slot or database left no trace in the receiving shard.
-inline bool ShardReconciler::was_received_empty(GroupId owner, KeyUnit unit) const {
+inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& ownership = shards_.at(owner).ownership;
   if (ownership.absent.contains(unit) || ownership.move == 0 ||
@@ -295,30 +298,30 @@ inline bool ShardReconciler::was_received_empty(GroupId owner, KeyUnit unit) con
   });
 }
 
-inline Result<void> ShardReconciler::assign_keys() {
+inline Result<void> ShardReconciler::assign_keys_to_shards() {
   for (auto& [id, shard] : shards_) {
     if (Result<void> found = find_stored_and_served_keys(id, shard); !found) return found;
     shard_map_.epoch = std::max({shard_map_.epoch, shard.ownership.move + 1,
                                  shard.ownership.changed_in + 1, shard.ownership.rules_since + 1});
   }
-  KeyUnits lost;
-  for (const GroupInfo& owner : routing_before_recovery_.map().shards) {
-    owner.keys().for_each([&](KeyUnit unit) {
-      Shard* shard = shard_with_newest_copy(unit);
-      if (shard == nullptr && was_received_empty(owner.id, unit)) shard = &shards_.at(owner.id);
+  KeyUnitBitset lost;
+  for (const GroupInfo& owner : routing_before_recovery_.shard_map().shards) {
+    owner.owned_keys().for_each_unit([&](KeyUnit unit) {
+      ShardWorkingCopy* shard = shard_with_newest_copy(unit);
+      if (shard == nullptr && was_empty_when_moved(owner.id, unit)) shard = &shards_.at(owner.id);
       (shard != nullptr ? shard->assigned_keys : lost).set(unit);
     });
-    if (!shards_.contains(owner.id) && (lost & owner.keys().to_bitset()).any())
-      plan_.losses.missing_shards.push_back(owner.id);
+    if (!shards_.contains(owner.id) && (lost & owner.owned_keys().to_bitset()).any())
+      recovery_plan_.losses.missing_shards.push_back(owner.id);
   }
-  plan_.losses.keys = KeySet::of(lost);
+  recovery_plan_.losses.keys = KeySet::of(lost);
   std::ranges::max_element(shards_, {}, [](const auto& each) {
     return each.second.assigned_keys.count();
   })->second.assigned_keys |= lost;
   for (const auto& [id, shard] : shards_) {
     if (routing_before_recovery_.find_group(id)->is_abandoned)
-      plan_.losses.outdated_keys =
-          plan_.losses.outdated_keys + KeySet::of(shard.assigned_keys & ~lost);
+      recovery_plan_.losses.outdated_keys =
+          recovery_plan_.losses.outdated_keys + KeySet::of(shard.assigned_keys & ~lost);
   }
   const bool has_moves =
       shard_map_.plan || lost.any() || std::ranges::any_of(shards_, [](const auto& each) {
@@ -331,7 +334,7 @@ inline Result<void> ShardReconciler::assign_keys() {
   for (auto& [id, shard] : shards_) {
     if (Result<void> done = has_moves ? rewrite_ownership(id, shard, lost) : Result<void>(); !done)
       return done;
-    plan_.recovered_groups[id] = {shard.state, shard.rows.take_changes()};
+    recovery_plan_.recovered_groups[id] = {shard.state, shard.rows.take_changes()};
   }
   return {};
 }
@@ -339,12 +342,12 @@ inline Result<void> ShardReconciler::assign_keys() {
 // Rewrites the shard's ownership, key counts and entry in the shard map to match its assigned keys.
 // Deletes the leftover rows of `lost` slots. Rows of slots assigned to another shard stay until the
 // restarted node purges them.
-inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, Shard& shard,
-                                                       const KeyUnits& lost) {
+inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
+                                                       const KeyUnitBitset& lost) {
   const KeySet remains{KeySet::of(shard.stored_keys & shard.assigned_keys & lost).slots};
-  for (PurgeScanner scanner(remains); !remains.empty() && !scanner.is_finished();) {
+  for (LeftoverRowScanner scanner(remains); !remains.empty() && !scanner.is_finished();) {
     MovedRows rows;
-    if (!scanner.read(shard.rows, 1 << 20, rows)) return unreadable_keys_error();
+    if (!scanner.read_next_chunk(shard.rows, 1 << 20, rows)) return unreadable_keys_error();
     for (const MovedRow& row : rows) shard.rows.erase(row.key);
   }
   MachineState& state = shard.state;
@@ -368,7 +371,7 @@ inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, Shard& shard,
   return {};
 }
 
-inline Result<void> ShardReconciler::recount_keys(Shard& shard) {
+inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
   std::map<std::uint32_t, KeyCount> counts;
   MachineState& state = shard.state;
   state.databases.for_each([&](std::uint32_t database, const DatabaseState&) { counts[database]; });
@@ -378,13 +381,13 @@ inline Result<void> ShardReconciler::recount_keys(Shard& shard) {
     StoredValue value;
     ok = place && decode_value_row(record, value) == Lookup::kFound;
     const auto database =
-        ok ? state.databases.find_by_storage_number(place->database_number) : std::nullopt;
+        ok ? state.databases.find_by_storage_number(place->storage_number) : std::nullopt;
     if (!database || !shard.assigned_keys[key_unit_of(*database, slot_of(place->key))]) return ok;
     ++counts[*database].keys;
     if (value.expires_at_ms) ++counts[*database].expiring;
     return true;
   };
-  if (shard.rows.scan(std::string(1, kValuePrefix), std::string(1, kValueWithDatabasePrefix + 1),
+  if (shard.rows.scan(std::string(1, kValueRowPrefix), std::string(1, kDatabaseValueRowPrefix + 1),
                       visit) != Lookup::kFound ||
       !ok)
     return unreadable_keys_error();

@@ -30,9 +30,9 @@ class SplitCommand {
   // Splits a command in database 0, so that each shard gets its own keys. A command that can't be
   // split goes to the shard of its first key.
   SplitCommand(const Command& command, Args args, const RoutingTable& routing)
-      : merge_policy_(command.merge) {
+      : merge_policy_(command.reply_merge_policy) {
     const auto add = [&](std::string_view key, Args words) {
-      const GroupId shard = shard_of_key_.emplace_back(routing.shard_of(0, slot_of(key)));
+      const GroupId shard = shards_in_key_order_.emplace_back(routing.shard_of(0, slot_of(key)));
       Words& part = commands_by_shard_.try_emplace(shard, 1, std::string(args[0])).first->second;
       part.insert(part.end(), words.begin(), words.end());
     };
@@ -49,7 +49,7 @@ class SplitCommand {
 
   // Gives each of `shards` a copy of the whole command.
   SplitCommand(const Command& command, Args args, const std::vector<GroupId>& shards)
-      : merge_policy_(command.merge) {
+      : merge_policy_(command.reply_merge_policy) {
     for (const GroupId shard : shards) commands_by_shard_[shard].assign(args.begin(), args.end());
   }
 
@@ -60,7 +60,7 @@ class SplitCommand {
   }
   // Returns whether the reply says that a shard lacks a function library. That is no failure:
   // FUNCTION DELETE succeeds if any shard has the library.
-  [[nodiscard]] static bool is_library_not_found(std::string_view reply) {
+  [[nodiscard]] static bool is_library_not_found_reply(std::string_view reply) {
     return reply == "-ERR Library not found\r\n";
   }
 
@@ -71,15 +71,15 @@ class SplitCommand {
   }
 
   // Returns whether this reply from one shard makes the whole command fail.
-  [[nodiscard]] static bool is_failure_reply(std::string_view reply) {
-    return reply.starts_with('-') && !is_library_not_found(reply);
+  [[nodiscard]] static bool is_fatal_error_reply(std::string_view reply) {
+    return reply.starts_with('-') && !is_library_not_found_reply(reply);
   }
 
   // Merges the shards' replies into the reply of the whole command. `replies` may be empty only for
   // a read.
   void merge_replies(Replies replies, resp::Writer& out) const {
     for (const auto& [shard, reply] : replies) {
-      if (is_failure_reply(reply)) return out.raw(reply);
+      if (is_fatal_error_reply(reply)) return out.raw(reply);
     }
     if (replies.size() == 1) return out.raw(replies.begin()->second);
     switch (merge_policy_) {
@@ -90,14 +90,14 @@ class SplitCommand {
         return out.raw((found != replies.end() ? found : replies.begin())->second);
       }
       case ReplyMergePolicy::kSum:
-        return out.integer(take_and_sum_headers(replies));
+        return out.integer(take_and_sum_leading_numbers(replies));
       case ReplyMergePolicy::kConcatenate:
-        out.array(static_cast<std::size_t>(take_and_sum_headers(replies)));
+        out.array(static_cast<std::size_t>(take_and_sum_leading_numbers(replies)));
         for (const auto& [shard, elements] : replies) out.raw(elements);
         return;
       case ReplyMergePolicy::kByKey:
-        out.array(static_cast<std::size_t>(take_and_sum_headers(replies)));
-        for (const GroupId shard : shard_of_key_) out.raw(take_first_reply(replies[shard]));
+        out.array(static_cast<std::size_t>(take_and_sum_leading_numbers(replies)));
+        for (const GroupId shard : shards_in_key_order_) out.raw(take_first_reply(replies[shard]));
         return;
       case ReplyMergePolicy::kLogicalAnd:
         return merge_with_logical_and(replies, out);
@@ -110,7 +110,7 @@ class SplitCommand {
 
   // Removes the first line of a RESP reply, and returns the number in that line: the value of an
   // integer, or the size of an array.
-  static std::int64_t take_integer_or_length(std::string_view& reply) {
+  static std::int64_t take_leading_number(std::string_view& reply) {
     const std::int64_t number =
         resp::parse_integer(reply.substr(1, reply.find('\r') - 1)).value_or(0);
     reply.remove_prefix(reply.find('\n') + 1);
@@ -119,18 +119,18 @@ class SplitCommand {
 
  private:
   // Removes the first line of each reply, and returns the sum of the numbers in those lines.
-  static std::int64_t take_and_sum_headers(Replies& replies) {
+  static std::int64_t take_and_sum_leading_numbers(Replies& replies) {
     std::int64_t sum = 0;
-    for (auto& [shard, reply] : replies) sum += take_integer_or_length(reply);
+    for (auto& [shard, reply] : replies) sum += take_leading_number(reply);
     return sum;
   }
 
   // Merges the shards' arrays of 0s and 1s. An element is 1 only if it is 1 in every array.
   static void merge_with_logical_and(Replies& replies, resp::Writer& out) {
-    const std::int64_t count = take_and_sum_headers(replies) / std::ssize(replies);
+    const std::int64_t count = take_and_sum_leading_numbers(replies) / std::ssize(replies);
     out.array(static_cast<std::size_t>(count));
     for (std::int64_t i = 0; i < count; ++i)
-      out.integer(take_and_sum_headers(replies) == std::ssize(replies) ? 1 : 0);
+      out.integer(take_and_sum_leading_numbers(replies) == std::ssize(replies) ? 1 : 0);
   }
 
   // Merges the shards' replies to RANDOMKEY: writes one of the returned keys at random, or null if
@@ -146,7 +146,7 @@ class SplitCommand {
 
   ReplyMergePolicy merge_policy_;
   std::map<GroupId, Words> commands_by_shard_;
-  std::vector<GroupId> shard_of_key_;
+  std::vector<GroupId> shards_in_key_order_;
 };
 
 }  // namespace seshat

@@ -23,7 +23,7 @@ class SplitTransaction {
   struct ShardPart {
     std::vector<WatchedKey> watched;
     std::vector<TransactionQueue::Words> commands;
-    bool writes = false;  // at least one of `commands` is a write
+    bool has_writes = false;  // at least one of `commands` is a write
     std::string replies;
   };
 
@@ -33,13 +33,13 @@ class SplitTransaction {
     if (operation.type == OperationType::kDelete || operation.type == OperationType::kCommand) {
       std::vector<std::string_view> args = operation.arguments;
       if (operation.type == OperationType::kDelete) args.insert(args.begin(), "del");
-      needs_absent_keys_ = equals_ignoring_case(args[0], "msetnx");
-      if (needs_absent_keys_) args[0] = "mset";
+      is_msetnx_ = equals_ignoring_case(args[0], "msetnx");
+      if (is_msetnx_) args[0] = "mset";
       split_and_add_command(args, routing);
       return;
     }
-    const TransactionRecord record =
-        decode_transaction(operation.arguments).value_or(TransactionRecord{});
+    const DecodedTransaction record =
+        decode_transaction(operation.arguments).value_or(DecodedTransaction{});
     for (const auto& [key, token] : record.watched)
       parts_by_shard_[routing.shard_of(0, slot_of(key))].watched.push_back(
           {std::string(key), token});
@@ -48,24 +48,25 @@ class SplitTransaction {
 
   [[nodiscard]] std::map<GroupId, ShardPart>& parts_by_shard() { return parts_by_shard_; }
   // Returns whether the operation is an MSETNX, which runs only if none of its keys exists.
-  [[nodiscard]] bool needs_absent_keys() const { return needs_absent_keys_; }
+  [[nodiscard]] bool is_msetnx() const { return is_msetnx_; }
   // Returns whether the operation is one command for all shards, such as FLUSHALL.
   [[nodiscard]] bool is_broadcast() const { return is_broadcast_; }
   // Returns whether these replies of one shard abort the operation in all shards. An error aborts a
   // command that goes to all shards, such as FLUSHALL, but does not abort an EXEC.
-  [[nodiscard]] bool aborts_all_shards(std::string_view replies) const {
-    return is_broadcast_ && SplitCommand::is_failure_reply(replies);
+  [[nodiscard]] bool should_abort_all_shards(std::string_view replies) const {
+    return is_broadcast_ && SplitCommand::is_fatal_error_reply(replies);
   }
 
   // Returns the outcome for the client when a shard has refused its share of the transaction,
   // because a watched key has changed, a key of MSETNX exists, or an import is running.
-  [[nodiscard]] Outcome aborted_outcome(const Outcome& part_outcome) const {
-    if (std::holds_alternative<Outcome::RefusedByImport>(part_outcome.detail)) {
+  [[nodiscard]] Outcome make_abort_outcome(const Outcome& part_outcome) const {
+    if (std::holds_alternative<Outcome::ReadOnlyDuringImport>(part_outcome.detail)) {
       Outcome refusal{Outcome::Kind::kReply};
-      for (std::size_t i = 0; i < commands_.size(); ++i) refusal.reply += kImportInProgressReply;
+      for (std::size_t i = 0; i < split_commands_.size(); ++i)
+        refusal.reply += kImportInProgressReply;
       return refusal;
     }
-    return {needs_absent_keys_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
+    return {is_msetnx_ ? Outcome::Kind::kInteger : Outcome::Kind::kNone};
   }
   // Returns the merged replies of all commands. Every shard must have replied.
   [[nodiscard]] Outcome merged_outcome() const {
@@ -73,13 +74,13 @@ class SplitTransaction {
     for (const auto& [shard, part] : parts_by_shard_) unread[shard] = part.replies;
     Outcome outcome{Outcome::Kind::kReply};
     resp::Writer out(outcome.reply, resp::Protocol::kResp3);
-    for (const SplitCommand& command : commands_) {
+    for (const SplitCommand& command : split_commands_) {
       SplitCommand::Replies replies;
       for (const auto& [shard, words] : command.commands_by_shard())
         replies[shard] = take_first_reply(unread[shard]);
       command.merge_replies(std::move(replies), out);
     }
-    if (needs_absent_keys_ && outcome.reply.starts_with('+')) return {Outcome::Kind::kInteger, 1};
+    if (is_msetnx_ && outcome.reply.starts_with('+')) return {Outcome::Kind::kInteger, 1};
     return outcome;
   }
 
@@ -88,20 +89,20 @@ class SplitTransaction {
   void split_and_add_command(Args args, const RoutingTable& routing) {
     const Command& command = *kv::find(args);
     is_broadcast_ = SplitCommand::is_broadcast_command(command);
-    commands_.push_back(is_broadcast_ ? SplitCommand(command, args, routing.data_groups())
-                                      : SplitCommand(command, args, routing));
-    for (auto& [shard, words] : commands_.back().commands_by_shard()) {
+    split_commands_.push_back(is_broadcast_ ? SplitCommand(command, args, routing.data_groups())
+                                            : SplitCommand(command, args, routing));
+    for (auto& [shard, words] : split_commands_.back().commands_by_shard()) {
       parts_by_shard_[shard].commands.push_back(std::move(words));
-      parts_by_shard_[shard].writes |= command.is_write();
+      parts_by_shard_[shard].has_writes |= command.is_write();
     }
   }
 
   std::map<GroupId, ShardPart> parts_by_shard_;
-  std::vector<SplitCommand> commands_;
+  std::vector<SplitCommand> split_commands_;
   // Whether the command goes to every data group, instead of being split by its keys.
   bool is_broadcast_ = false;
   // Whether the operation is an MSETNX, which runs only if none of its keys exists.
-  bool needs_absent_keys_ = false;
+  bool is_msetnx_ = false;
 };
 
 }  // namespace seshat

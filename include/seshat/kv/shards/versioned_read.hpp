@@ -23,26 +23,27 @@ namespace seshat::versioned_read {
 // Computes a version number that changes whenever one of the command's keys changes. For an absent
 // key, the version includes the index of the last removal. That index is read after the key, so
 // that no earlier removal is missed.
-[[nodiscard]] inline Lookup compute_keys_version(const ReadCall& call, std::uint64_t& version) {
+[[nodiscard]] inline Lookup compute_version_of_keys(const ReadCall& call, std::uint64_t& version) {
   const auto add = [&](std::uint64_t number) {
     version += number;
     version = splitmix64(version);
   };
   ReadScratch scratch;
   std::optional<MachineState> state;
-  add(call.database_number);
+  add(call.database_storage_number);
   for (const std::string_view key : call.args.subspan(2)) {
     StoredValue value;
-    Lookup lookup = read_value(call.map, call.database_number, slot_of(key), key, scratch, value);
+    Lookup lookup =
+        read_value(call.map, call.database_storage_number, slot_of(key), key, scratch, value);
     add(value.mod_index.value);
     if (lookup == Lookup::kFound && has_expiry(value)) lookup = check_expiry(value, call.times());
     if (lookup == Lookup::kFound) continue;
     if (lookup == Lookup::kAbsent && !state)
       lookup = read_machine_state(call.map, scratch.encoded_row, state.emplace());
-    if (ReadCall::to_read_result(lookup) == Lookup::kFound)
-      lookup = call.map.get(last_removal_row_key(call.database_number, scratch.row_key),
+    if (ReadCall::treat_absent_as_found(lookup) == Lookup::kFound)
+      lookup = call.map.get(last_removal_row_key(call.database_storage_number, scratch.row_key),
                             scratch.encoded_row);
-    if (ReadCall::to_read_result(lookup) != Lookup::kFound) return lookup;
+    if (ReadCall::treat_absent_as_found(lookup) != Lookup::kFound) return lookup;
     add(state->removals_since.value);
     add(lookup == Lookup::kFound ? read_big_endian(scratch.encoded_row) : 0);
   }
@@ -54,11 +55,11 @@ namespace seshat::versioned_read {
 // command reads each key independently, as MGET does, its reply follows the version.
 inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
-  if (const Lookup lookup = compute_keys_version(call, version); lookup != Lookup::kFound)
+  if (const Lookup lookup = compute_version_of_keys(call, version); lookup != Lookup::kFound)
     return lookup;
   ReadCall inner = call;
   inner.args = call.args.subspan(1);
-  inner.first_key = kNoKeyPosition;
+  inner.first_key_position = kNoKeyPosition;
   const Command* command = kv::find(inner.args);
   const bool has_values =
       command != nullptr && command->access_scope == AccessScope::kEachKey && command->is_read();
@@ -71,11 +72,11 @@ inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
 }
 
 // The definition of SESHAT.VERSIONED, which wraps another command.
-inline constexpr Command kCommand{.name = "seshat.versioned",
-                                  .read = &read_with_version,
-                                  .arity = -3,
-                                  .flags = kReadOnly | kReturnsValues,
-                                  .keys = {2, -1, 1}};
+inline constexpr Command kVersionedReadCommand{.name = "seshat.versioned",
+                                               .read = &read_with_version,
+                                               .arity = -3,
+                                               .flags = kReadOnly | kReturnsValues,
+                                               .keys = {2, -1, 1}};
 
 }  // namespace seshat::versioned_read
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/acl.hpp - ACL: users, and what they may do.
 //
-//   ACL SETUSER, DELUSER ──> prepare_user_change() hashes passwords ──> Executor ──> log entry
+//   ACL SETUSER, DELUSER ──> try_build_user_change_args() hashes passwords ──> Executor ──> log entry
 //   all others           ──> answered from the Users of this node
 //
 // Replies and errors are those of Redis 7.4. Users belong to the whole cluster (kv/users.hpp).
@@ -46,14 +46,14 @@ inline void reject_user_change(const LocalCall& call) {
 // The ACL rules are first tried on this node's copy of the user, so that an invalid rule gets the
 // same error as in Redis. The rules are checked again when the entry is applied, because other
 // changes to the user may be applied first.
-inline std::string prepare_user_change(Args args, const Users& users, CommandTable commands,
-                                       std::vector<std::string>& arguments) {
+inline std::string try_build_user_change_args(Args args, const Users& users, CommandTable commands,
+                                              std::vector<std::string>& arguments) {
   const Args names = args.subspan(2);
   const bool is_set = equals_ignoring_case(args[1], "setuser");
   if (is_set && acl::has_whitespace_or_nul(names[0])) {
     return "ERR Usernames can't contain spaces or null characters";
   }
-  if (!is_set && std::ranges::find(names, acl::kDefaultUser) != names.end()) {
+  if (!is_set && std::ranges::find(names, acl::kDefaultUserName) != names.end()) {
     return "ERR The 'default' user cannot be removed";
   }
   for (const std::string_view name : is_set ? names.first(1) : names) {
@@ -68,7 +68,7 @@ inline std::string prepare_user_change(Args args, const Users& users, CommandTab
   }
   std::size_t unmatched = 0;
   const std::optional<std::vector<std::string>> rules =
-      acl::join_selectors(names.subspan(1), unmatched);
+      acl::merge_selector_arguments(names.subspan(1), unmatched);
   if (!rules) {
     return "ERR Unmatched parenthesis in acl selector starting at " +
            quote_for_error(names[1 + unmatched]) + ".";
@@ -76,7 +76,8 @@ inline std::string prepare_user_change(Args args, const Users& users, CommandTab
   const Account* account = users.find(names[0]);
   acl::User user = account == nullptr ? acl::User() : account->user;
   const std::vector<std::string_view> given(rules->begin(), rules->end());
-  if (const auto error = acl::apply_user_rules(user, given, make_acl_name_check(commands))) {
+  if (const auto error =
+          acl::apply_user_rules(user, given, make_command_name_validator(commands))) {
     return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->reason);
   }
   arguments.emplace_back(names[0]);
@@ -93,7 +94,7 @@ inline void write_bulk_strings(std::span<const std::string> texts, resp::Writer&
 }
 
 // Writes the fields "commands", "keys" and "channels" of an ACL selector, for ACL GETUSER.
-inline void reply_selector(const acl::Selector& selector, resp::Writer& reply) {
+inline void write_selector_fields(const acl::Selector& selector, resp::Writer& reply) {
   std::vector<std::string> keys;
   std::vector<std::string> channels;
   std::vector<std::string> commands;
@@ -122,12 +123,12 @@ inline void get_user(const LocalCall& call) {
   reply.bulk("passwords");
   reply.array(user.password_hashes.size());
   detail::write_bulk_strings(user.password_hashes, reply);
-  detail::reply_selector(user.selectors[0], reply);
+  detail::write_selector_fields(user.selectors[0], reply);
   reply.bulk("selectors");
   reply.array(user.selectors.size() - 1);
   for (std::size_t i = 1; i < user.selectors.size(); ++i) {
     reply.map(3);
-    detail::reply_selector(user.selectors[i], reply);
+    detail::write_selector_fields(user.selectors[i], reply);
   }
 }
 
@@ -170,16 +171,16 @@ inline void save(const LocalCall& call) { call.reply().simple_string("OK"); }
 
 // Implements ACL GENPASS [bits].
 inline void gen_pass(const LocalCall& call) {
-  constexpr std::int64_t kMaxBits = 4096;
+  constexpr std::int64_t kMaxPasswordBits = 4096;
   if (call.args.size() > 3) return call.reply_arity_error();
   const std::optional<std::int64_t> bits =
       call.args.size() == 3 ? resp::parse_integer(call.args[2]) : 256;
   if (!bits) return call.reply().error("ERR value is not an integer or out of range");
-  if (*bits <= 0 || *bits > kMaxBits) {
+  if (*bits <= 0 || *bits > kMaxPasswordBits) {
     return call.reply().error(
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive "
         "number up to " +
-        std::to_string(kMaxBits));
+        std::to_string(kMaxPasswordBits));
   }
   call.reply().bulk(random_hex(static_cast<std::size_t>((*bits + 3) / 4)));
 }
@@ -211,15 +212,16 @@ inline void log(const LocalCall& call) {
     reply.field("count", entry.count);
     reply.field("reason", entry.reason);
     reply.field("context", entry.context);
-    reply.field("object", entry.object);
+    reply.field("object", entry.denied_object);
     reply.field("username", entry.user);
     reply.bulk("age-seconds");
-    reply.double_number(static_cast<double>(now_ms - std::min(entry.at_ms, now_ms)) / 1000);
-    reply.field("client-info", entry.client);
-    const std::uint64_t wall_ms = call.server.wall_us() / 1000;
+    reply.double_number(static_cast<double>(now_ms - std::min(entry.last_denied_at_ms, now_ms)) /
+                        1000);
+    reply.field("client-info", entry.client_info);
+    const std::uint64_t wall_ms = call.server.unix_time_us() / 1000;
     reply.field("entry-id", entry.id);
     reply.field("timestamp-created", wall_ms - (now_ms - entry.first_denied_at_ms));
-    reply.field("timestamp-last-updated", wall_ms - (now_ms - entry.at_ms));
+    reply.field("timestamp-last-updated", wall_ms - (now_ms - entry.last_denied_at_ms));
   }
 }
 
@@ -239,7 +241,7 @@ inline void cat(const LocalCall& call) {
       return reply.error("ERR Unknown category " + quote_for_error(args[2]));
     }
     permissions_detail::for_each_command(all_commands(), [&](const Command& command) {
-      if (is_in_category(command, category)) names.push_back(command.name);
+      if (is_in_acl_category(command, category)) names.push_back(command.name);
     });
   }
   reply.array(names.size());
@@ -264,7 +266,7 @@ inline void dry_run(const LocalCall& call) {
   const AclCheckResult verdict =
       account->permissions ? account->permissions->check(*command, request) : AclCheckResult{};
   const std::string prefix = "User " + std::string(args[2]) + " has no permissions to ";
-  switch (verdict.denial) {
+  switch (verdict.denial_reason) {
     case DenialReason::kNone:
       return reply.simple_string("OK");
     case DenialReason::kCommand:
@@ -288,91 +290,92 @@ inline std::string_view denial_reason_name(DenialReason denial) {
 
 // Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". If
 // `context` is empty, the session's state determines it.
-inline void log_denial(ServerControl& server, const Session& session, const AclCheckResult& verdict,
-                       const Command& command, Args args, std::string_view context = {}) {
+inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
+                                  const AclCheckResult& verdict, const Command& command, Args args,
+                                  std::string_view context = {}) {
   const std::string_view object =
-      verdict.denial == DenialReason::kCommand ? command.name : args[verdict.argument_index];
-  connection_commands::log_denial(server, session, denial_reason_name(verdict.denial), object,
-                                  session.user, context);
+      verdict.denial_reason == DenialReason::kCommand ? command.name : args[verdict.argument_index];
+  connection_commands::add_denial_to_acl_log(
+      server, session, denial_reason_name(verdict.denial_reason), object, session.user, context);
 }
 
 // Adds an entry to ACL LOG if a script failed for lack of permission. Only the replicas that ran
 // the script know which call was denied. So the entry names the command that started the script,
 // such as EVAL.
-inline void log_script_denial(ServerControl& server, const Session& session, const Command& command,
-                              std::string_view error) {
-  const DenialReason denial = script_commands::denial_from_error(error);
+inline void log_if_script_was_denied(ServerControl& server, const Session& session,
+                                     const Command& command, std::string_view error) {
+  const DenialReason denial = script_commands::denial_reason_from_error(error);
   if (denial == DenialReason::kNone) return;
-  connection_commands::log_denial(server, session, denial_reason_name(denial), command.name,
-                                  session.user, "lua");
+  connection_commands::add_denial_to_acl_log(server, session, denial_reason_name(denial),
+                                             command.name, session.user, "lua");
 }
 
 // Returns the NOPERM error message for a denied request. `command` is the command's name.
-inline std::string no_permission_error(const Session& session, const AclCheckResult& verdict,
+inline std::string format_noperm_error(const Session& session, const AclCheckResult& verdict,
                                        std::string_view command) {
-  if (verdict.denial == DenialReason::kCommand)
+  if (verdict.denial_reason == DenialReason::kCommand)
     return "NOPERM User " + session.user + " has no permissions to run the '" +
            std::string(command) + "' command";
   return std::string("NOPERM No permissions to access a ") +
-         (verdict.denial == DenialReason::kKey ? "key" : "channel");
+         (verdict.denial_reason == DenialReason::kKey ? "key" : "channel");
 }
 
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kAclCommands = std::to_array<Command>({
-    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kNoScriptLoadingStale,
+inline constexpr auto kAclSubcommands = std::to_array<Command>({
+    {.name = "acl|cat", .local = &cat, .arity = -2, .flags = kNoScriptLoadingStaleFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the categories of commands, or the commands of one",
      .arguments = "[categoryname]"},
     {.name = "acl|deluser", .local = &reject_user_change, .arity = -3,
-     .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "6.0.0",
+     .flags = kNoScript | kAdminCommandFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users",
      .summary = "Removes users from the cluster, and closes their connections",
      .arguments = "username ...", .kind = CommandKind::kChangeUsers},
-    {.name = "acl|dryrun", .local = &dry_run, .arity = -4, .flags = kNoScript | kOperatorFlags,
+    {.name = "acl|dryrun", .local = &dry_run, .arity = -4, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "7.0.0", .complexity = "O(1)",
      .summary = "Tells whether a user may run a command, without running it",
      .arguments = "username command [arg ...]"},
-    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kNoScriptLoadingStale,
+    {.name = "acl|genpass", .local = &gen_pass, .arity = -2, .flags = kNoScriptLoadingStaleFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Makes a random password", .arguments = "[bits=integer]"},
-    {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kOperatorFlags,
+    {.name = "acl|getuser", .local = &get_user, .arity = 3, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules of the user", .summary = "Describes a user",
      .arguments = "username"},
     {.name = "acl|list", .local = &list_users_with_rules, .arity = 2,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "6.0.0",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users",
      .summary = "Lists the users with their rules, as in client.acl_file"},
-    {.name = "acl|load", .local = &load, .arity = 2, .flags = kNoScript | kOperatorFlags,
+    {.name = "acl|load", .local = &load, .arity = 2, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users in the file",
      .summary = "Reads client.acl_file of this node again"},
-    {.name = "acl|log", .local = &log, .arity = -2, .flags = kNoScript | kOperatorFlags,
+    {.name = "acl|log", .local = &log, .arity = -2, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(N) where N is the number of entries",
      .summary = "Lists what clients of this node were refused",
      .arguments = "[operation: count | RESET]"},
-    {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kOperatorFlags,
+    {.name = "acl|save", .local = &save, .arity = 2, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Has no effect, because every change of a user is stored at once"},
     {.name = "acl|setuser", .local = &reject_user_change, .arity = -3,
-     .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "6.0.0",
+     .flags = kNoScript | kAdminCommandFlags | kNoMulti, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of rules",
      .summary = "Creates or changes a user of the cluster", .arguments = "username [rule ...]",
      .kind = CommandKind::kChangeUsers},
     {.name = "acl|users", .local = &list_user_names, .arity = 2,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "6.0.0",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "6.0.0",
      .complexity = "O(N) where N is the number of users",
      .summary = "Lists the names of the users"},
-    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kNoScriptLoadingStale,
+    {.name = "acl|whoami", .local = &who_am_i, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
      .group = "server", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Returns the user of this connection"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "acl", .arity = -2, .group = "server", .since = "6.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for commands about users",
-     .subcommands = kAclCommands},
+     .subcommands = kAclSubcommands},
 });
 // clang-format on
 

@@ -12,7 +12,7 @@
 //   TRACE GET      returns the latest traces, including those of sampled and slow requests.
 //
 // Every node accepts these commands. While no password is set, changes are accepted only from
-// clients on the node's own machine: see admin_access_error().
+// clients on the node's own machine: see check_admin_access().
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_ADMIN_HPP
@@ -35,7 +35,7 @@
 
 namespace seshat::admin_commands {
 
-inline std::string_view state_name(MemberState state) {
+inline std::string_view member_state_name(MemberState state) {
   switch (state) {
     case MemberState::kActive:
       return "active";
@@ -78,7 +78,7 @@ inline void members(const LocalCall& call) {
     reply.field("id", member.info.id.value);
     reply.field("addr", member.info.addr);
     reply.field("client-addr", member.info.client_addr);
-    reply.field("state", state_name(member.info.state));
+    reply.field("state", member_state_name(member.info.state));
     reply.field("incarnation", to_padded_hex(member.info.incarnation));
     reply.field("joined-at-ms", member.info.joined_at_ms);
     reply.field("max-record-version", member.info.max_record_version);
@@ -88,8 +88,9 @@ inline void members(const LocalCall& call) {
     detail::write_boolean_field(reply, "connected", member.connected);
     detail::write_boolean_field(reply, "self", member.is_self);
     reply.field("zone", member.info.zone);
-    reply.field("max-cluster-version",
-                version_text(cluster_version_of_record(member.info.max_record_version)));
+    reply.field(
+        "max-cluster-version",
+        cluster_version_to_string(cluster_version_of_record(member.info.max_record_version)));
     detail::write_boolean_field(reply, "lua", (member.info.capabilities & kCanRunScripts) != 0);
   }
 }
@@ -102,7 +103,7 @@ struct StatusRow {
   GroupId group;
   std::optional<GroupStatus> status = {};  // nullopt if the member has not reported this group
   // The number of entries by which the member's applied index trails the leader's commit index.
-  std::optional<std::uint64_t> lag = {};
+  std::optional<std::uint64_t> apply_lag_entries = {};
   std::string_view role = "unknown";  // Raft role; "unknown" while the node is disconnected
   // The member's state in the member list, or "down" or "restoring".
   std::string_view state = "unknown";
@@ -112,7 +113,7 @@ namespace detail {
 
 // Returns the commit index of the group's leader. Without a leader, returns the highest commit
 // index that any member has reported.
-inline Index commit_index_of(const ClusterStatus& cluster, GroupId group) {
+inline Index group_commit_index(const ClusterStatus& cluster, GroupId group) {
   Index commit;
   Index leader_commit;
   Term term_of_leader;
@@ -142,14 +143,15 @@ inline std::string_view displayed_role_name(const MemberStatus& member, const Gr
 // Returns the SESHAT.STATUS row for `group` on `member`. The lag is measured against `commit`.
 inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Index commit) {
   StatusRow row{&member, group};
-  row.state = member.connected ? state_name(member.info.state) : "down";
+  row.state = member.connected ? member_state_name(member.info.state) : "down";
   if (!member.status) return row;
   const std::vector<GroupStatus>& groups = member.status->groups;
   const auto found = std::find_if(groups.begin(), groups.end(),
                                   [&](const GroupStatus& g) { return g.group == group; });
   if (found == groups.end()) return row;
   row.status = *found;
-  row.lag = commit > found->applied_index ? commit.value - found->applied_index.value : 0;
+  row.apply_lag_entries =
+      commit > found->applied_index ? commit.value - found->applied_index.value : 0;
   row.role = displayed_role_name(member, *found);
   if (member.connected && found->restoring) row.state = "restoring";
   return row;
@@ -157,7 +159,7 @@ inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Inde
 
 inline std::string_view group_kind_name(const RoutingTable& routing, GroupId id) {
   const GroupInfo* group = routing.find_group(id);
-  if (group == nullptr || (group->has_keys() && !routing.is_unsharded_cluster())) return "shard";
+  if (group == nullptr || (group->owns_keys() && !routing.is_unsharded_cluster())) return "shard";
   if (group->is_placed) return "spare";
   return std::array{"data", "system", "sql"}.at(static_cast<std::size_t>(group->kind));
 }
@@ -184,7 +186,7 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
       reply, "commit", status_field([](const GroupStatus& s) { return s.commit_index.value; }));
   write_optional_number_field(
       reply, "applied", status_field([](const GroupStatus& s) { return s.applied_index.value; }));
-  write_optional_number_field(reply, "lag", row.lag);
+  write_optional_number_field(reply, "lag", row.apply_lag_entries);
   write_optional_number_field(
       reply, "log-entries", status_field([](const GroupStatus& s) {
         return s.last_index < s.first_index ? 0 : s.last_index.value - s.first_index.value + 1;
@@ -204,7 +206,7 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
 
 // Returns the rows of SESHAT.STATUS, one for each Raft group on each member. The rows are sorted by
 // node and then by group.
-inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
+inline std::vector<StatusRow> make_status_rows(const ClusterStatus& cluster) {
   std::map<GroupId, Index> commits;
   for (const MemberStatus& member : cluster.members) {
     if (!member.status) continue;
@@ -213,7 +215,7 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
   // If no node has reported its groups yet, list the system group and the first data group, so that
   // every member appears in the table.
   if (commits.empty()) commits = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
-  for (auto& [group, commit] : commits) commit = detail::commit_index_of(cluster, group);
+  for (auto& [group, commit] : commits) commit = detail::group_commit_index(cluster, group);
   std::vector<StatusRow> rows;
   for (const MemberStatus& member : cluster.members) {
     if (member.info.state == MemberState::kRemoved) continue;
@@ -229,7 +231,7 @@ inline std::vector<StatusRow> status_rows(const ClusterStatus& cluster) {
 // are null. Later releases may add fields, but must never remove one.
 inline void status(const LocalCall& call) {
   const ClusterStatus cluster = call.server.cluster_status();
-  const std::vector<StatusRow> rows = status_rows(cluster);
+  const std::vector<StatusRow> rows = make_status_rows(cluster);
   resp::Writer reply = call.reply();
   reply.array(rows.size());
   for (const StatusRow& row : rows) detail::write_status_row(row, call.server.routing(), reply);
@@ -296,7 +298,7 @@ inline void moves(const LocalCall& call) {
   const MoveStatus status = call.server.topology().moves;
   resp::Writer reply = call.reply();
   reply.map(7);
-  reply.field("plan", status.plan);
+  reply.field("plan", status.plan_number);
   reply.field("goal", status.goal);
   reply.field("state", status.is_active ? "active" : status.is_cancelled ? "cancelled" : "done");
   reply.field("percent", status.percent);
@@ -318,8 +320,9 @@ namespace detail {
 
 // Parses "COMMAND node-id" into `request`. Accepts a final FORCE if `may_force` is set. Returns an
 // error text, or nullopt on success.
-inline std::optional<std::string> parse_node_request(Args args, AdminAction action, bool may_force,
-                                                     AdminRequest& request) {
+inline std::optional<std::string> parse_request_with_node_id(Args args, AdminAction action,
+                                                             bool may_force,
+                                                             AdminRequest& request) {
   request.action = action;
   const auto id = resp::parse_integer(args[1]);
   if (!id || *id < 1) {
@@ -341,21 +344,22 @@ inline std::optional<std::string> parse_node_request(Args args, AdminAction acti
 // Each function below parses one command, such as SESHAT.LEAVE, into `request`. It returns an error
 // text, or nullopt on success.
 inline std::optional<std::string> parse_leave(Args args, AdminRequest& request) {
-  return detail::parse_node_request(args, AdminAction::kLeave, true, request);
+  return detail::parse_request_with_node_id(args, AdminAction::kLeave, true, request);
 }
 
 inline std::optional<std::string> parse_promote(Args args, AdminRequest& request) {
-  return detail::parse_node_request(args, AdminAction::kPromote, true, request);
+  return detail::parse_request_with_node_id(args, AdminAction::kPromote, true, request);
 }
 
 inline std::optional<std::string> parse_transfer_leader(Args args, AdminRequest& request) {
   if (args.size() == 2)
-    return detail::parse_node_request(args, AdminAction::kTransferLeader, false, request);
+    return detail::parse_request_with_node_id(args, AdminAction::kTransferLeader, false, request);
   const bool names_shard = args.size() == 4 && equals_ignoring_case(args[2], "shard");
   const auto shard = names_shard ? parse_number<std::uint64_t>(args[3]) : std::nullopt;
   if (!shard) return "ERR syntax error: SESHAT.TRANSFER-LEADER node-id [SHARD shard]";
   request.shard = GroupId{*shard};
-  return detail::parse_node_request(args.first(2), AdminAction::kPreferLeader, false, request);
+  return detail::parse_request_with_node_id(args.first(2), AdminAction::kPreferLeader, false,
+                                            request);
 }
 
 inline std::optional<std::string> parse_reshard(Args args, AdminRequest& request) {
@@ -437,7 +441,7 @@ inline void reply_backup_syntax_error(const LocalCall& call) {
 // Writes a backup's metadata as a RESP map.
 inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& reply,
                               bool has_sql = false) {
-  reply.map(6 + (info.shards.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
+  reply.map(6 + (info.shard_log_positions.empty() ? 0 : 2) + (has_sql ? 1 : 0) +
             (info.has_databases_above_15 ? 1 : 0));
   if (info.has_databases_above_15) detail::write_boolean_field(reply, "high-databases", true);
   if (has_sql) detail::write_boolean_field(reply, "sql", true);
@@ -447,11 +451,11 @@ inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& repl
   reply.field("taken-at-ms", info.taken_at_ms);
   reply.field("keys", info.key_count);
   reply.field("version", info.version);
-  if (info.shards.empty()) return;
+  if (info.shard_log_positions.empty()) return;
   detail::write_boolean_field(reply, "keep-database-0", info.is_database_0_unsharded);
   reply.bulk("shards");
-  reply.array(info.shards.size());
-  for (const backup::ShardPosition& position : info.shards) {
+  reply.array(info.shard_log_positions.size());
+  for (const backup::ShardLogPosition& position : info.shard_log_positions) {
     reply.map(3);
     reply.field("shard", position.shard);
     reply.field("index", position.index);
@@ -462,7 +466,7 @@ inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& repl
 // ---- Permissions, answers of the cluster --------------------------------------------------------
 
 // Returns an error text if this client may not use the command, or nullopt if it may.
-inline std::optional<std::string> admin_access_error(const Command& command,
+inline std::optional<std::string> check_admin_access(const Command& command,
                                                      const Session& session) {
   const bool is_admin_command =
       command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
@@ -524,7 +528,8 @@ inline void write_trace(const RequestTrace& trace, resp::Writer& reply) {
 
 // Handles SESHAT.TRACE NEXT: reserves a trace id for the next request, and replies with the id.
 inline void trace_next(const LocalCall& call) {
-  if (call.session.next_trace_id == 0) call.session.next_trace_id = call.server.traces.new_id();
+  if (call.session.next_trace_id == 0)
+    call.session.next_trace_id = call.server.tracer.new_trace_id();
   call.reply().integer(call.session.next_trace_id);
 }
 
@@ -536,13 +541,13 @@ inline void get_traces(const LocalCall& call) {
     id = resp::parse_integer(call.args[2]);
     if (!id) return call.reply().error("ERR value is not an integer or out of range");
   }
-  const RequestTraces& traces = call.server.traces;
+  const RequestTracer& traces = call.server.tracer;
   std::vector<const RequestTrace*> found;
-  for (const RequestTrace& trace : traces.recent()) {
+  for (const RequestTrace& trace : traces.recent_traces()) {
     if (!id || trace.id == static_cast<std::uint64_t>(*id)) found.push_back(&trace);
   }
   resp::Writer reply = call.reply();
-  if (id && found.empty() && !traces.is_pending(static_cast<std::uint64_t>(*id))) {
+  if (id && found.empty() && !traces.is_trace_pending(static_cast<std::uint64_t>(*id))) {
     return reply.null();
   }
   reply.array(found.size());
@@ -551,14 +556,14 @@ inline void get_traces(const LocalCall& call) {
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kClusterAdminFlags = kDangerous | kNoScript | kOperatorFlags;
+inline constexpr std::uint32_t kClusterAdminFlags = kDangerous | kNoScript | kAdminCommandFlags;
 
 // clang-format off
-inline constexpr auto kTraceCommands = std::to_array<Command>({
-    {.name = "seshat.trace|get", .local = &get_traces, .arity = -2, .flags = kOperatorFlags,
+inline constexpr auto kTraceSubcommands = std::to_array<Command>({
+    {.name = "seshat.trace|get", .local = &get_traces, .arity = -2, .flags = kAdminCommandFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(N) where N is the number of traces",
      .summary = "Lists the latest traces of requests, or one of them", .arguments = "[trace-id]"},
-    {.name = "seshat.trace|next", .local = &trace_next, .arity = 2, .flags = kOperatorFlags,
+    {.name = "seshat.trace|next", .local = &trace_next, .arity = 2, .flags = kAdminCommandFlags,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
 });
@@ -573,7 +578,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .complexity = "O(N) where N is the size of the data, in the background",
      .summary = "Frees the disk space of deleted data on this node"},
     {.name = "seshat.forward", .local = &forward, .arity = 1,
-     .flags = kConnectionFlags | kNoScript | kFast, .group = "connection", .since = "1.0.0",
+     .flags = kConnectionCommandFlags | kNoScript | kFast, .group = "connection", .since = "1.0.0",
      .complexity = "O(1)",
      .summary = "Forwards the requests of this connection to their leaders, instead of MOVED"},
     {.name = "seshat.leave", .admin = &parse_leave, .arity = -2, .flags = kClusterAdminFlags,
@@ -618,7 +623,7 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "seshat.trace", .arity = -2, .group = "server", .since = "1.0.0",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about where requests spend their time",
-     .subcommands = kTraceCommands},
+     .subcommands = kTraceSubcommands},
     {.name = "seshat.transfer-leader", .admin = &parse_transfer_leader, .arity = -2,
      .flags = kClusterAdminFlags, .group = "server", .since = "0.2.0",
      .complexity = "Waits for an election in each group",

@@ -27,26 +27,26 @@ namespace seshat::client_commands {
 
 namespace detail {
 
-// The TYPE filter of CLIENT LIST and CLIENT KILL. kNode ("master", "replica") never matches a
+// The TYPE filter of CLIENT LIST and CLIENT KILL. kMasterOrReplica ("master", "replica") never matches a
 // client, because other nodes connect to a different port.
-enum class ClientType : std::uint8_t { kNormal, kPubSub, kNode };
+enum class ClientType : std::uint8_t { kNormal, kPubSub, kMasterOrReplica };
 
 // Parses the name of a client type. Returns nullopt if Redis has no such type.
 inline std::optional<ClientType> parse_client_type(std::string_view name) {
-  constexpr std::array<std::pair<std::string_view, ClientType>, 5> kTypes = {{
+  constexpr std::array<std::pair<std::string_view, ClientType>, 5> kClientTypesByName = {{
       {"normal", ClientType::kNormal},
       {"pubsub", ClientType::kPubSub},
-      {"slave", ClientType::kNode},
-      {"replica", ClientType::kNode},
-      {"master", ClientType::kNode},
+      {"slave", ClientType::kMasterOrReplica},
+      {"replica", ClientType::kMasterOrReplica},
+      {"master", ClientType::kMasterOrReplica},
   }};
-  for (const auto& [known, type] : kTypes) {
+  for (const auto& [known, type] : kClientTypesByName) {
     if (equals_ignoring_case(name, known)) return type;
   }
   return std::nullopt;
 }
 
-inline ClientType type_of(const Session& session) {
+inline ClientType client_type_of(const Session& session) {
   return session.subscriber.has_subscriptions() ? ClientType::kPubSub : ClientType::kNormal;
 }
 
@@ -78,8 +78,8 @@ inline void list(const LocalCall& call) {
   const std::uint64_t now_ms = call.server.now_ms();
   call.server.for_each_session([&](const Session& session) {
     if (ids && !ids->contains(session.id)) return;
-    if (type && detail::type_of(session) != *type) return;
-    lines += connection_commands::client_list_line(session, now_ms);
+    if (type && detail::client_type_of(session) != *type) return;
+    lines += connection_commands::format_client_list_line(session, now_ms);
   });
   call.reply().verbatim("txt", lines);
 }
@@ -103,7 +103,7 @@ struct KillFilter {
     if (id && session.id != *id) return false;
     if (address && session.address != *address) return false;
     if (local_address && session.local_address != *local_address) return false;
-    if (type && type_of(session) != *type) return false;
+    if (type && client_type_of(session) != *type) return false;
     if (user && session.user != *user) return false;
     return !skip_me || &session != &self;
   }
@@ -227,13 +227,13 @@ inline void pause(const LocalCall& call) {
   }
   if (*length_ms < 0) return call.reply().error("ERR timeout is negative");
   const std::uint64_t now_ms = call.server.now_ms();
-  call.server.access.pause(what, now_ms + static_cast<std::uint64_t>(*length_ms), now_ms);
+  call.server.access.pause_clients(what, now_ms + static_cast<std::uint64_t>(*length_ms), now_ms);
   call.server.on_pause_changed();
   call.reply().simple_string("OK");
 }
 
 inline void unpause(const LocalCall& call) {
-  call.server.access.unpause();
+  call.server.access.unpause_clients();
   call.server.on_pause_changed();
   call.reply().simple_string("OK");
 }
@@ -251,7 +251,7 @@ inline void unblock(const LocalCall& call) {
   if (!id) return call.reply().error("ERR value is not an integer or out of range");
   const bool with_error = call.args.size() == 4 && equals_ignoring_case(call.args[3], "error");
   const bool was_waiting =
-      *id > 0 && call.server.unblock(static_cast<std::uint64_t>(*id), with_error);
+      *id > 0 && call.server.unblock_client(static_cast<std::uint64_t>(*id), with_error);
   call.reply().integer(was_waiting ? 1 : 0);
 }
 
@@ -260,8 +260,8 @@ inline void unblock(const LocalCall& call) {
 inline void id(const LocalCall& call) { call.reply().integer(call.session.id); }
 
 inline void info(const LocalCall& call) {
-  call.reply().verbatim("txt",
-                        connection_commands::client_list_line(call.session, call.server.now_ms()));
+  call.reply().verbatim(
+      "txt", connection_commands::format_client_list_line(call.session, call.server.now_ms()));
 }
 
 inline void get_name(const LocalCall& call) {
@@ -270,7 +270,7 @@ inline void get_name(const LocalCall& call) {
 }
 
 inline void set_name(const LocalCall& call) {
-  if (const auto error = connection_commands::client_name_error("Client names", call.args[2]);
+  if (const auto error = connection_commands::check_client_name("Client names", call.args[2]);
       !error.empty()) {
     return call.reply().error(error);
   }
@@ -288,7 +288,7 @@ inline void set_info(const LocalCall& call) {
                               "'");
   }
   const std::string_view what = is_name ? "lib-name" : "lib-ver";
-  if (const auto error = connection_commands::client_name_error(what, call.args[3]);
+  if (const auto error = connection_commands::check_client_name(what, call.args[3]);
       !error.empty()) {
     return call.reply().error(error);
   }
@@ -317,8 +317,8 @@ struct TrackingOptions {
 };
 
 // Parses the client id after REDIRECT. Returns an error text, or "" on success.
-inline std::string parse_redirect(const LocalCall& call, std::string_view text,
-                                  TrackingOptions& options) {
+inline std::string parse_redirect_client_id(const LocalCall& call, std::string_view text,
+                                            TrackingOptions& options) {
   if (options.redirect_client_id != 0)
     return "ERR A client can only redirect to a single other client";
   const auto id = resp::parse_integer(text);
@@ -339,7 +339,7 @@ inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions
     const auto is = [&](std::string_view name) { return equals_ignoring_case(args[i], name); };
     const bool has_next = i + 1 < args.size();
     if (is("redirect") && has_next) {
-      std::string problem = parse_redirect(call, args[++i], options);
+      std::string problem = parse_redirect_client_id(call, args[++i], options);
       if (!problem.empty()) return problem;
     } else if (is("prefix") && has_next) {
       options.prefixes.push_back(args[++i]);
@@ -360,8 +360,8 @@ inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions
 
 // Returns an error text if the options contradict each other or the client's current mode, and ""
 // otherwise.
-inline std::string_view tracking_conflict_error(const TrackingOptions& options,
-                                                const ClientTracking& current) {
+inline std::string_view check_tracking_options(const TrackingOptions& options,
+                                               const ClientTracking& current) {
   using Mode = ClientTracking::Mode;
   if (!options.prefixes.empty() && !options.has_broadcast) {
     return "ERR PREFIX option requires BCAST mode to be enabled";
@@ -401,7 +401,7 @@ inline void tracking(const LocalCall& call) {
   if (!session.can_subscribe) {
     return call.reply().error("ERR messages can't be received here; connect to the node instead");
   }
-  const std::string_view conflict = detail::tracking_conflict_error(options, session.tracking);
+  const std::string_view conflict = detail::check_tracking_options(options, session.tracking);
   if (!conflict.empty()) return call.reply().error(conflict);
   ClientTracking next;
   next.mode = options.mode();
@@ -410,7 +410,7 @@ inline void tracking(const LocalCall& call) {
   next.prefixes = session.tracking.prefixes;
   next.memory_bytes = session.tracking.memory_bytes;
   if (options.has_broadcast) {
-    const std::string overlap = add_prefixes(options.prefixes, next);
+    const std::string overlap = try_add_bcast_prefixes(options.prefixes, next);
     if (!overlap.empty()) return call.reply().error(overlap);
   }
   tracked.update_client_options(session.id, session.tracking, next);
@@ -473,10 +473,10 @@ inline void tracking_info(const LocalCall& call) {
 
 // ---- Tables -------------------------------------------------------------------------------------
 
-inline constexpr std::uint32_t kClientCommandFlags = kNoScript | kConnectionFlags;
+inline constexpr std::uint32_t kClientCommandFlags = kNoScript | kConnectionCommandFlags;
 
 // clang-format off
-inline constexpr auto kClientCommands = std::to_array<Command>({
+inline constexpr auto kClientSubcommands = std::to_array<Command>({
     {.name = "client|caching", .local = &caching, .arity = 3, .flags = kClientCommandFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
      .summary = "Says whether the client caches what its next command reads",
@@ -553,7 +553,7 @@ inline constexpr auto kClientCommands = std::to_array<Command>({
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "client", .arity = -2, .group = "connection", .since = "2.4.0",
      .complexity = "Depends on subcommand.", .summary = "A container for connection commands",
-     .subcommands = kClientCommands},
+     .subcommands = kClientSubcommands},
 });
 // clang-format on
 

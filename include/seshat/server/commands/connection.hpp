@@ -35,7 +35,7 @@ inline constexpr std::string_view kUsersNotLoadedError =
 
 namespace detail {
 
-inline std::string client_flags(const Session& session) {
+inline std::string format_client_flags(const Session& session) {
   const ClientTracking& tracking = session.tracking;
   const std::string flags = std::string(session.is_monitor ? "O" : "") +
                             (session.subscriber.has_subscriptions() ? "P" : "") +
@@ -51,7 +51,7 @@ inline std::string client_flags(const Session& session) {
 }  // namespace detail
 
 // Returns the session's line in CLIENT LIST. Redis fields that have no meaning here are 0.
-inline std::string client_list_line(const Session& session, std::uint64_t now_ms) {
+inline std::string format_client_list_line(const Session& session, std::uint64_t now_ms) {
   const auto seconds = [&](std::uint64_t since_ms) {
     return std::to_string((now_ms - std::min(since_ms, now_ms)) / 1000);
   };
@@ -60,9 +60,10 @@ inline std::string client_list_line(const Session& session, std::uint64_t now_ms
   };
   return "id=" + std::to_string(session.id) + " addr=" + session.address +
          " laddr=" + session.local_address + " name=" + session.name +
-         " age=" + seconds(session.connected_at_ms) + " idle=" + seconds(session.last_active_ms) +
-         " flags=" + detail::client_flags(session) + " db=" + std::to_string(session.database) +
-         " sub=" + count(SubscriptionKind::kChannel) +
+         " age=" + seconds(session.connected_at_ms) +
+         " idle=" + seconds(session.last_active_at_ms) +
+         " flags=" + detail::format_client_flags(session) +
+         " db=" + std::to_string(session.database) + " sub=" + count(SubscriptionKind::kChannel) +
          " psub=" + count(SubscriptionKind::kPattern) +
          " ssub=" + count(SubscriptionKind::kShardChannel) +
          " multi=-1 watch=" + std::to_string(session.transaction.watched_keys().size()) +
@@ -75,12 +76,12 @@ inline std::string client_list_line(const Session& session, std::uint64_t now_ms
 
 // Adds an entry to ACL LOG. See AclLog::Entry for `reason` and `context`. An empty `context`
 // defaults to "multi" inside a transaction and to "toplevel" outside.
-inline void log_denial(ServerControl& server, const Session& session, std::string_view reason,
-                       std::string_view object, std::string_view user,
-                       std::string_view context = {}) {
+inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
+                                  std::string_view reason, std::string_view object,
+                                  std::string_view user, std::string_view context = {}) {
   const std::uint64_t now_ms = server.now_ms();
   if (context.empty()) context = session.transaction.is_in_multi() ? "multi" : "toplevel";
-  std::string client = client_list_line(session, now_ms);
+  std::string client = format_client_list_line(session, now_ms);
   client.pop_back();  // remove the newline
   server.access.acl_log.add(
       {reason, context, std::string(object), std::string(user), std::move(client), now_ms});
@@ -90,14 +91,14 @@ inline void log_denial(ServerControl& server, const Session& session, std::strin
 
 // Makes the client the default user, as every client is before it logs in.
 inline void reset_to_default_user(Session& session, const AccessControl& access) {
-  session.authenticated = !access.needs_password();
-  session.user = kDefaultUser;
+  session.authenticated = !access.requires_authentication();
+  session.user = kDefaultUserName;
   session.user_id = 0;
   session.permissions = access.users.default_account().permissions;
 }
 
 // Gives the client the current permissions of its user. Returns false if the user was deleted.
-inline bool refresh_permissions(Session& session, const AccessControl& access) {
+inline bool try_refresh_permissions(Session& session, const AccessControl& access) {
   const Account* account = access.users.find(session.user);
   if (account == nullptr || account->id != session.user_id) return false;
   session.permissions = account->permissions;
@@ -107,9 +108,9 @@ inline bool refresh_permissions(Session& session, const AccessControl& access) {
 // Rechecks a client's login once the node has loaded the cluster's ACL users. The client becomes
 // the default user. It has to log in again unless that user needs no password, or the client has
 // already given client.requirepass. Users from client.acl_file stay logged in.
-inline void on_users_loaded(Session& session, const AccessControl& access) {
+inline void recheck_login_after_acl_load(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
-  const bool knows_password = session.gave_password && !access.password.empty() &&
+  const bool knows_password = session.gave_password && !access.default_user_password.empty() &&
                               access.users.default_account().user.is_enabled;
   reset_to_default_user(session, access);
   session.authenticated = session.authenticated || knows_password;
@@ -123,8 +124,8 @@ namespace detail {
 // Logs the client in as `user`. The caller has already checked the password, if one is needed.
 inline void log_in_as(Session& session, const AccessControl& access, std::string_view user,
                       const Account& account) {
-  const bool needs_password =
-      user == kDefaultUser ? access.needs_password() : !account.user.has_no_password;
+  const bool needs_password = user == kDefaultUserName ? access.requires_authentication()
+                                                       : !account.user.accepts_any_password;
   const bool is_same = session.authenticated && session.user == user;
   session.authenticated = true;
   session.gave_password = needs_password || (is_same && session.gave_password);
@@ -135,9 +136,9 @@ inline void log_in_as(Session& session, const AccessControl& access, std::string
 
 // Returns the error for a failed login. Also records the failure in ACL LOG, unless the node has
 // not loaded the users yet.
-inline std::string_view refuse_login(const LocalCall& call, std::string_view user) {
+inline std::string_view record_failed_login(const LocalCall& call, std::string_view user) {
   if (call.server.access.users.is_awaiting_cluster_users()) return kUsersNotLoadedError;
-  log_denial(call.server, call.session, "auth", call.args[0], user);
+  add_denial_to_acl_log(call.server, call.session, "auth", call.args[0], user);
   return kWrongPasswordError;
 }
 
@@ -147,33 +148,33 @@ inline std::string_view refuse_login(const LocalCall& call, std::string_view use
 inline void auth(const LocalCall& call) {
   const AccessControl& access = call.server.access;
   if (call.args.size() > 3) return call.reply().error("ERR syntax error");
-  if (call.args.size() == 2 && !access.needs_password()) {
+  if (call.args.size() == 2 && !access.requires_authentication()) {
     return call.reply().error(
         "ERR AUTH <password> called without any password configured for the default user. Are you "
         "sure your configuration is correct?");
   }
-  const std::string_view user = call.args.size() == 3 ? call.args[1] : kDefaultUser;
+  const std::string_view user = call.args.size() == 3 ? call.args[1] : kDefaultUserName;
   const Account* account = access.authenticate(user, call.args.back());
-  if (account == nullptr) return call.reply().error(detail::refuse_login(call, user));
+  if (account == nullptr) return call.reply().error(detail::record_failed_login(call, user));
   detail::log_in_as(call.session, access, user, *account);
   call.reply().simple_string("OK");
 }
 
 // The size limit for client and library names, which stay in memory as long as the connection.
 // Redis has no such limit.
-inline constexpr std::size_t kMaxNameSizeBytes = 1024;
+inline constexpr std::size_t kMaxClientNameBytes = 1024;
 
 // Validates a client or library name. Returns an error text, or "" if the name is valid. The
 // parameter `what` is a label for the error text, such as "lib-name". As in Redis, names must be
 // printable and have no spaces.
-inline std::string client_name_error(std::string_view what, std::string_view name) {
+inline std::string check_client_name(std::string_view what, std::string_view name) {
   const auto is_printable = [](char c) { return c >= '!' && c <= '~'; };
   if (!std::all_of(name.begin(), name.end(), is_printable)) {
     return "ERR " + std::string(what) + " cannot contain spaces, newlines or special characters.";
   }
-  if (name.size() <= kMaxNameSizeBytes) return {};
+  if (name.size() <= kMaxClientNameBytes) return {};
   return "ERR " + std::string(what) + " cannot be longer than " +
-         std::to_string(kMaxNameSizeBytes) + " bytes";
+         std::to_string(kMaxClientNameBytes) + " bytes";
 }
 
 namespace detail {
@@ -196,12 +197,12 @@ inline std::string parse_hello(const LocalCall& call, HelloOptions& options) {
   for (std::size_t i = 2; i < args.size(); ++i) {
     if (equals_ignoring_case(args[i], "setname") && i + 1 < args.size()) {
       options.name = args[++i];
-      if (auto error = client_name_error("Client names", *options.name); !error.empty())
+      if (auto error = check_client_name("Client names", *options.name); !error.empty())
         return error;
     } else if (equals_ignoring_case(args[i], "auth") && i + 2 < args.size()) {
       options.user = args[i + 1];
       options.account = call.server.access.authenticate(options.user, args[i + 2]);
-      if (options.account == nullptr) return std::string(refuse_login(call, options.user));
+      if (options.account == nullptr) return std::string(record_failed_login(call, options.user));
       i += 2;
     } else {
       return "ERR Syntax error in HELLO option '" + std::string(args[i].substr(0, 128)) + "'";
@@ -247,8 +248,8 @@ inline void hello(const LocalCall& call) {
 // ---- SELECT, PING, RESET and others -------------------------------------------------------------
 
 // Parses the argument of SELECT. Returns nullopt if it is not a valid database number.
-inline std::optional<std::uint32_t> selectable_database(const Session& session,
-                                                        std::string_view text) {
+inline std::optional<std::uint32_t> parse_select_argument(const Session& session,
+                                                          std::string_view text) {
   const auto database = arguments::parse_database_index(text);
   if (!database || *database < 0 || *database >= session.database_count) return std::nullopt;
   return static_cast<std::uint32_t>(*database);
@@ -256,9 +257,9 @@ inline std::optional<std::uint32_t> selectable_database(const Session& session,
 
 inline void select(const LocalCall& call) {
   if (!arguments::parse_database_index(call.args[1])) {
-    return call.reply().error(arguments::database_index_error(call.args[1]));
+    return call.reply().error(arguments::format_database_index_error(call.args[1]));
   }
-  const auto database = selectable_database(call.session, call.args[1]);
+  const auto database = parse_select_argument(call.session, call.args[1]);
   if (!database) return call.reply().error("ERR DB index is out of range");
   call.session.database = *database;
   call.reply().simple_string("OK");
@@ -346,14 +347,14 @@ inline void discard(const LocalCall& call) {
 }
 
 inline void unwatch(const LocalCall& call) {
-  call.session.transaction.unwatch();
+  call.session.transaction.unwatch_all();
   call.reply().simple_string("OK");
 }
 
 // ---- Table --------------------------------------------------------------------------------------
 
 inline constexpr std::uint32_t kNoAuthCommandFlags =
-    kNoScript | kConnectionFlags | kFast | kNoAuth | kAllowBusy;
+    kNoScript | kConnectionCommandFlags | kFast | kNoAuth | kAllowBusy;
 
 // clang-format off
 inline constexpr auto kTable = std::to_array<Command>({
@@ -364,14 +365,14 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Authenticates the connection", .arguments = "[username@6.0.0] password"},
     {.name = "discard", .local = &discard, .arity = 1,
-     .flags = kNoScriptLoadingStale | kFast | kAllowBusy | kNotQueuedInMulti | kClearsWatches,
+     .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kNotQueuedInMulti | kClearsWatches,
      .group = "transactions", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Discards the queued commands"},
-    {.name = "echo", .local = &echo, .arity = 2, .flags = kConnectionFlags | kFast,
+    {.name = "echo", .local = &echo, .arity = 2, .flags = kConnectionCommandFlags | kFast,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns its argument", .arguments = "message"},
     {.name = "exec", .local = &exec, .arity = 1,
-     .flags = kNoScriptLoadingStale | kSkipSlowlog | kNotQueuedInMulti, .group = "transactions",
+     .flags = kNoScriptLoadingStaleFlags | kSkipSlowlog | kNotQueuedInMulti, .group = "transactions",
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Executes the queued commands, all of them or none", .kind = CommandKind::kExec},
     {.name = "hello", .local = &hello, .arity = -1, .flags = kNoAuthCommandFlags,
@@ -380,7 +381,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .arguments = "[arguments: protover [AUTH username_password: username password] [SETNAME "
          "clientname]]"},
     {.name = "multi", .local = &multi, .arity = 1,
-     .flags = kNoScriptLoadingStale | kFast | kAllowBusy | kNotQueuedInMulti,
+     .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kNotQueuedInMulti,
      .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
      .summary = "Begins a transaction: EXEC runs the commands that follow"},
     {.name = "ping", .local = &ping, .arity = -1,
@@ -391,21 +392,21 @@ inline constexpr auto kTable = std::to_array<Command>({
      .flags = kNoAuthCommandFlags | kNotQueuedInMulti | kAllowedWhileSubscribed,
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Closes the connection"},
-    {.name = "readonly", .local = &read_only, .arity = 1, .flags = kConnectionFlags | kFast,
+    {.name = "readonly", .local = &read_only, .arity = 1, .flags = kConnectionCommandFlags | kFast,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Allows reads on a follower (client.follower_reads)"},
-    {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kConnectionFlags | kFast,
+    {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kConnectionCommandFlags | kFast,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)", .summary = "Ends READONLY"},
     {.name = "reset", .local = &reset, .arity = 1,
      .flags = kNoAuthCommandFlags | kNotQueuedInMulti | kClearsWatches | kAllowedWhileSubscribed,
      .group = "connection", .since = "6.2.0", .complexity = "O(1)",
      .summary = "Resets the state of the connection"},
     {.name = "select", .local = &select, .arity = 2,
-     .flags = kConnectionFlags | kFast | kSelectsDatabase, .group = "connection", .since = "1.0.0",
+     .flags = kConnectionCommandFlags | kFast | kSelectsDatabase, .group = "connection", .since = "1.0.0",
      .complexity = "O(1)", .summary = "Chooses the database for the commands that follow",
      .arguments = "index"},
     {.name = "unwatch", .local = &unwatch, .arity = 1,
-     .flags = kNoScriptLoadingStale | kFast | kAllowBusy | kClearsWatches, .group = "transactions",
+     .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kClearsWatches, .group = "transactions",
      .since = "2.2.0", .complexity = "O(1)", .summary = "Stops watching all keys"},
 });
 // clang-format on

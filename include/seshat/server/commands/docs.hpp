@@ -26,11 +26,11 @@ namespace detail {
 
 // Writes the "arguments" array of COMMAND DOCS. key_spec_index is always 0, because COMMAND shows
 // only one key specification.
-inline void write_argument_docs(const std::vector<Argument>& arguments, resp::Writer& reply) {
+inline void write_argument_docs(const std::vector<ArgumentSpec>& arguments, resp::Writer& reply) {
   reply.array(arguments.size());
-  for (const Argument& argument : arguments) {
+  for (const ArgumentSpec& argument : arguments) {
     const bool is_key = argument.type == "key";
-    const bool has_flags = argument.is_optional || argument.is_multiple;
+    const bool has_flags = argument.is_optional || argument.is_repeatable;
     const auto count = [](bool is_shown) { return is_shown ? 1U : 0U; };
     reply.map(2 + count(is_key) + count(!argument.token.empty()) + count(!argument.since.empty()) +
               count(has_flags) + count(!argument.arguments.empty()));
@@ -43,10 +43,10 @@ inline void write_argument_docs(const std::vector<Argument>& arguments, resp::Wr
     if (!argument.since.empty()) reply.field("since", argument.since);
     if (has_flags) {
       reply.bulk("flags");
-      reply.set(count(argument.is_optional) + count(argument.is_multiple) +
+      reply.set(count(argument.is_optional) + count(argument.is_repeatable) +
                 count(argument.repeats_token));
       if (argument.is_optional) reply.simple_string("optional");
-      if (argument.is_multiple) reply.simple_string("multiple");
+      if (argument.is_repeatable) reply.simple_string("multiple");
       if (argument.repeats_token) reply.simple_string("multiple_token");
     }
     if (argument.arguments.empty()) continue;
@@ -59,7 +59,7 @@ inline void write_argument_docs(const std::vector<Argument>& arguments, resp::Wr
 
 // Writes one entry of the COMMAND DOCS map: the command's name and its documentation.
 inline void write_command_docs(const Command& command, resp::Writer& reply) {
-  const std::vector<Argument> arguments = parse_syntax(command.arguments);
+  const std::vector<ArgumentSpec> arguments = parse_syntax(command.arguments);
   reply.bulk(command.name);
   reply.map(4 + (arguments.empty() ? 0U : 1U) + (command.subcommands.empty() ? 0U : 1U));
   reply.field("summary", command.summary);
@@ -83,7 +83,7 @@ inline void write_help(const Command& container, resp::Writer& reply) {
   reply.simple_string(to_upper(container.name) +
                       " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
   for (const Command& subcommand : container.subcommands) {
-    const std::string usage = usage_of(parse_syntax(subcommand.arguments));
+    const std::string usage = format_usage(parse_syntax(subcommand.arguments));
     reply.simple_string(to_upper(subcommand.short_name) + (usage.empty() ? "" : " ") + usage);
     reply.simple_string("    " + std::string(subcommand.summary) + ".");
   }
@@ -121,7 +121,7 @@ inline std::string unknown_subcommand_error(Args args) {
 
 // Adapts a function from kv/command_info.hpp to the signature of a local command.
 template <auto kHandler>
-void as_local_command(const LocalCall& call) {
+void run_command_info_handler(const LocalCall& call) {
   resp::Writer reply = call.reply();
   kHandler(all_commands(), call.args, reply);
 }
@@ -134,7 +134,7 @@ inline void docs(const LocalCall& call) {
     if (names.empty()) found.push_back(&command);
   }
   for (const std::string_view name : names) {
-    const Command* command = find_by_full_name(all_commands(), name);
+    const Command* command = find_command_by_full_name(all_commands(), name);
     if (command != nullptr) found.push_back(command);
   }
   resp::Writer reply = call.reply();
@@ -146,35 +146,35 @@ inline void docs(const LocalCall& call) {
 
 // clang-format off
 inline constexpr auto kCommandSubcommands = std::to_array<Command>({
-    {.name = "command|count", .local = &as_local_command<command_info::count>,
-     .arity = 2, .flags = kConnectionFlags, .group = "server",
+    {.name = "command|count", .local = &run_command_info_handler<command_info::count>,
+     .arity = 2, .flags = kConnectionCommandFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(1)", .summary = "Counts the commands"},
-    {.name = "command|docs", .local = &docs, .arity = -2, .flags = kConnectionFlags,
+    {.name = "command|docs", .local = &docs, .arity = -2, .flags = kConnectionCommandFlags,
      .group = "server", .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Documents commands", .arguments = "[command-name ...]"},
-    {.name = "command|getkeys", .local = &as_local_command<command_info::get_keys>,
-     .arity = -3, .flags = kConnectionFlags, .group = "server",
+    {.name = "command|getkeys", .local = &run_command_info_handler<command_info::get_keys>,
+     .arity = -3, .flags = kConnectionCommandFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command", .arguments = "command [arg ...]"},
     {.name = "command|getkeysandflags",
-     .local = &as_local_command<command_info::get_keys_and_flags>, .arity = -3,
-     .flags = kConnectionFlags, .group = "server", .since = "7.0.0",
+     .local = &run_command_info_handler<command_info::get_keys_and_flags>, .arity = -3,
+     .flags = kConnectionCommandFlags, .group = "server", .since = "7.0.0",
      .complexity = "O(N) where N is the number of arguments",
      .summary = "Finds the keys in a command and what it does with them",
      .arguments = "command [arg ...]"},
-    {.name = "command|info", .local = &as_local_command<command_info::info>,
-     .arity = -2, .flags = kConnectionFlags, .group = "server",
+    {.name = "command|info", .local = &run_command_info_handler<command_info::info>,
+     .arity = -2, .flags = kConnectionCommandFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
      .summary = "Describes commands", .arguments = "[command-name ...]"},
-    {.name = "command|list", .local = &as_local_command<command_info::list>,
-     .arity = -2, .flags = kConnectionFlags, .group = "server",
+    {.name = "command|list", .local = &run_command_info_handler<command_info::list>,
+     .arity = -2, .flags = kConnectionCommandFlags, .group = "server",
      .since = "7.0.0", .complexity = "O(N) where N is the number of commands",
      .summary = "Lists the names of the commands",
      .arguments = "[FILTERBY filterby: MODULE module-name | ACLCAT category | PATTERN pattern]"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
-    {.name = "command", .local = &as_local_command<command_info::describe_all_commands>,
-     .arity = -1, .flags = kConnectionFlags, .group = "server",
+    {.name = "command", .local = &run_command_info_handler<command_info::write_all_command_info>,
+     .arity = -1, .flags = kConnectionCommandFlags, .group = "server",
      .since = "2.8.13", .complexity = "O(N) where N is the number of commands",
      .summary = "Describes all commands", .subcommands = kCommandSubcommands},
 });

@@ -119,12 +119,13 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t keys
   append_field(out, "evicted_clients", stats.clients_evicted);
   append_field(out, "client_output_buffer_limit_disconnections", stats.clients_over_output_limit);
   append_field(out, "instantaneous_ops_per_sec",
-               stats.command_rate.per_sec(now_ms, stats.commands_processed));
-  append_field(out, "instantaneous_input_kbps",
-               process_info::format_kilobytes(stats.input_rate.per_sec(now_ms, stats.bytes_read)));
+               stats.command_rate.rate_per_sec(now_ms, stats.commands_processed));
+  append_field(
+      out, "instantaneous_input_kbps",
+      process_info::format_kilobytes(stats.input_rate.rate_per_sec(now_ms, stats.bytes_read)));
   append_field(
       out, "instantaneous_output_kbps",
-      process_info::format_kilobytes(stats.output_rate.per_sec(now_ms, stats.bytes_written)));
+      process_info::format_kilobytes(stats.output_rate.rate_per_sec(now_ms, stats.bytes_written)));
   append_field(out, "eventloop_max_duration_us", stats.longest_iteration_us);
 }
 
@@ -162,7 +163,7 @@ inline void cluster_info(const LocalCall& call) {
   const std::string assigned = std::to_string(slots_with_leader + slots_without_leader);
   const std::string size = std::to_string(redis_cluster_view(topology).shards.size());
   call.reply().verbatim(
-      "txt", "cluster_state:" + std::string(topology.ok ? "ok" : "fail") +
+      "txt", "cluster_state:" + std::string(topology.has_any_leader ? "ok" : "fail") +
                  "\r\ncluster_slots_assigned:" + assigned + "\r\ncluster_slots_ok:" +
                  std::to_string(slots_with_leader) + "\r\ncluster_slots_pfail:0\r\n" +
                  "cluster_slots_fail:" + std::to_string(slots_without_leader) +
@@ -188,7 +189,7 @@ inline void cluster_links(const LocalCall& call) {
   for (const NodeId node : connected) {
     reply.map(2);
     reply.field("direction", "to");
-    reply.field("node", cluster_node_name(node));
+    reply.field("node", redis_cluster_node_name(node));
   }
 }
 
@@ -197,12 +198,12 @@ inline void cluster_links(const LocalCall& call) {
 // all nodes share one shard id.
 inline void cluster_my_shard_id(const LocalCall& call) {
   const NodeId master =
-      call.server.routing().is_sharded(0) ? call.server.topology().self : NodeId{};
-  call.reply().bulk(cluster_node_name(master));
+      call.server.routing().is_database_sharded(0) ? call.server.topology().self : NodeId{};
+  call.reply().bulk(redis_cluster_node_name(master));
 }
 
 inline void cluster_my_id(const LocalCall& call) {
-  call.reply().bulk(cluster_node_name(call.server.topology().self));
+  call.reply().bulk(redis_cluster_node_name(call.server.topology().self));
 }
 
 namespace detail {
@@ -232,15 +233,15 @@ inline std::string format_slots_led_by(const Topology& topology, NodeId node) {
 
 // Returns the node's line in CLUSTER NODES: id, ip:port@peer port, flags, master, ping, pong,
 // epoch, link state, slots.
-inline std::string cluster_nodes_line(const Topology& topology, const ClusterNode& node,
-                                      const Session& session) {
+inline std::string format_cluster_nodes_line(const Topology& topology, const ClusterNode& node,
+                                             const Session& session) {
   const ClusterShard* shard = first_shard_on_node(topology, node.id);
   const std::string slots = format_slots_led_by(topology, node.id);
   const bool is_master =
-      !slots.empty() || std::ranges::any_of(topology.shards, &ClusterShard::is_placed);
+      !slots.empty() || std::ranges::any_of(topology.shards, &ClusterShard::is_on_selected_nodes);
   const bool self = node.id == topology.self;
   const bool up = self || node.connected;
-  std::string line = cluster_node_name(node.id) + " " + node.host + ":" +
+  std::string line = redis_cluster_node_name(node.id) + " " + node.host + ":" +
                      std::to_string(node.client_port(session.uses_tls)) + "@" +
                      std::to_string(node.peer_port) + " ";
   line += self ? "myself," : "";
@@ -248,25 +249,25 @@ inline std::string cluster_nodes_line(const Topology& topology, const ClusterNod
   line += up ? " " : ",fail? ";
   line += is_master || shard == nullptr || shard->leader == NodeId{}
               ? "-"
-              : cluster_node_name(shard->leader);
+              : redis_cluster_node_name(shard->leader);
   line += " 0 0 " + std::to_string(topology.epoch.value);
   line += up ? " connected" : " disconnected";
   return line + slots + "\n";
 }
 
-inline void write_cluster_slots_node(const ClusterNode& node, const Session& session,
-                                     resp::Writer& reply) {
+inline void write_node_for_cluster_slots(const ClusterNode& node, const Session& session,
+                                         resp::Writer& reply) {
   reply.array(4);
   reply.bulk(node.host);
   reply.integer(node.client_port(session.uses_tls));
-  reply.bulk(cluster_node_name(node.id));
+  reply.bulk(redis_cluster_node_name(node.id));
   reply.map(0);  // the map of additional endpoints, such as a hostname, is empty
 }
 
 // Returns the shard's leader, followed by its connected followers. Nodes without a known client
 // address are left out, because clients can't use them.
-inline std::vector<const ClusterNode*> reachable_nodes(const Topology& topology,
-                                                       const ClusterShard& shard) {
+inline std::vector<const ClusterNode*> reachable_nodes_of_shard(const Topology& topology,
+                                                                const ClusterShard& shard) {
   std::vector<const ClusterNode*> nodes;
   const auto add = [&](NodeId id) {
     const ClusterNode* node = topology.find_node(id);
@@ -281,10 +282,10 @@ inline std::vector<const ClusterNode*> reachable_nodes(const Topology& topology,
   return nodes;
 }
 
-inline void write_cluster_shards_node(const ClusterNode& node, bool is_master, bool up,
-                                      std::uint64_t offset, resp::Writer& reply) {
+inline void write_node_for_cluster_shards(const ClusterNode& node, bool is_master, bool up,
+                                          std::uint64_t offset, resp::Writer& reply) {
   reply.map(node.tls_port != 0 ? 8 : 7);
-  reply.field("id", cluster_node_name(node.id));
+  reply.field("id", redis_cluster_node_name(node.id));
   reply.field("port", node.port);
   if (node.tls_port != 0) {
     reply.field("tls-port", node.tls_port);
@@ -302,7 +303,7 @@ inline bool has_client_address(const Topology& topology, NodeId id) {
 }
 
 // Returns the topology as cluster clients see it, and marks the caller as a cluster client.
-inline Topology topology_for_cluster_client(const LocalCall& call) {
+inline Topology prepare_topology_for_client(const LocalCall& call) {
   call.session.is_cluster_aware = true;
   call.session.topology_sent_at_ms = call.server.now_ms();
   return redis_cluster_view(call.server.topology());
@@ -311,16 +312,16 @@ inline Topology topology_for_cluster_client(const LocalCall& call) {
 }  // namespace detail
 
 inline void cluster_nodes(const LocalCall& call) {
-  const Topology topology = detail::topology_for_cluster_client(call);
+  const Topology topology = detail::prepare_topology_for_client(call);
   std::string text;
   for (const ClusterNode& node : topology.nodes) {
-    if (!node.host.empty()) text += detail::cluster_nodes_line(topology, node, call.session);
+    if (!node.host.empty()) text += detail::format_cluster_nodes_line(topology, node, call.session);
   }
   call.reply().verbatim("txt", text);
 }
 
 inline void cluster_slots(const LocalCall& call) {
-  const Topology topology = detail::topology_for_cluster_client(call);
+  const Topology topology = detail::prepare_topology_for_client(call);
   std::vector<std::pair<SlotRange, const ClusterShard*>> ranges;
   for (const ClusterShard& shard : topology.shards) {
     if (!detail::has_client_address(topology, shard.leader)) continue;
@@ -330,21 +331,22 @@ inline void cluster_slots(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
-    auto nodes = detail::reachable_nodes(topology, *shard);
+    auto nodes = detail::reachable_nodes_of_shard(topology, *shard);
     // List the master as its own replica, because phpredis would otherwise wait forever for a
     // replica to read from. However, the duplicate makes node-redis lose track of the master. So
     // omit it for newer libraries, which send CLIENT SETINFO and need no replica.
-    if (shard->is_placed && call.session.lib_name.empty()) nodes.push_back(nodes.front());
+    if (shard->is_on_selected_nodes && call.session.lib_name.empty())
+      nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());
     reply.integer(range.first);
     reply.integer(range.last);
     for (const ClusterNode* node : nodes)
-      detail::write_cluster_slots_node(*node, call.session, reply);
+      detail::write_node_for_cluster_slots(*node, call.session, reply);
   }
 }
 
 inline void cluster_shards(const LocalCall& call) {
-  const Topology topology = detail::topology_for_cluster_client(call);
+  const Topology topology = detail::prepare_topology_for_client(call);
   const ClusterStatus status = call.server.cluster_status();
   resp::Writer reply = call.reply();
   reply.array(topology.shards.size());
@@ -356,13 +358,13 @@ inline void cluster_shards(const LocalCall& call) {
       reply.integer(range.first);
       reply.integer(range.last);
     }
-    const auto nodes = detail::reachable_nodes(topology, shard);
+    const auto nodes = detail::reachable_nodes_of_shard(topology, shard);
     reply.bulk("nodes");
     reply.array(nodes.size());
     for (const ClusterNode* node : nodes) {
       const bool up = node->connected || node->id == topology.self;
-      detail::write_cluster_shards_node(*node, node->id == shard.leader, up,
-                                        replication_offset(status, node->id, shard.id), reply);
+      detail::write_node_for_cluster_shards(*node, node->id == shard.leader, up,
+                                            replication_offset(status, node->id, shard.id), reply);
     }
   }
 }
@@ -370,7 +372,7 @@ inline void cluster_shards(const LocalCall& call) {
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kClusterCommands = std::to_array<Command>({
+inline constexpr auto kClusterSubcommands = std::to_array<Command>({
     {.name = "cluster|countkeysinslot", .read = &key_commands::count_keys_in_slot, .arity = 3,
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys in the slot",
@@ -409,7 +411,7 @@ inline constexpr auto kClusterCommands = std::to_array<Command>({
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "cluster", .arity = -2, .group = "cluster", .since = "3.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for cluster commands",
-     .subcommands = kClusterCommands},
+     .subcommands = kClusterSubcommands},
     {.name = "info", .local = &info, .arity = -1, .flags = kLoading | kStale | kDangerous,
      .group = "server", .since = "1.0.0", .complexity = "O(1)", .summary = "Describes the node",
      .arguments = "[section ...]"},

@@ -113,7 +113,7 @@ inline void slow_log_reset(const LocalCall& call) {
 // Handles LATENCY LATEST: replies with each event's name, the time and duration of its last sample,
 // and its maximum duration. Durations are in milliseconds.
 inline void latency_latest(const LocalCall& call) {
-  const auto& events = call.server.stats.latency.events();
+  const auto& events = call.server.stats.latency_monitor.history_by_event();
   resp::Writer reply = call.reply();
   reply.array(events.size());
   for (const auto& [name, event] : events) {
@@ -126,7 +126,7 @@ inline void latency_latest(const LocalCall& call) {
 }
 
 inline void latency_history(const LocalCall& call) {
-  const auto& events = call.server.stats.latency.events();
+  const auto& events = call.server.stats.latency_monitor.history_by_event();
   const auto found = events.find(call.args[2]);
   resp::Writer reply = call.reply();
   reply.array(found == events.end() ? 0 : found->second.samples.size());
@@ -180,28 +180,28 @@ inline void latency_histogram(const LocalCall& call) {
 
 // Handles LATENCY RESET [event ...]: replies with the number of events that were reset.
 inline void latency_reset(const LocalCall& call) {
-  LatencyMonitor& latency = call.server.stats.latency;
+  LatencyMonitor& latency = call.server.stats.latency_monitor;
   std::vector<std::string> names(call.args.begin() + 2, call.args.end());
   if (names.empty()) {
-    for (const auto& [name, event] : latency.events()) names.push_back(name);
+    for (const auto& [name, event] : latency.history_by_event()) names.push_back(name);
   }
   resp::Writer reply = call.reply();
   reply.integer(static_cast<std::uint64_t>(
       std::count_if(names.begin(), names.end(),
-                    [&](const std::string& name) { return latency.reset_event(name); })));
+                    [&](const std::string& name) { return latency.reset_event_history(name); })));
 }
 
 inline void latency_doctor(const LocalCall& call) {
-  const LatencyMonitor& latency = call.server.stats.latency;
+  const LatencyMonitor& latency = call.server.stats.latency_monitor;
   std::string text;
   if (latency.threshold_ms == 0) {
     text =
         "Latency monitoring is disabled on this node. \"CONFIG SET latency-monitor-threshold "
         "<milliseconds>\" enables it.\n";
-  } else if (latency.events().empty()) {
+  } else if (latency.history_by_event().empty()) {
     text = "Nothing took " + std::to_string(latency.threshold_ms) + " ms or longer.\n";
   }
-  for (const auto& [name, event] : latency.events()) {
+  for (const auto& [name, event] : latency.history_by_event()) {
     std::uint64_t sum_ms = 0;
     for (const LatencyMonitor::Sample& sample : event.samples) sum_ms += sample.took_ms;
     text += name + ": " + std::to_string(event.samples.size()) + " seconds with a spike, mean " +
@@ -215,7 +215,7 @@ inline void latency_doctor(const LocalCall& call) {
 
 inline void monitor(const LocalCall& call) {
   call.session.is_monitor = true;
-  std::vector<std::uint64_t>& watchers = call.server.monitor.watchers;
+  std::vector<std::uint64_t>& watchers = call.server.monitor_feed.client_ids;
   if (std::find(watchers.begin(), watchers.end(), call.session.id) == watchers.end()) {
     watchers.push_back(call.session.id);
   }
@@ -223,7 +223,7 @@ inline void monitor(const LocalCall& call) {
 }
 
 inline void time(const LocalCall& call) {
-  const std::uint64_t now_us = call.server.wall_us();
+  const std::uint64_t now_us = call.server.unix_time_us();
   resp::Writer reply = call.reply();
   reply.array(2);
   reply.bulk(std::to_string(now_us / 1'000'000));
@@ -239,15 +239,15 @@ inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
   const std::uint64_t written =
-      call.session.written_groups >> call.server.routing().shards().front().value;
+      call.session.written_groups_mask >> call.server.routing().shards().front().value;
   for (const ClusterShard& shard : call.server.topology().shards) {
     if (call.server.routing().is_unsharded_cluster())
-      return call.server.caught_up_replicas(shard.id);
+      return call.server.caught_up_replica_count(shard.id);
     const bool is_relevant =
-        written == 0 || (call.session.written_groups >> shard.id.value & 1) != 0;
+        written == 0 || (call.session.written_groups_mask >> shard.id.value & 1) != 0;
     if (!is_relevant) continue;
     const std::size_t count =
-        call.server.caught_up_replicas(shard.id).value_or(shard.replicas.size() / 2);
+        call.server.caught_up_replica_count(shard.id).value_or(shard.replicas.size() / 2);
     lowest = std::min(lowest.value_or(count), count);
   }
   return lowest;
@@ -281,7 +281,8 @@ inline void wait_aof(const LocalCall& call) {
   if (!local) return;
   if (*local < 0 || *local > 1)
     return reply.error("ERR value is out of range, value must between 0 and 1");
-  if (!arguments::parse_integer_at_least(reply, call.args[2], 0, arguments::kNotPositive)) return;
+  if (!arguments::parse_integer_at_least(reply, call.args[2], 0, arguments::kNotPositiveError))
+    return;
   const auto timeout_ms = resp::parse_integer(call.args[3]);
   if (!timeout_ms) return reply.error("ERR timeout is not an integer or out of range");
   if (*timeout_ms < 0) return reply.error("ERR timeout is negative");
@@ -335,7 +336,7 @@ inline void save_in_background(const LocalCall& call) {
     return call.reply().error("ERR Background save already in progress");
   }
   call.server.begin_save();
-  const SaveStatus& status = call.server.save_status();
+  const BgsaveStatus& status = call.server.save_status();
   if (!status.is_running && !status.last_error.empty())
     return call.reply().error(status.last_error);
   call.reply().simple_string("Background saving started");
@@ -372,54 +373,54 @@ inline void sync(const LocalCall& call) {
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kConfigCommands = std::to_array<Command>({
+inline constexpr auto kConfigSubcommands = std::to_array<Command>({
     {.name = "config|get", .local = &config_get, .arity = -3,
      .flags = kNoScript | kLoading | kStale | kAdmin, .group = "server", .since = "2.0.0",
      .complexity = "O(N) where N is the number of settings", .summary = "Gets settings by pattern",
      .arguments = "parameter ..."},
     {.name = "config|resetstat", .local = &config_reset_stat, .arity = 2,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.0.0", .complexity = "O(1)",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.0.0", .complexity = "O(1)",
      .summary = "Resets the statistics of INFO"},
     {.name = "config|rewrite", .local = &config_rewrite, .arity = 2,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.0", .complexity = "O(1)",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.0", .complexity = "O(1)",
      .summary = "Always fails, because nodes do not write their configuration file"},
-    {.name = "config|set", .local = &config_set, .arity = -4, .flags = kNoScript | kOperatorFlags,
+    {.name = "config|set", .local = &config_set, .arity = -4, .flags = kNoScript | kAdminCommandFlags,
      .group = "server", .since = "2.0.0", .complexity = "O(N) where N is the number of settings",
      .summary = "Changes settings until this node ends",
      .arguments = "(parameter_value: parameter value) ..."},
 });
-inline constexpr auto kLatencyCommands = std::to_array<Command>({
+inline constexpr auto kLatencySubcommands = std::to_array<Command>({
     {.name = "latency|doctor", .local = &latency_doctor, .arity = 2,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.13",
      .complexity = "O(1)", .summary = "Reports slow events"},
     {.name = "latency|histogram", .local = &latency_histogram, .arity = -2,
-     .flags = kOperatorFlags | kNoScript, .group = "server", .since = "7.0.0",
+     .flags = kAdminCommandFlags | kNoScript, .group = "server", .since = "7.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Shows how long the calls of commands took", .arguments = "[command ...]"},
     {.name = "latency|history", .local = &latency_history, .arity = 3,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.13",
      .complexity = "O(1)", .summary = "Lists the slow occurrences of an event",
      .arguments = "event"},
     {.name = "latency|latest", .local = &latency_latest, .arity = 2,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.13",
      .complexity = "O(1)", .summary = "Lists the latest slow occurrence of each event"},
     {.name = "latency|reset", .local = &latency_reset, .arity = -2,
-     .flags = kNoScript | kOperatorFlags, .group = "server", .since = "2.8.13",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.13",
      .complexity = "O(1)", .summary = "Removes slow events", .arguments = "[event ...]"},
 });
-inline constexpr auto kModuleCommands = std::to_array<Command>({
+inline constexpr auto kModuleSubcommands = std::to_array<Command>({
     {.name = "module|list", .local = &module_list, .arity = 2, .flags = kAdmin | kNoScript,
      .group = "server", .since = "4.0.0", .complexity = "O(1)",
      .summary = "Always returns an empty list"},
 });
-inline constexpr auto kSlowLogCommands = std::to_array<Command>({
-    {.name = "slowlog|get", .local = &slow_log_get, .arity = -2, .flags = kOperatorFlags,
+inline constexpr auto kSlowLogSubcommands = std::to_array<Command>({
+    {.name = "slowlog|get", .local = &slow_log_get, .arity = -2, .flags = kAdminCommandFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
      .summary = "Lists the latest slow commands", .arguments = "[count]"},
-    {.name = "slowlog|len", .local = &slow_log_len, .arity = 2, .flags = kOperatorFlags,
+    {.name = "slowlog|len", .local = &slow_log_len, .arity = 2, .flags = kAdminCommandFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(1)",
      .summary = "Counts the entries of the slow log"},
-    {.name = "slowlog|reset", .local = &slow_log_reset, .arity = 2, .flags = kOperatorFlags,
+    {.name = "slowlog|reset", .local = &slow_log_reset, .arity = 2, .flags = kAdminCommandFlags,
      .group = "server", .since = "2.2.12", .complexity = "O(N) where N is the number of entries",
      .summary = "Empties the slow log"},
 });
@@ -431,29 +432,29 @@ inline constexpr auto kTable = std::to_array<Command>({
      .arguments = "[SCHEDULE@3.2.2]"},
     {.name = "config", .arity = -2, .group = "server", .since = "2.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for configuration commands",
-     .subcommands = kConfigCommands},
+     .subcommands = kConfigSubcommands},
     {.name = "lastsave", .local = &last_save, .arity = 1, .flags = kLoading | kStale | kFast,
      .group = "server", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns when the last BGSAVE succeeded, in seconds since 1970"},
     {.name = "latency", .arity = -2, .group = "server", .since = "2.8.13",
      .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about slow events", .subcommands = kLatencyCommands},
+     .summary = "A container for commands about slow events", .subcommands = kLatencySubcommands},
     {.name = "module", .arity = -2, .group = "server", .since = "4.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for commands about modules",
-     .subcommands = kModuleCommands},
+     .subcommands = kModuleSubcommands},
     {.name = "monitor", .local = &monitor, .arity = 1,
-     .flags = kNoScript | kOperatorFlags | kNoMulti, .group = "server", .since = "1.0.0",
+     .flags = kNoScript | kAdminCommandFlags | kNoMulti, .group = "server", .since = "1.0.0",
      .complexity = "O(1)", .summary = "Shows the requests that clients send to this node"},
     {.name = "replconf", .local = &replconf, .arity = -1,
-     .flags = kDangerous | kNoScript | kOperatorFlags | kAllowBusy, .group = "server",
+     .flags = kDangerous | kNoScript | kAdminCommandFlags | kAllowBusy, .group = "server",
      .since = "3.0.0", .complexity = "O(1)", .summary = "Prepares SYNC"},
     {.name = "shutdown", .local = &shutdown, .arity = -1,
-     .flags = kNoScript | kOperatorFlags | kNoMulti | kAllowBusy, .group = "server",
+     .flags = kNoScript | kAdminCommandFlags | kNoMulti | kAllowBusy, .group = "server",
      .since = "1.0.0", .complexity = "Waits for work in progress", .summary = "Stops this node",
      .arguments = "[nosave_save: NOSAVE | SAVE] [NOW@7.0.0] [FORCE@7.0.0] [ABORT@7.0.0]"},
     {.name = "slowlog", .arity = -2, .group = "server", .since = "2.2.12",
      .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about the slow log", .subcommands = kSlowLogCommands},
+     .summary = "A container for commands about the slow log", .subcommands = kSlowLogSubcommands},
     {.name = "sync", .local = &sync, .arity = 1,
      .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForReplies, .group = "server",
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",

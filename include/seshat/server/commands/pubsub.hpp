@@ -70,8 +70,8 @@ inline bool are_in_same_slot(Args names) {
 }
 
 // Returns an error text if the channel or pattern is too long or too slow to match, else "".
-inline std::string_view channel_name_error(SubscriptionKind kind, std::string_view name) {
-  if (name.size() > kMaxChannelBytes) return kChannelTooLargeError;
+inline std::string_view check_channel_or_pattern(SubscriptionKind kind, std::string_view name) {
+  if (name.size() > kMaxChannelNameBytes) return kChannelTooLargeError;
   const bool is_slow = kind == SubscriptionKind::kPattern && !is_cheap_to_match(name);
   return is_slow ? "ERR pattern too slow: it may have at most 256 bytes after its first *" : "";
 }
@@ -82,7 +82,7 @@ inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
   }
   const Args names = call.args.subspan(1);
   for (const std::string_view name : names) {
-    const std::string_view problem = channel_name_error(kind, name);
+    const std::string_view problem = check_channel_or_pattern(kind, name);
     if (!problem.empty()) return call.reply().error(problem);
   }
   if (kind == SubscriptionKind::kShardChannel && !call.server.acts_as_standalone(call.session) &&
@@ -111,18 +111,18 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
 }
 
 inline void publish(const LocalCall& call, bool is_sharded) {
-  if (call.args[1].size() > kMaxChannelBytes) return call.reply().error(kChannelTooLargeError);
+  if (call.args[1].size() > kMaxChannelNameBytes) return call.reply().error(kChannelTooLargeError);
   const std::size_t receivers =
       call.server.publish({call.args[1], call.args[2], is_sharded, {}, call.session.database});
   call.reply().integer(receivers);
 }
 
-// A subcommand of PUBSUB. If `by_pattern` is set, the subcommand selects channel names with an
+// A subcommand of PUBSUB. If `takes_glob_pattern` is set, the subcommand selects channel names with an
 // optional glob pattern. Otherwise its arguments are the channel names.
 struct PubSubSubcommand {
   std::string_view subcommand;
   SubscriptionKind kind;
-  bool by_pattern;
+  bool takes_glob_pattern;
 };
 
 inline constexpr std::array kSubcommandSpecs = {
@@ -143,7 +143,7 @@ inline const PubSubSubcommand* find_pubsub_subcommand(Args args) {
 // Adds another node's subscriber counts to `counts`. `text` is the result of
 // handle_subscriber_count_rpc() on that node. Malformed text is ignored, because that node may run
 // a different release.
-inline void add_remote_counts(std::string_view text, SubscriberCounts& counts) {
+inline void add_remote_subscriber_counts(std::string_view text, SubscriberCounts& counts) {
   resp::ReplyParser parser;
   if (parser.parse(text) != resp::Status::kComplete) return;
   const resp::Value value = parser.take();
@@ -184,7 +184,7 @@ inline void spublish(const LocalCall& call) { detail::publish(call, true); }
 // Returns whether `args` is a valid PUBSUB request whose reply can include other nodes' counts.
 inline bool is_subscriber_count_query(Args args) {
   const detail::PubSubSubcommand* query = detail::find_pubsub_subcommand(args);
-  return query != nullptr && !(query->by_pattern && args.size() > 3);
+  return query != nullptr && !(query->takes_glob_pattern && args.size() > 3);
 }
 
 // Counts this node's subscribers for the names that the PUBSUB request `args` selects. Returns
@@ -197,12 +197,12 @@ inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptio
   const auto add = [&](std::string_view name) {
     counts.emplace(name, subscriptions.subscriber_count(query->kind, name));
   };
-  if (query->by_pattern) {
+  if (query->takes_glob_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
     // Give the glob matcher an extra work budget for each name, about the cost of listing the name.
-    constexpr std::uint64_t kStepsPerName = 128;
+    constexpr std::uint64_t kGlobStepsPerName = 128;
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
-                     kStepsPerName * subscriptions.subscribed_name_count(query->kind));
+                     kGlobStepsPerName * subscriptions.subscribed_name_count(query->kind));
     const std::vector<std::string_view> names =
         subscriptions.subscribed_names(query->kind, pattern, glob);
     if (glob.is_over_step_limit()) return std::nullopt;
@@ -218,12 +218,12 @@ inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> l
                                     std::span<const std::string> answers, resp::Writer reply) {
   if (!local_counts) return reply.error(kPatternTooSlowError);
   SubscriberCounts& counts = *local_counts;
-  for (const std::string& text : answers) detail::add_remote_counts(text, counts);
+  for (const std::string& text : answers) detail::add_remote_subscriber_counts(text, counts);
   const detail::PubSubSubcommand& query = *detail::find_pubsub_subcommand(args);
   if (query.kind == SubscriptionKind::kPattern) {
     return reply.integer(counts.size());
   }
-  if (query.by_pattern) {
+  if (query.takes_glob_pattern) {
     reply.array(counts.size());
     for (const auto& [name, subscribers] : counts) reply.bulk(name);
     return;
@@ -238,7 +238,7 @@ inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> l
 // Handles any subcommand of PUBSUB, counting only the clients of this node.
 inline void pubsub(const LocalCall& call) {
   const detail::PubSubSubcommand& query = *detail::find_pubsub_subcommand(call.args);
-  if (query.by_pattern && call.args.size() > 3) return call.reply_arity_error();
+  if (query.takes_glob_pattern && call.args.size() > 3) return call.reply_arity_error();
   reply_subscriber_counts(call.args, count_local_subscribers(call.server.subscriptions, call.args),
                           {}, call.reply());
 }
@@ -273,7 +273,7 @@ inline constexpr std::uint32_t kUnsubscribeFlags = kPubSubFlags | kNoScript | kR
 inline constexpr std::uint32_t kSubscribeFlags = kUnsubscribeFlags | kSubscribes;
 
 // clang-format off
-inline constexpr auto kPubSubCommands = std::to_array<Command>({
+inline constexpr auto kPubSubSubcommands = std::to_array<Command>({
     {.name = "pubsub|channels", .local = &pubsub, .arity = -2, .flags = kPubSubFlags,
      .group = "pubsub", .since = "2.8.0", .complexity = "O(N) where N is the number of channels",
      .summary = "Lists the channels that have subscribers", .arguments = "[pattern]",
@@ -310,7 +310,7 @@ inline constexpr auto kTable = std::to_array<Command>({
      .arguments = "channel message"},
     {.name = "pubsub", .arity = -2, .group = "pubsub", .since = "2.8.0",
      .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about subscriptions", .subcommands = kPubSubCommands},
+     .summary = "A container for commands about subscriptions", .subcommands = kPubSubSubcommands},
     {.name = "punsubscribe", .local = &punsubscribe, .arity = -1, .flags = kUnsubscribeFlags,
      .group = "pubsub", .since = "2.0.0", .complexity = "O(N) where N is the number of patterns",
      .summary = "Ends subscriptions to patterns, or to all of them", .arguments = "[pattern ...]"},

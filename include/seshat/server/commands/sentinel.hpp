@@ -63,12 +63,13 @@ inline const ClusterNode* current_leader(const Topology& topology, const Cluster
   return shard.has_leader ? last_known_leader(topology, shard) : nullptr;
 }
 
-inline bool is_up(const Topology& topology, const ClusterNode& node) {
+inline bool is_node_reachable(const Topology& topology, const ClusterNode& node) {
   return node.connected || node.id == topology.self;
 }
 
 // Returns all members whose client address is known. `except` is the id of a node to leave out.
-inline std::vector<const ClusterNode*> nodes_except(const Topology& topology, NodeId except) {
+inline std::vector<const ClusterNode*> addressable_nodes_except(const Topology& topology,
+                                                                NodeId except) {
   std::vector<const ClusterNode*> nodes;
   for (const ClusterNode& node : topology.nodes) {
     if (node.id != except && !node.host.empty()) nodes.push_back(&node);
@@ -91,7 +92,7 @@ inline Fields common_instance_fields(const LocalCall& call, const ClusterNode* n
   return {{"name", std::move(name)},
           {"ip", node == nullptr ? "" : node->host},
           {"port", port},
-          {"runid", node == nullptr ? "" : cluster_node_name(node->id)},
+          {"runid", node == nullptr ? "" : redis_cluster_node_name(node->id)},
           {"flags", std::move(flags)},
           {"link-pending-commands", "0"},
           {"link-refcount", "1"},
@@ -111,8 +112,8 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
   const ClusterShard& shard = shard_for_master_name(call, topology, name);
   const ClusterNode* node = last_known_leader(topology, shard);
   const std::size_t followers =
-      nodes_except(topology, node == nullptr ? NodeId{} : node->id).size();
-  const std::size_t sentinels = nodes_except(topology, topology.self).size();
+      addressable_nodes_except(topology, node == nullptr ? NodeId{} : node->id).size();
+  const std::size_t sentinels = addressable_nodes_except(topology, topology.self).size();
   const bool is_led = current_leader(topology, shard) != nullptr;
   Fields fields = common_instance_fields(call, node, std::string(name),
                                          is_led ? "master" : "master,s_down,o_down");
@@ -151,7 +152,7 @@ inline void role(const LocalCall& call) {
     reply.bulk(leader == nullptr ? "connect" : "connected");
     return reply.integer(offset);
   }
-  auto followers = detail::nodes_except(topology, topology.self);
+  auto followers = detail::addressable_nodes_except(topology, topology.self);
   std::erase_if(followers, [](const ClusterNode* node) { return !node->connected; });
   reply.array(3);
   reply.bulk("master");
@@ -191,7 +192,7 @@ inline void masters(const LocalCall& call) {
   const std::vector<std::string_view> given = split(call.server.master_names, ", ");
   std::vector<std::string> names(given.begin(), given.end());
   for (std::uint32_t i = 1; i < call.session.database_count; ++i) {
-    if (call.server.routing().key_scope_for(i) == KeyScope::Kind::kDatabase)
+    if (call.server.routing().key_scope_in_database(i) == KeyScope::Kind::kDatabase)
       names.push_back("db" + std::to_string(i));
   }
   resp::Writer reply = call.reply();
@@ -205,13 +206,14 @@ inline void replicas(const LocalCall& call) {
   const ClusterStatus status = call.server.cluster_status();
   const ClusterShard& shard = detail::shard_for_master_name(call, topology, call.args[2]);
   const ClusterNode* leader = detail::last_known_leader(topology, shard);
-  const auto nodes = detail::nodes_except(topology, leader == nullptr ? NodeId{} : leader->id);
+  const auto nodes =
+      detail::addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id);
   const std::string master_port =
       std::to_string(leader == nullptr ? 0 : leader->client_port(call.session.uses_tls));
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
-    const bool is_up = detail::is_up(topology, *node);
+    const bool is_up = detail::is_node_reachable(topology, *node);
     const std::string port = std::to_string(node->client_port(call.session.uses_tls));
     detail::Fields fields = detail::common_instance_fields(
         call, node, node->host + ":" + port, is_up ? "slave" : "s_down,slave,disconnected");
@@ -235,12 +237,12 @@ inline void replicas(const LocalCall& call) {
 inline void sentinels(const LocalCall& call) {
   call.server.switch_master_announcer.add_master_name(call.args[2]);
   const Topology topology = call.server.topology();
-  const auto nodes = detail::nodes_except(topology, topology.self);
+  const auto nodes = detail::addressable_nodes_except(topology, topology.self);
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
     detail::Fields fields = detail::common_instance_fields(
-        call, node, cluster_node_name(node->id),
+        call, node, redis_cluster_node_name(node->id),
         node->connected ? "sentinel" : "s_down,sentinel,disconnected");
     detail::append_fields(
         fields, {{"last-hello-message", "0"}, {"voted-leader", "?"}, {"voted-leader-epoch", "0"}});
@@ -251,8 +253,10 @@ inline void sentinels(const LocalCall& call) {
 // Handles SENTINEL CKQUORUM: replies OK if a majority of the nodes is up.
 inline void check_quorum(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const auto usable = static_cast<std::size_t>(std::ranges::count_if(
-      topology.nodes, [&](const ClusterNode& node) { return detail::is_up(topology, node); }));
+  const auto usable =
+      static_cast<std::size_t>(std::ranges::count_if(topology.nodes, [&](const ClusterNode& node) {
+        return detail::is_node_reachable(topology, node);
+      }));
   const std::string count = std::to_string(usable) + " usable Sentinels. ";
   if (usable > topology.nodes.size() / 2) {
     return call.reply().simple_string("OK " + count +
@@ -265,50 +269,50 @@ inline void check_quorum(const LocalCall& call) {
 
 // Handles SENTINEL MYID.
 inline void my_id(const LocalCall& call) {
-  call.reply().bulk(cluster_node_name(call.server.topology().self));
+  call.reply().bulk(redis_cluster_node_name(call.server.topology().self));
 }
 
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
-inline constexpr auto kSentinelCommands = std::to_array<Command>({
+inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
     {.name = "sentinel|ckquorum", .local = &check_quorum, .arity = 3,
-     .flags = kNoScriptLoadingStale, .group = "sentinel", .since = "2.8.4",
+     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Checks whether a majority of the nodes is connected", .arguments = "master-name"},
     {.name = "sentinel|get-master-addr-by-name", .local = &get_master_address, .arity = 3,
-     .flags = kNoScriptLoadingStale, .group = "sentinel", .since = "2.8.4",
+     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Gets the address of the leader", .arguments = "master-name"},
-    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kNoScriptLoadingStale,
+    {.name = "sentinel|master", .local = &master, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader", .arguments = "master-name"},
-    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kNoScriptLoadingStale,
+    {.name = "sentinel|masters", .local = &masters, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader, once for each of client.master_names"},
-    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStale,
+    {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "6.2.0", .complexity = "O(1)",
      .summary = "Gets the id of this node"},
-    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStale,
+    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "5.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .arguments = "master-name"},
-    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kNoScriptLoadingStale,
+    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the other nodes, because each node is a Sentinel",
      .arguments = "master-name"},
-    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStale,
+    {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "2.8.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the followers", .arguments = "master-name"},
 });
 inline constexpr auto kTable = std::to_array<Command>({
     {.name = "role", .local = &role, .arity = 1,
-     .flags = kNoScriptLoadingStale | kFast | kDangerous, .group = "server", .since = "2.8.12",
+     .flags = kNoScriptLoadingStaleFlags | kFast | kDangerous, .group = "server", .since = "2.8.12",
      .complexity = "O(1)",
      .summary = "Tells whether this node leads, and which nodes follow or lead it"},
     {.name = "sentinel", .arity = -2, .group = "sentinel", .since = "2.8.4",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands with which clients find the leader",
-     .subcommands = kSentinelCommands},
+     .subcommands = kSentinelSubcommands},
 });
 // clang-format on
 

@@ -3,9 +3,9 @@
 //
 //   "key value [condition: NX | XX] [GET@6.2.0] [expiration: EX seconds | KEEPTTL@6.0.0]"
 //     ──> parse_syntax() ──> the nested arguments that COMMAND DOCS shows
-//                        ──> usage_of(): "key value [NX | XX] [GET] [EX seconds | KEEPTTL]"
+//                        ──> format_usage(): "key value [NX | XX] [GET] [EX seconds | KEEPTTL]"
 //
-//   key                an argument; a string unless kArgumentTypes lists its name
+//   key                an argument; a string unless kArgumentNamesByType lists its name
 //   increment=double   an argument with an explicit type
 //   NX                 a token: clients write this word. Tokens are in upper case
 //   auto='*'           a token that is a symbol: clients write *, and its name is "auto"
@@ -36,34 +36,36 @@
 namespace seshat::command_docs {
 
 // The description of one argument of a command, as COMMAND DOCS shows it.
-struct Argument {
+struct ArgumentSpec {
   std::string name;
   std::string_view type;        // Redis's name for the type, such as "key" or "integer"
   std::string_view token = {};  // keyword that the client writes, such as "EX"
   std::string_view since = {};  // Redis version that added the argument
   bool is_optional = false;
-  bool is_multiple = false;
-  bool repeats_token = false;            // each repetition of the argument starts with `token`
-  std::vector<Argument> arguments = {};  // nested arguments, if `type` is "oneof" or "block"
+  bool is_repeatable = false;
+  bool repeats_token = false;                // each repetition of the argument starts with `token`
+  std::vector<ArgumentSpec> arguments = {};  // nested arguments, if `type` is "oneof" or "block"
 };
 
 // Parses a command's syntax string into a tree of arguments. Brackets must match, which a test
 // checks for every command.
-[[nodiscard]] std::vector<Argument> parse_syntax(std::string_view syntax);
+[[nodiscard]] std::vector<ArgumentSpec> parse_syntax(std::string_view syntax);
 // Returns the usage text for `arguments`, such as "key value [NX | XX]".
-[[nodiscard]] std::string usage_of(const std::vector<Argument>& arguments);
+[[nodiscard]] std::string format_usage(const std::vector<ArgumentSpec>& arguments);
 
 // Lists each type with the names of its arguments, separated by spaces.
 // Arguments that are not listed are strings.
-inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentTypes = {{
-    {"key", "key source destination newkey"},
-    {"integer",
-     "client-id count cursor db decrement destination-db end increment index index1 index2 len "
-     "limit milliseconds node-id num-matches numkeys numreplicas offset protover rank seconds slot "
-     "maxage numfields numids numlocal start stop timeout trace-id ttl weight"},
-    {"unix-time", "unix-time-seconds unix-time-milliseconds"},
-    {"pattern", "pattern"},
-}};
+inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentNamesByType =
+    {{
+        {"key", "key source destination newkey"},
+        {"integer",
+         "client-id count cursor db decrement destination-db end increment index index1 index2 len "
+         "limit milliseconds node-id num-matches numkeys numreplicas offset protover rank seconds "
+         "slot "
+         "maxage numfields numids numlocal start stop timeout trace-id ttl weight"},
+        {"unix-time", "unix-time-seconds unix-time-milliseconds"},
+        {"pattern", "pattern"},
+    }};
 
 // =================================================================================================
 // Bodies
@@ -73,7 +75,7 @@ namespace detail {
 
 // Returns the type of the command argument called `name`. The default type is "string".
 inline std::string_view argument_type_of(std::string_view name) {
-  for (const auto& [type, names] : kArgumentTypes) {
+  for (const auto& [type, names] : kArgumentNamesByType) {
     const std::vector<std::string_view> all = split(names, " ");
     if (std::ranges::find(all, name) != all.end()) return type;
   }
@@ -86,8 +88,8 @@ class SyntaxParser {
   explicit SyntaxParser(std::string_view syntax) : unparsed_text_(syntax) { advance(); }
 
   // Parses arguments up to a closing bracket, a "|" or the end.
-  std::vector<Argument> parse_sequence() {
-    std::vector<Argument> arguments;
+  std::vector<ArgumentSpec> parse_sequence() {
+    std::vector<ArgumentSpec> arguments;
     while (!next_word_.empty() && !next_word_is("|") && !next_word_is(")") && !next_word_is("]"))
       arguments.push_back(parse_argument());
     return arguments;
@@ -109,8 +111,8 @@ class SyntaxParser {
   }
 
   // Parses the next argument of the syntax text, including any brackets around it.
-  Argument parse_argument() {
-    Argument parsed;
+  ArgumentSpec parse_argument() {
+    ArgumentSpec parsed;
     const bool is_group = next_word_is("(");
     if (next_word_is("[") || is_group) {
       const bool is_optional = next_word_is("[");
@@ -119,20 +121,20 @@ class SyntaxParser {
       parsed.is_optional = parsed.is_optional || is_optional;
       advance();  // skip the closing bracket
     } else {
-      parsed = parse_unbracketed();
+      parsed = parse_unbracketed_argument();
     }
     if (next_word_is("...")) {
-      parsed.is_multiple = true;
+      parsed.is_repeatable = true;
       parsed.repeats_token = is_group && !parsed.token.empty();
       advance();
     }
     return parsed;
   }
 
-  Argument parse_unbracketed() {
-    Argument parsed;
+  ArgumentSpec parse_unbracketed_argument() {
+    ArgumentSpec parsed;
     if (is_next_char_between('A', 'Z')) {
-      parsed.token = take_word(parsed);
+      parsed.token = take_word_and_version(parsed);
       if (!is_next_char_between('a', 'z')) {
         for (const char c : parsed.token) parsed.name += to_lower(c);
         parsed.type = "pure-token";
@@ -140,10 +142,10 @@ class SyntaxParser {
       }
     }
     const bool is_group = next_word_.ends_with(':');
-    const std::string_view word = take_word(parsed);
+    const std::string_view word = take_word_and_version(parsed);
     if (is_group) {
       parsed.name = word;
-      parse_group(parsed);
+      parse_nested_arguments(parsed);
       return parsed;
     }
     const std::size_t equals = word.find('=');
@@ -158,7 +160,7 @@ class SyntaxParser {
   }
 
   // Parses the nested arguments of `parsed`: a sequence, or alternatives separated by "|".
-  void parse_group(Argument& parsed) {
+  void parse_nested_arguments(ArgumentSpec& parsed) {
     parsed.arguments = parse_sequence();
     parsed.type = next_word_is("|") ? "oneof" : "block";
     while (next_word_is("|")) {
@@ -169,7 +171,7 @@ class SyntaxParser {
 
   // Consumes the next word and returns it without a trailing ":" or "@version". Stores the version
   // in the argument's `since`.
-  std::string_view take_word(Argument& parsed) {
+  std::string_view take_word_and_version(ArgumentSpec& parsed) {
     const std::string_view word =
         next_word_.substr(0, next_word_.size() - (next_word_.ends_with(':') ? 1 : 0));
     advance();
@@ -183,28 +185,29 @@ class SyntaxParser {
   std::string_view next_word_;  // the next word to parse; empty at the end
 };
 
-inline std::string usage_of(const Argument& argument);
+inline std::string format_usage(const ArgumentSpec& argument);
 
 // Returns the syntax descriptions of `arguments`, joined by `separator`.
-inline std::string join_usages(const std::vector<Argument>& arguments, std::string_view separator) {
+inline std::string format_usage_list(const std::vector<ArgumentSpec>& arguments,
+                                     std::string_view separator) {
   std::string text;
-  for (const Argument& argument : arguments) {
+  for (const ArgumentSpec& argument : arguments) {
     if (!text.empty()) text += separator;
-    text += usage_of(argument);
+    text += format_usage(argument);
   }
   return text;
 }
 
-inline std::string usage_of(const Argument& argument) {
+inline std::string format_usage(const ArgumentSpec& argument) {
   const bool is_choice = argument.type == "oneof";
   std::string text = argument.name;
   if (is_choice || argument.type == "block") {
-    text = join_usages(argument.arguments, is_choice ? " | " : " ");
+    text = format_usage_list(argument.arguments, is_choice ? " | " : " ");
   }
-  const bool is_bare = argument.is_optional && !argument.is_multiple && argument.token.empty();
+  const bool is_bare = argument.is_optional && !argument.is_repeatable && argument.token.empty();
   if (is_choice && !is_bare) text = "(" + text + ")";
   const auto repeat = [&] { text += is_choice ? " ..." : " [" + text + " ...]"; };
-  if (argument.is_multiple && !argument.repeats_token) repeat();
+  if (argument.is_repeatable && !argument.repeats_token) repeat();
   if (argument.type == "pure-token") {
     text = argument.token;
   } else if (!argument.token.empty()) {
@@ -216,12 +219,12 @@ inline std::string usage_of(const Argument& argument) {
 
 }  // namespace detail
 
-inline std::vector<Argument> parse_syntax(std::string_view syntax) {
+inline std::vector<ArgumentSpec> parse_syntax(std::string_view syntax) {
   return detail::SyntaxParser(syntax).parse_sequence();
 }
 
-inline std::string usage_of(const std::vector<Argument>& arguments) {
-  return detail::join_usages(arguments, " ");
+inline std::string format_usage(const std::vector<ArgumentSpec>& arguments) {
+  return detail::format_usage_list(arguments, " ");
 }
 
 }  // namespace seshat::command_docs

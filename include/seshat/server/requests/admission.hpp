@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/admission.hpp - decides whether and when a request may run.
 //
-//   args ──> admit() ──> kRun      the command is valid, and the user may run it
+//   args ──> decide_admission() ──> kRun      the command is valid, and the user may run it
 //                    ├─> kRefuse   refusal_reply() is the error, or the HELP of a command
 //                    └─> kWait     until must_wait() is false
 //
@@ -33,112 +33,116 @@
 namespace seshat {
 
 // Decides whether a client's request runs now, waits, or is refused.
-class Admission {
+class AdmissionControl {
  public:
-  explicit Admission(InFlightRequests& requests)
+  explicit AdmissionControl(InFlightRequests& requests)
       : requests_(requests),
         session_(requests.session),
         server_(requests.host.control()),
-        access_(server_.access),
+        access_control_(server_.access),
         store_(requests.host.store()) {}
 
   // The decision about a request: execute it, reply with an error, or try it again later.
   enum class Decision : std::uint8_t { kRun, kRefuse, kWait };
   // Decides whether the request `args` runs now, is refused, or has to wait.
-  [[nodiscard]] Decision admit(Args args) {
+  [[nodiscard]] Decision decide_admission(Args args) {
     refusal_reply_.clear();
     resp::Writer reply(refusal_reply_, session_.protocol);
-    command_ = check_request(args, requests_.host.limits(), session_, reply);
-    waits_for_ = WaitsFor::kNothing;
-    if (command_ != nullptr && session_.permissions != nullptr) {
+    admitted_command_ = lookup_and_validate_command(args, requests_.host.limits(), session_, reply);
+    delay_reason_ = DelayReason::kNothing;
+    if (admitted_command_ != nullptr && session_.permissions != nullptr) {
       if (requests_.session_changes_in_flight > 0) {
         // Delay the permission check, because a pending ACL SETUSER may permit this request.
-        waits_for_ = WaitsFor::kReplies;
-      } else if (must_wait_for_acl(*command_, args)) {
-        waits_for_ = WaitsFor::kPause;
-      } else if (!check_permission(*command_, args)) {
-        command_ = nullptr;
+        delay_reason_ = DelayReason::kReplies;
+      } else if (must_wait_for_acl_users(*admitted_command_, args)) {
+        delay_reason_ = DelayReason::kPause;
+      } else if (!authorize_or_write_error(*admitted_command_, args)) {
+        admitted_command_ = nullptr;
       }
     }
-    if (command_ != nullptr && waits_for_ == WaitsFor::kNothing) {
-      waits_for_ = delay_reason(*command_, args);
-      const bool may_publish = command_->has_flag(kPublishes) || command_->has_flag(kScripting) ||
-                               command_->kind == CommandKind::kExec;
-      if (may_publish && waits_for_ == WaitsFor::kNothing)
-        waits_for_ = keep_publish_order(*command_);
+    if (admitted_command_ != nullptr && delay_reason_ == DelayReason::kNothing) {
+      delay_reason_ = find_delay_reason(*admitted_command_, args);
+      const bool may_publish = admitted_command_->has_flag(kPublishes) ||
+                               admitted_command_->has_flag(kScripting) ||
+                               admitted_command_->kind == CommandKind::kExec;
+      if (may_publish && delay_reason_ == DelayReason::kNothing)
+        delay_reason_ = enforce_publish_order(*admitted_command_);
     }
     if (is_paused() && server_.is_shutting_down) return refuse_while_stopping();
-    if (waits_for_ != WaitsFor::kNothing) return Decision::kWait;
-    return command_ != nullptr ? Decision::kRun : Decision::kRefuse;
+    if (delay_reason_ != DelayReason::kNothing) return Decision::kWait;
+    return admitted_command_ != nullptr ? Decision::kRun : Decision::kRefuse;
   }
-  // Returns the command that admit() accepted, or null if it refused the request.
-  [[nodiscard]] const Command* command() const { return command_; }
-  // Returns the reply to a request that admit() has refused: an error, or a HELP text.
+  // Returns the command that decide_admission() accepted, or null if it refused the request.
+  [[nodiscard]] const Command* admitted_command() const { return admitted_command_; }
+  // Returns the reply to a request that decide_admission() has refused: an error, or a HELP text.
   [[nodiscard]] const std::string& refusal_reply() const { return refusal_reply_; }
 
-  // Returns whether the last request for which admit() returned kWait must still wait.
+  // Returns whether the last request for which decide_admission() returned kWait must still wait.
   [[nodiscard]] bool must_wait() const {
-    switch (waits_for_) {
-      case WaitsFor::kNothing:
+    switch (delay_reason_) {
+      case DelayReason::kNothing:
         return false;
-      case WaitsFor::kReads:
+      case DelayReason::kReads:
         return requests_.reads_in_flight > 0;
-      case WaitsFor::kReplies:
+      case DelayReason::kReplies:
         return !requests_.replies.empty();
-      case WaitsFor::kSlowWrites:
-        return !requests_.slow_write_limiter.can_start(*command_);
-      case WaitsFor::kPause:
+      case DelayReason::kSlowWrites:
+        return !requests_.slow_write_limiter.can_start(*admitted_command_);
+      case DelayReason::kPause:
         return true;
     }
     return false;
   }
-  [[nodiscard]] bool is_paused() const { return waits_for_ == WaitsFor::kPause; }
+  [[nodiscard]] bool is_paused() const { return delay_reason_ == DelayReason::kPause; }
   void end_pause() {
-    if (is_paused()) waits_for_ = WaitsFor::kNothing;
+    if (is_paused()) delay_reason_ = DelayReason::kNothing;
   }
 
  private:
   // The reason why the connection's next request is held back.
-  enum class WaitsFor : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
+  enum class DelayReason : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
 
   // Refuses a paused request during shutdown, because the pause might outlast this node. The client
   // has to use another node.
   [[nodiscard]] Decision refuse_while_stopping() {
-    waits_for_ = WaitsFor::kNothing;
-    command_ = nullptr;
+    delay_reason_ = DelayReason::kNothing;
+    admitted_command_ = nullptr;
     requests_.refuse_while_stopping(resp::Writer(refusal_reply_, session_.protocol));
     return Decision::kRefuse;
   }
   // Returns what the request must wait for before it may run, or kNothing.
-  [[nodiscard]] WaitsFor delay_reason(const Command& command, Args args) const {
-    const bool depends_on_reply = requests_.must_drain() ||
+  [[nodiscard]] DelayReason find_delay_reason(const Command& command, Args args) const {
+    const bool depends_on_reply = requests_.must_wait_for_earlier_requests() ||
                                   requests_.session_changes_in_flight > 0 ||
                                   requests_.has_blocking_request();
-    if (depends_on_reply) return WaitsFor::kReplies;
+    if (depends_on_reply) return DelayReason::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_in_flight > 0) {
       // A read waits for an earlier WATCH, so that it can't return older data than WATCH saw.
       const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
-      if (may_write || command.has_flag(kClearsWatches) || follows_watch) return WaitsFor::kReads;
+      if (may_write || command.has_flag(kClearsWatches) || follows_watch)
+        return DelayReason::kReads;
     }
-    if (command.has_flag(kWaitsForReplies) && !requests_.replies.empty()) return WaitsFor::kReplies;
+    if (command.has_flag(kWaitsForReplies) && !requests_.replies.empty())
+      return DelayReason::kReplies;
     if (may_write && !requests_.slow_write_limiter.can_start(command) &&
         !session_.should_queue(command)) {
-      return WaitsFor::kSlowWrites;
+      return DelayReason::kSlowWrites;
     }
     const bool is_delayed =
-        (access_.is_command_paused(may_write) &&
-         access_.is_command_paused(counts_as_write(command))) ||
-        ((may_write || access_.awaits_leader) && must_wait_for_group(command, args, may_write)) ||
+        (access_control_.is_command_paused(may_write) &&
+         access_control_.is_command_paused(is_subject_to_write_pause(command))) ||
+        ((may_write || access_control_.should_wait_for_leader) &&
+         must_wait_for_raft_group(command, args, may_write)) ||
         ((command.has_flag(kScripting) || session_.transaction.is_in_multi()) &&
-         store_.pause_if_version_pending()) ||
+         store_.pause_if_version_bump_pending()) ||
         (command.has_flag(kPublishes) && !server_.can_publish_now()) ||
-        (adds_subscription(command) && !server_.subscribe_to_other_nodes()) ||
-        (command.has_flag(kNeedsChangeReports) && !enable_change_reports());
-    return is_delayed ? WaitsFor::kPause : WaitsFor::kNothing;
+        (adds_subscription(command) && !server_.try_subscribe_to_peers()) ||
+        (command.has_flag(kNeedsChangeReports) && !try_start_key_tracking());
+    return is_delayed ? DelayReason::kPause : DelayReason::kNothing;
   }
   // Returns whether CLIENT PAUSE WRITE treats the command as a write.
-  [[nodiscard]] bool counts_as_write(const Command& command) const {
+  [[nodiscard]] bool is_subject_to_write_pause(const Command& command) const {
     if (command.kind != CommandKind::kExec) return command.is_write();
     return std::ranges::any_of(session_.transaction.commands(), [](const auto& queued) {
       return queued.command->is_write() || queued.command->has_flag(kPublishes);
@@ -176,39 +180,41 @@ class Admission {
   }
   // Keeps the Pub/Sub messages of a pipeline in order. Returns kReplies if the messages of
   // `command` could overtake those of an earlier request.
-  [[nodiscard]] WaitsFor keep_publish_order(const Command& command) {
+  [[nodiscard]] DelayReason enforce_publish_order(const Command& command) {
     if (requests_.replies.empty()) pending_publish_stages_ = {};
     const PublishStages next = publish_stages_of(command);
     const bool overtakes =
         (next.at_once && (pending_publish_stages_.on_apply || pending_publish_stages_.on_reply)) ||
         (next.on_apply && pending_publish_stages_.on_reply);
-    if (overtakes) return WaitsFor::kReplies;
+    if (overtakes) return DelayReason::kReplies;
     pending_publish_stages_.on_apply = pending_publish_stages_.on_apply || next.on_apply;
     pending_publish_stages_.on_reply = pending_publish_stages_.on_reply || next.on_reply;
-    return WaitsFor::kNothing;
+    return DelayReason::kNothing;
   }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
   // electing a leader.
-  [[nodiscard]] bool must_wait_for_group(const Command& command, Args args, bool may_write) const {
+  [[nodiscard]] bool must_wait_for_raft_group(const Command& command, Args args,
+                                              bool may_write) const {
     const auto awaits = [&](const Route& to) {
       return (may_write && store_.pause_if_backlog_full(to.group)) ||
-             (access_.awaits_leader && store_.awaits_leader(to.group) &&
+             (access_control_.should_wait_for_leader && store_.should_wait_for_election(to.group) &&
               must_wait_for_leader(command, to));
     };
     const RoutingTable& routing = requests_.routing;
-    if (routing.key_scope_for(0) == KeyScope::Kind::kAll) return awaits({routing.shard_of(0, 0)});
+    if (routing.key_scope_in_database(0) == KeyScope::Kind::kAll)
+      return awaits({routing.shard_of(0, 0)});
     if (command.group == "sentinel" ||
-        Router::is_for_all_shards(routing, command, session_.database)) {
+        RouteBuilder::must_broadcast_to_shards(routing, command, session_.database)) {
       return std::ranges::any_of(routing.data_groups(), [&](GroupId group) {
-        return awaits({.group = group, .is_forwarded = true});
+        return awaits({.group = group, .must_forward = true});
       });
     }
-    Router router(routing, session_);
+    RouteBuilder router(routing, session_);
     command.kind == CommandKind::kExec ? router.add(session_.transaction)
                                        : router.add(command, args);
     const Route to = router.route();
     return router.error().empty() && to.any_group_matches([&](GroupId group) {
-      return awaits({.group = group, .is_forwarded = to.is_forwarded});
+      return awaits({.group = group, .must_forward = to.must_forward});
     });
   }
   // Returns whether the request must wait until its group has elected a leader. A client that can
@@ -222,40 +228,42 @@ class Admission {
   }
   // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard does
   // not report yet, because it must first finish the log entries that it is applying.
-  [[nodiscard]] bool enable_change_reports() const {
+  [[nodiscard]] bool try_start_key_tracking() const {
     bool all_enabled = true;
     for (const GroupId shard : requests_.routing.shards()) {
-      all_enabled = store_.key_change_reports().start_tracking_changed_keys(shard) && all_enabled;
+      all_enabled = store_.key_change_tracker().start_tracking_changed_keys(shard) && all_enabled;
     }
     if (!all_enabled) server_.tracked_keys.awaits_key_change_reports = true;
     return all_enabled;
   }
   // Returns whether the request must wait until this node has loaded the cluster's ACL users. Until
   // they are loaded, only users from the local client.acl_file can log in.
-  [[nodiscard]] bool must_wait_for_acl(const Command& command, Args args) const {
-    if (!access_.awaits_users || access_.users.is_from_acl_file(session_.user)) return false;
+  [[nodiscard]] bool must_wait_for_acl_users(const Command& command, Args args) const {
+    if (!access_control_.should_wait_for_acl_users ||
+        access_control_.users.is_from_acl_file(session_.user))
+      return false;
     const bool logs_in = command.name == "auth" || (command.name == "hello" && args.size() > 2);
     return logs_in || !session_.permissions->check(command, args).is_allowed();
   }
   // Returns whether the user may run the command. If not, writes the error to refusal_reply_.
-  [[nodiscard]] bool check_permission(const Command& command, Args args) {
+  [[nodiscard]] bool authorize_or_write_error(const Command& command, Args args) {
     const AclCheckResult verdict = session_.permissions->check(command, args);
     if (verdict.is_allowed()) return true;
-    if (access_.users.is_awaiting_cluster_users() &&
-        !access_.users.is_from_acl_file(session_.user)) {
+    if (access_control_.users.is_awaiting_cluster_users() &&
+        !access_control_.users.is_from_acl_file(session_.user)) {
       resp::Writer(refusal_reply_, session_.protocol).error(acl_not_loaded_error());
       return false;
     }
     resp::Writer(refusal_reply_, session_.protocol)
-        .error(acl_commands::no_permission_error(session_, verdict, command.name));
-    acl_commands::log_denial(server_, session_, verdict, command, args);
+        .error(acl_commands::format_noperm_error(session_, verdict, command.name));
+    acl_commands::add_denial_to_acl_log(server_, session_, verdict, command, args);
     return false;
   }
   // Returns the error for a request that arrives before this node has loaded the cluster's ACL
   // users. If the cluster has no leader, returns the error about the missing leader instead.
   [[nodiscard]] std::string acl_not_loaded_error() const {
     std::string text =
-        store_.refusal_text(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.uses_tls);
+        store_.format_refusal_error(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.uses_tls);
     return text.starts_with("MOVED ") ? std::string(connection_commands::kUsersNotLoadedError)
                                       : text;
   }
@@ -263,12 +271,12 @@ class Admission {
   InFlightRequests& requests_;
   Session& session_;
   ServerControl& server_;
-  AccessControl& access_;
+  AccessControl& access_control_;
   ReplicatedStore& store_;
-  const Command* command_ = nullptr;
+  const Command* admitted_command_ = nullptr;
   std::string refusal_reply_;  // error or HELP text for the last request; its buffer is reused
   // What the last checked request must wait for before it may run.
-  WaitsFor waits_for_ = WaitsFor::kNothing;
+  DelayReason delay_reason_ = DelayReason::kNothing;
   PublishStages pending_publish_stages_;  // the stages at which pending requests may publish
 };
 

@@ -34,7 +34,7 @@ class SyncRdbEncoder {
  public:
   explicit SyncRdbEncoder(const backup::BackupInfo& info)
       : pending_output_("$EOF:" + eof_marker_ + "\r\n"),
-        writer_(info, [this](std::string_view bytes) {
+        rdb_writer_(info, [this](std::string_view bytes) {
           pending_output_ += bytes;
           return Result<void>();
         }) {}
@@ -48,10 +48,10 @@ class SyncRdbEncoder {
       if (backup::take_record(records, record) != backup::ParseStatus::kRecord) {
         return Error{"a record can't be read"};
       }
-      if (Result<void> added = writer_.add(record); !added) return added.error();
+      if (Result<void> added = rdb_writer_.add(record); !added) return added.error();
     }
     if (is_end) {
-      if (Result<void> finished = writer_.finish(); !finished) return finished.error();
+      if (Result<void> finished = rdb_writer_.finish(); !finished) return finished.error();
       pending_output_ += eof_marker_;
     }
     return std::exchange(pending_output_, {});
@@ -62,7 +62,7 @@ class SyncRdbEncoder {
   // end early, so the marker is random.
   const std::string eof_marker_ = random_id();
   std::string pending_output_;  // output that encode_records() has not returned yet
-  backup::RdbWriter writer_;
+  backup::RdbWriter rdb_writer_;
 };
 
 // Executes SESHAT.BACKUP and SYNC for one connection.
@@ -86,13 +86,13 @@ class BackupSession {
             },
             done);
       case admin_commands::BackupSubcommand::kRead:
-        return store_.backups().read_next_records(
+        return store_.backup_source().read_next_records(
             backup_id_, [&reply, done](const Result<std::string>& records) {
               records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
               done();
             });
       case admin_commands::BackupSubcommand::kUsers:
-        store_.backups().include_users(backup_id_);
+        store_.backup_source().include_acl_users(backup_id_);
         reply.writer().simple_string("OK");
         return done();
       case admin_commands::BackupSubcommand::kDone:
@@ -119,7 +119,7 @@ class BackupSession {
   // Puts the next bytes of the RDB file into `reply`. After an error, the file ends without its
   // end-of-file marker, so that the client notices.
   void send_next_rdb_chunk(QueuedReply& reply, const Done& done) {
-    store_.backups().read_next_records(
+    store_.backup_source().read_next_records(
         backup_id_, [this, &reply, done](const Result<std::string>& records) {
           Result<std::string> bytes =
               records ? rdb_encoder_->encode_records(*records) : records.error();
@@ -145,7 +145,7 @@ class BackupSession {
   // writes an error to `reply`. Then calls `done`.
   void begin_backup(QueuedReply& reply, const BeginCallback& on_begin, const Done& done) {
     end_backup();
-    store_.backups().begin_backup(
+    store_.backup_source().begin_backup(
         [this, &reply, on_begin, done](const Result<StartedBackup>& start) {
           if (start) {
             end_backup();  // another request may have begun a backup in the meantime
@@ -178,7 +178,7 @@ class BackupSession {
 
   // Ends this connection's current backup, if there is one.
   void end_backup() {
-    if (backup_id_ != 0) store_.backups().end_backup(std::exchange(backup_id_, 0));
+    if (backup_id_ != 0) store_.backup_source().end_backup(std::exchange(backup_id_, 0));
   }
 
   ReplicatedStore& store_;

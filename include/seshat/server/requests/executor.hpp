@@ -50,7 +50,7 @@ class AclChangeRequest final : public ReplicatedRequest {
   }
 
   // Finishes the request, now that this node has applied the ACL change.
-  void on_readable() override { reload_users_and_finish(); }
+  void on_read_allowed() override { reload_users_and_finish(); }
   void on_failed(Refusal refusal) override {
     is_applied_on_leader_ ? reload_users_and_finish() : ReplicatedRequest::on_failed(refusal);
   }
@@ -65,13 +65,13 @@ class AclChangeRequest final : public ReplicatedRequest {
   void finish_with_outcome(const Outcome& outcome) override {
     resp::Writer to = writer();
     kv::reply_outcome(outcome, command, to);
-    if (write_ticket.forwarded_id == 0) return reload_users_and_finish();
+    if (write_ticket.forwarded_request_id == 0) return reload_users_and_finish();
     is_applied_on_leader_ = true;
-    requests.host.store().notify_when_readable(route.group, requests.last_write(route.group), true,
-                                               *this);
+    requests.host.store().notify_when_readable(route.group, requests.last_write_ticket(route.group),
+                                               true, *this);
   }
   void reload_users_and_finish() {
-    requests.host.reload_acl_users();
+    requests.host.on_acl_users_changed();
     requests.finish(*this);
   }
 
@@ -79,26 +79,26 @@ class AclChangeRequest final : public ReplicatedRequest {
 };
 
 // Executes the validated requests of one client connection.
-class Executor {
+class RequestExecutor {
  public:
-  explicit Executor(InFlightRequests& requests)
+  explicit RequestExecutor(InFlightRequests& requests)
       : requests_(requests), backup_session_(requests.host.store()) {
     requests.rerun_as_multi_shard = [this](Request& replaced, Args args) {
       run_multi_shard(*replaced.command, args, &replaced);
     };
   }
-  Executor(const Executor&) = delete;
-  Executor& operator=(const Executor&) = delete;
+  RequestExecutor(const RequestExecutor&) = delete;
+  RequestExecutor& operator=(const RequestExecutor&) = delete;
 
   // Executes a request that check_request() has accepted, or queues it after MULTI.
   void execute(const Command& command, Args args) {
     Session& session = requests_.session;
     session.last_command = command.name;
-    if (command.first_version != ClusterVersion::k1_0 &&
-        command.first_version > requests_.host.store().cluster_version())
-      return refuse(args, "-" + command_too_new_error(command) + "\r\n");
+    if (command.min_cluster_version != ClusterVersion::k1_0 &&
+        command.min_cluster_version > requests_.host.store().cluster_version())
+      return send_refusal_reply(args, "-" + command_too_new_error(command) + "\r\n");
     if (session.should_queue(command)) return transaction_executor_.queue_command(command, args);
-    if (requests_.host.control().monitor.has_watchers()) show_to_monitors(command, args);
+    if (requests_.host.control().monitor_feed.has_clients()) feed_monitors(command, args);
     if (is_audit_candidate(command))
       log_if_audited(requests_.host.control(), session, session.database, command, args);
     switch (command.kind) {
@@ -109,9 +109,9 @@ class Executor {
       case CommandKind::kWrite:
         return run_write(command, args);
       case CommandKind::kAdmin:
-        return run_admin(command, args);
+        return run_cluster_admin_command(command, args);
       case CommandKind::kSql:
-        return run_sql_admin(command, args);
+        return run_sql_admin_command(command, args);
       case CommandKind::kChangeUsers:
         return run_acl_change(command, args);
       case CommandKind::kExec:
@@ -120,7 +120,7 @@ class Executor {
         return transaction_executor_.run_exec(command);
       case CommandKind::kBackup:
         if (const auto step = admin_commands::parse_backup_subcommand(args))
-          return run_backup(command, *step);
+          return run_backup_subcommand(command, *step);
         break;
       case CommandKind::kSync:
         if (session.wants_rdb_only) return run_sync_command(command);
@@ -132,7 +132,7 @@ class Executor {
         break;
       case CommandKind::kLocal:
         if (command.has_flag(kSubscribes) && command.keys.first != 0 &&
-            is_channel_on_other_node(requests_.host.store(), session, args[1])) {
+            must_redirect_shard_channel(requests_.host.store(), session, args[1])) {
           const Slot slot = slot_of(args[1]);
           return requests_.reply_error(requests_.refusal_text(
               {requests_.routing.shard_of(0, slot), slot}, Refusal::kNotLeader));
@@ -141,11 +141,11 @@ class Executor {
       case CommandKind::kContainer:
         break;
     }
-    run_local(command, args);
+    run_local_command(command, args);
   }
   // Sends the error (or help text) that check_request() wrote instead of accepting the request.
   // After MULTI, an error makes EXEC refuse the whole transaction.
-  void refuse(Args args, std::string_view reply) {
+  void send_refusal_reply(Args args, std::string_view reply) {
     TransactionQueue& transaction = requests_.session.transaction;
     if (reply.starts_with('-')) {  // `reply` is an error rather than HELP text
       transaction.mark_for_abort();
@@ -157,7 +157,7 @@ class Executor {
         requests_.host.control().record_limit_error(requests_.session, refused->name, reply);
     }
     if (reply.empty() || !equals_ignoring_case(args[0], "exec")) {
-      return requests_.reply_at_once([&](std::string& out) { out += reply; });
+      return requests_.add_complete_reply([&](std::string& out) { out += reply; });
     }
     transaction.end_transaction();
     reply.remove_prefix(reply.starts_with("-ERR ") ? 5 : 1);
@@ -184,18 +184,19 @@ class Executor {
  private:
   // Shows the request to MONITOR clients. As in Redis, queued commands are shown at EXEC, and admin
   // commands are never shown.
-  void show_to_monitors(const Command& command, Args args) {
+  void feed_monitors(const Command& command, Args args) {
     ServerControl& server = requests_.host.control();
     const Session& session = requests_.session;
     std::uint32_t database = session.database;
     const auto show_one = [&](const Command& shown, Args words) {
       if (!shown.has_flag(kAdmin))
-        server.monitor.record_request(server.wall_us(), session.address, words, database);
+        server.monitor_feed.record_request(server.unix_time_us(), session.address, words, database);
     };
     if (command.kind == CommandKind::kExec && session.transaction.has_work_for_exec()) {
       for (const auto& [queued, words] : session.transaction.commands()) {
         if (queued->has_flag(kSelectsDatabase))
-          database = connection_commands::selectable_database(session, words[1]).value_or(database);
+          database =
+              connection_commands::parse_select_argument(session, words[1]).value_or(database);
         show_one(*queued, std::vector<std::string_view>(words.begin(), words.end()));
       }
     }
@@ -208,7 +209,7 @@ class Executor {
     std::uint32_t database = session.database;
     for (const auto& [queued, words] : session.transaction.commands()) {
       if (queued->has_flag(kSelectsDatabase))
-        database = connection_commands::selectable_database(session, words[1]).value_or(database);
+        database = connection_commands::parse_select_argument(session, words[1]).value_or(database);
       if (!is_audit_candidate(*queued) || queued->keys.numkeys_at != 0) continue;
       log_if_audited(requests_.host.control(), session, database, *queued,
                      std::vector<std::string_view>(words.begin(), words.end()));
@@ -216,18 +217,19 @@ class Executor {
   }
 
   // Runs a command that needs no Raft access, and writes its reply immediately.
-  void run_local(const Command& command, Args args) {
+  void run_local_command(const Command& command, Args args) {
     const auto run = [&](std::string& out) {
       command.local(LocalCall{command, args, requests_.session, requests_.host.control(), out});
     };
-    requests_.reply_at_once(run, command.has_flag(kRepliesWithPush));
+    requests_.add_complete_reply(run, command.has_flag(kRepliesWithPush));
   }
   void run_read(const Command& command, Args args) {
-    if (Router::is_for_all_shards(requests_.routing, command, requests_.session.database))
+    if (RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
+                                               requests_.session.database))
       return run_multi_shard(command, args);
     if (command.kind == CommandKind::kWatch && !read_executor_.check_watch_allowed(args.size() - 1))
       return;
-    const std::optional<Route> to = requests_.route(command, args);
+    const std::optional<Route> to = requests_.route_or_reply_error(command, args);
     if (to)
       to->group_mask != 0 ? run_multi_shard(command, args) : read_executor_.run(command, args, *to);
   }
@@ -239,15 +241,16 @@ class Executor {
           "NOPERM this command runs others, so its user needs all permissions: ~* &* +@all");
     }
     if (command.has_flag(kAdmin) && command.access_scope == AccessScope::kSlot &&
-        !args[4].empty() && args[3].empty() && has_pending_key_moves(requests_.routing.map())) {
+        !args[4].empty() && args[3].empty() &&
+        has_pending_key_moves(requests_.routing.shard_map())) {
       return requests_.reply_error(
           "ERR an import can't begin while keys move to other shards; see seshat shards");
     }
-    const bool has_parts =
-        Router::is_for_all_shards(requests_.routing, command, requests_.session.database);
+    const bool has_parts = RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
+                                                                  requests_.session.database);
     const std::optional<Route> to =
-        has_parts ? Router::atomic_broadcast_route(requests_.host.store(), command)
-                  : requests_.route(command, args);
+        has_parts ? RouteBuilder::atomic_broadcast_route(requests_.host.store(), command)
+                  : requests_.route_or_reply_error(command, args);
     if (!to && !has_parts) return;
     const auto is_full = [this](GroupId group) {
       return requests_.host.store().is_disk_full(group);
@@ -260,7 +263,7 @@ class Executor {
     const std::string problem =
         kv::check_write(command, args, requests_.host.limits(), requests_.session.database, true);
     if (!problem.empty()) {
-      return requests_.reply_at_once([&](std::string& out) { out += problem; });
+      return requests_.add_complete_reply([&](std::string& out) { out += problem; });
     }
     if (!to) return run_multi_shard(command, args);
     run_routed_write(command, args, *to);
@@ -288,7 +291,7 @@ class Executor {
     request.args.assign(args.begin(), args.end());
     std::string rpc;
     resp::append_command(rpc, args);
-    requests_.host.control().query_other_nodes(rpc, [&request](const auto& answers) {
+    requests_.host.control().query_peer_subscriber_counts(rpc, [&request](const auto& answers) {
       const std::vector<std::string_view> words(request.args.begin(), request.args.end());
       const Subscriptions& subscriptions = request.requests.host.control().subscriptions;
       pubsub_commands::reply_subscriber_counts(
@@ -299,8 +302,8 @@ class Executor {
   }
   // Executes a cluster administration command. The reply callback may run synchronously, or long
   // after the client has disconnected.
-  void run_admin(const Command& command, Args args) {
-    if (const auto denied = admin_commands::admin_access_error(command, requests_.session)) {
+  void run_cluster_admin_command(const Command& command, Args args) {
+    if (const auto denied = admin_commands::check_admin_access(command, requests_.session)) {
       return requests_.reply_error(*denied);
     }
     AdminRequest admin_request;
@@ -317,36 +320,37 @@ class Executor {
     });
   }
   // Executes SESHAT.SQL, the command that administers PostgreSQL.
-  void run_sql_admin(const Command& command, Args args) {
-    if (const auto denied = admin_commands::admin_access_error(command, requests_.session)) {
+  void run_sql_admin_command(const Command& command, Args args) {
+    if (const auto denied = admin_commands::check_admin_access(command, requests_.session)) {
       return requests_.reply_error(*denied);
     }
     Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
-    requests_.host.control().administer_sql(args.subspan(1), [&request](const std::string& reply) {
-      resp::Writer writer = request.writer();
-      kv::reply_resp3(reply, nullptr, writer);
-      request.requests.finish(request);
-    });
+    requests_.host.control().run_sql_admin_command(args.subspan(1),
+                                                   [&request](const std::string& reply) {
+                                                     resp::Writer writer = request.writer();
+                                                     kv::reply_resp3(reply, nullptr, writer);
+                                                     request.requests.finish(request);
+                                                   });
   }
   void run_acl_change(const Command& command, Args args) {
     const Users& users = requests_.host.control().access.users;
     std::vector<std::string> arguments;
     const std::string problem =
-        acl_commands::prepare_user_change(args, users, all_commands(), arguments);
+        acl_commands::try_build_user_change_args(args, users, all_commands(), arguments);
     if (!problem.empty()) return requests_.reply_error(problem);
     Operation operation;
-    operation.type = OperationType::kUsers;
+    operation.type = OperationType::kChangeAclUsers;
     operation.arguments.assign(arguments.begin(), arguments.end());
     auto& request =
         requests_.add<AclChangeRequest>(&command, TransactionQueue::command_size_bytes(args));
     request.route = {.group = kFirstDataGroup,
-                     .is_forwarded = !requests_.routing.is_unsharded_cluster() ||
+                     .must_forward = !requests_.routing.is_unsharded_cluster() ||
                                      requests_.session.wants_forwarding,
                      .routing_epoch = requests_.routing.routing_epoch()};
     request.propose(std::move(operation));
   }
   // Executes one step of a backup, such as SESHAT.BACKUP BEGIN or READ.
-  void run_backup(const Command& command, admin_commands::BackupSubcommand step) {
+  void run_backup_subcommand(const Command& command, admin_commands::BackupSubcommand step) {
     Request& request = requests_.add(&command, requests_.host.limits().max_value_size_bytes);
     backup_session_.run_subcommand(step, request, [this, &request] { requests_.finish(request); });
   }

@@ -51,7 +51,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
                     RunSubRequest run_part)
       : Request(connection_requests, request_command), run_sub_request_(std::move(run_part)) {
     if (is_read()) ++requests.reads_in_flight;
-    if (is_watch()) ++requests.watches_in_flight;
+    if (is_watch_command()) ++requests.watches_in_flight;
   }
 
   // Starts the request. If `replaced` is not null, it is a request whose keys now span several
@@ -61,7 +61,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
 
   // ---- Request
   void restart() override {
-    if (!is_retried_alone()) return retry_later_or_refuse(WaitReason::kEarlierRequest);
+    if (!is_retried_alone()) return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
     run();
   }
   void on_done(const Outcome& outcome) override {
@@ -70,14 +70,15 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   }
   void on_failed(Refusal refusal) override {
     const bool is_transient = refusal == Refusal::kRetry || refusal == Refusal::kNotLeader ||
-                              refusal == Refusal::kUnknown;
+                              refusal == Refusal::kOutcomeUnknown;
     if (!is_transient) return refuse(refusal);
-    retry_later_or_refuse(WaitReason::kKeyLockedOrMoved);
+    retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
   }
   void on_finish() override {
     if (is_read()) --requests.reads_in_flight;
-    if (is_watch()) --requests.watches_in_flight;
-    if (is_watch() && !reply.starts_with('+')) requests.session.transaction.mark_watch_failed();
+    if (is_watch_command()) --requests.watches_in_flight;
+    if (is_watch_command() && !reply.starts_with('+'))
+      requests.session.transaction.mark_watch_failed();
   }
 
  private:
@@ -110,7 +111,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     requests.finish(*replaced_request_);
   }
 
-  [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
+  [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
   // Returns whether each shard must also return a version of the keys that it reads, so that
   // concurrent changes can be detected (kv/shards/versioned_read.hpp).
   [[nodiscard]] bool is_versioned_read() const {
@@ -124,7 +125,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // Returns whether the request covers only the shards that this node leads. This applies to
   // database-wide reads by Redis Cluster clients, which query every master. Writes go to all
   // shards, because the client could miss a shard whose leader is changing.
-  [[nodiscard]] bool is_limited_to_led_shards() const {
+  [[nodiscard]] bool targets_only_shards_we_lead() const {
     return command->access_scope == AccessScope::kDatabase && command->is_read() &&
            !requests.should_forward();
   }
@@ -132,7 +133,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // that this node leads. Otherwise returns nullopt.
   [[nodiscard]] std::optional<GroupId> find_leaderless_shard() const {
     for (const GroupId shard : routing().shards()) {
-      if (is_limited_to_led_shards() && !requests.host.store().is_leader_of(shard).has_value())
+      if (targets_only_shards_we_lead() && !requests.host.store().is_leader_of(shard).has_value())
         return shard;
     }
     return std::nullopt;
@@ -168,10 +169,10 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
 
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
-  std::map<GroupId, KeySet> written_shards_;  // with the keys each owned at the write
+  std::map<GroupId, KeySet> keys_by_written_shard_;  // with the keys each owned at the write
   std::size_t pending_sub_request_count_ = 0;
-  std::size_t reply_bytes_ = 0;         // total size of the shards' replies
-  KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
+  std::size_t total_shard_reply_bytes_ = 0;  // total size of the shards' replies
+  KeyUnit scan_end_slot_ = kSlotCount;       // first slot after the range that SCAN is reading
 };
 
 // =================================================================================================
@@ -188,37 +189,38 @@ inline void MultiShardRequest::begin(Args words, Request* replaced) {
   }
   if (command->is_write()) requests.delay_later_requests(*this);
   if (command->is_write() && replaced == nullptr && !requests.is_oldest_in_flight(*this))
-    return retry_later_or_refuse(WaitReason::kEarlierRequest);
+    return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
   run();
 }
 
 inline void MultiShardRequest::run() {
-  route = {.group = kSystemGroup, .is_forwarded = true, .routing_epoch = routing().routing_epoch()};
+  route = {.group = kSystemGroup, .must_forward = true, .routing_epoch = routing().routing_epoch()};
   sub_requests_.clear();
   first_round_replies_.clear();
   if (const auto shard = find_leaderless_shard()) {
     route.group = *shard;
-    if (!requests.try_queue_for_retry(*this, WaitReason::kLeader)) refuse(Refusal::kNoQuorum);
+    if (!requests.try_queue_for_retry(*this, RetryWaitReason::kLeader)) refuse(Refusal::kNoQuorum);
     return;
   }
   const auto words = [this] { return std::vector<std::string_view>(args.begin(), args.end()); };
   if (key_scope::can_split_by_shard(*command)) {
     split_command_.emplace(*command, words(), routing());
   } else {
-    const std::vector<GroupId> groups =
-        command->merge == ReplyMergePolicy::kCursor ? choose_shard_to_scan() : remaining_groups();
+    const std::vector<GroupId> groups = command->reply_merge_policy == ReplyMergePolicy::kCursor
+                                            ? choose_shard_to_scan()
+                                            : remaining_groups();
     split_command_.emplace(*command, words(), groups);
   }
   for (const auto& [group, part_words] : split_command_->commands_by_shard()) {
     SubRequest& added = sub_requests_.emplace_back(*this, group);
-    if (command->is_write()) added.keys = routing().find_group(group)->keys();
+    if (command->is_write()) added.keys = routing().find_group(group)->owned_keys();
     route.group_mask |= std::uint64_t{1} << group.value;
   }
   run_sub_requests();
 }
 
 inline void MultiShardRequest::run_sub_requests() {
-  reply_bytes_ = 0;
+  total_shard_reply_bytes_ = 0;
   // The extra 1 keeps the request from finishing before all sub-requests have been started.
   pending_sub_request_count_ = sub_requests_.size() + 1;
   for (SubRequest& each : sub_requests_) {
@@ -228,9 +230,10 @@ inline void MultiShardRequest::run_sub_requests() {
     // A versioned read runs twice. The second round needs only the version of the keys, so clear
     // the command name.
     if (!first_round_replies_.empty()) words[0] = "";
-    if (is_versioned_read()) words.insert(words.begin(), versioned_read::kCommand.name);
-    requests.begin_sub_request(each);
-    run_sub_request_(is_versioned_read() ? versioned_read::kCommand : *command, words,
+    if (is_versioned_read())
+      words.insert(words.begin(), versioned_read::kVersionedReadCommand.name);
+    requests.mark_next_as_sub_request(each);
+    run_sub_request_(is_versioned_read() ? versioned_read::kVersionedReadCommand : *command, words,
                      {each.group, slot, 0, {KeyScope::Kind::kNone}, true, route.routing_epoch});
   }
   on_sub_request_done();
@@ -243,9 +246,9 @@ inline void MultiShardRequest::run_sub_requests() {
 inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
-    return written_shards_.contains(group) &&
+    return keys_by_written_shard_.contains(group) &&
            (command->has_flag(kScripting) ||
-            (routing().find_group(group)->keys() - written_shards_.at(group)).empty());
+            (routing().find_group(group)->owned_keys() - keys_by_written_shard_.at(group)).empty());
   });
   if (groups.empty() && command->is_write()) groups.push_back(kFirstDataGroup);
   return groups;
@@ -257,14 +260,15 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
-  if (!is_limited_to_led_shards()) return shards;
+  if (!targets_only_shards_we_lead()) return shards;
   const ReplicatedStore& store = requests.host.store();
   const std::uint64_t slot_map_age_ms =
       requests.host.control().now_ms() -
       std::max(requests.session.connected_at_ms, requests.session.topology_sent_at_ms);
   std::erase_if(shards, [&](GroupId shard) {
-    return store.is_leader_of(shard) != true && !(command->merge == ReplyMergePolicy::kCursor &&
-                                                  store.was_master_within(shard, slot_map_age_ms));
+    return store.is_leader_of(shard) != true &&
+           !(command->reply_merge_policy == ReplyMergePolicy::kCursor &&
+             store.was_announced_master_within(shard, slot_map_age_ms));
   });
   return shards;
 }
@@ -282,14 +286,15 @@ inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   if (!slot) return {};
   if (number == 0U) args[1] = std::to_string(key_commands::cursor_at_slot(*slot));
   const GroupId shard = routing().shard_of(0, *slot);
-  scan_end_slot_ = KeySet{routing().find_group(shard)->slots}.first_range_from(*slot)->last + 1U;
+  scan_end_slot_ =
+      KeySet{routing().find_group(shard)->slots}.find_range_at_or_after(*slot)->last + 1U;
   return {shard};
 }
 
 inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) const {
   std::uint64_t shards = 0;
   for (const GroupId shard : broadcast_groups()) shards |= std::uint64_t{1} << shard.value;
-  const KeyUnits former = requests.host.store().recently_moved_slots();
+  const KeyUnitBitset former = requests.host.store().recently_moved_slots();
   for (KeyUnit slot = from; slot < kSlotCount; ++slot) {
     if (former[slot] || (shards >> routing().shard_of(slot).value & 1) != 0)
       return static_cast<Slot>(slot);
@@ -321,18 +326,19 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
 // ---- Merging ------------------------------------------------------------------------------------
 
 inline void MultiShardRequest::record_shard_reply(SubRequest& part, std::string part_reply) {
-  if (command->is_write() && !part_reply.starts_with('-')) written_shards_[part.group] = part.keys;
-  reply_bytes_ += part_reply.size();
-  if (reply_bytes_ <= requests.host.max_reply_bytes()) {
+  if (command->is_write() && !part_reply.starts_with('-'))
+    keys_by_written_shard_[part.group] = part.keys;
+  total_shard_reply_bytes_ += part_reply.size();
+  if (total_shard_reply_bytes_ <= requests.host.max_reply_bytes()) {
     part.reply = std::move(part_reply);
-    requests.replies.set_memory_usage(*this, reply_bytes_);
+    requests.replies.set_memory_usage(*this, total_shard_reply_bytes_);
   }
   on_sub_request_done();
 }
 
 inline void MultiShardRequest::on_sub_request_done() {
   if (--pending_sub_request_count_ != 0) return;
-  if (reply_bytes_ > requests.host.max_reply_bytes())
+  if (total_shard_reply_bytes_ > requests.host.max_reply_bytes())
     writer().error("ERR reply too large: ask for fewer keys");
   if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
   // Pick the most severe refusal. An unknown outcome ranks highest, because the other refusals
@@ -356,12 +362,12 @@ inline void MultiShardRequest::on_sub_request_done() {
 inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
   route.group = worst.group;
   if (worst.refusal == Refusal::kRetry &&
-      requests.try_queue_for_retry(*this, WaitReason::kKeyLockedOrMoved))
+      requests.try_queue_for_retry(*this, RetryWaitReason::kKeyLockedOrMoved))
     return;
   if (worst.refusal == Refusal::kNotLeader &&
-      requests.try_queue_for_retry(*this, WaitReason::kLeader))
+      requests.try_queue_for_retry(*this, RetryWaitReason::kLeader))
     return;
-  refuse(written_shards_.empty() ? *worst.refusal : Refusal::kUnknown);
+  refuse(keys_by_written_shard_.empty() ? *worst.refusal : Refusal::kOutcomeUnknown);
 }
 
 // A multi-shard read such as MGET runs in two rounds, and this function is called after each. After
@@ -370,8 +376,8 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
 // one, and with [version] in round two.
 inline void MultiShardRequest::continue_versioned_read() {
   const auto take_version = [](std::string_view& array) {
-    SplitCommand::take_integer_or_length(array);
-    return SplitCommand::take_integer_or_length(array);
+    SplitCommand::take_leading_number(array);
+    return SplitCommand::take_leading_number(array);
   };
   const auto version_of = [&](const SubRequest& each) {
     std::string_view array = each.reply;
@@ -388,9 +394,9 @@ inline void MultiShardRequest::continue_versioned_read() {
   for (const SubRequest& each : sub_requests_)
     is_unchanged = is_unchanged && take_version(values.at(each.group)) == version_of(each);
   if (is_unchanged) return merge_and_finish(std::move(values));
-  if (fits_in_log_entry_) return read_through_log(*this);
+  if (fits_in_log_entry_) return propose_read_through_log(*this);
   if (unversioned_part == sub_requests_.end())
-    return retry_later_or_refuse(WaitReason::kKeyLockedOrMoved);
+    return retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
   (void)requests.host.store().propose(unversioned_part->group,
                                       {OperationType::kTrackRemovals, 0, {}}, *this);
 }
@@ -400,13 +406,13 @@ inline void MultiShardRequest::continue_versioned_read() {
 inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
   resp::Writer to = writer();
   split_command_->merge_replies(std::move(replies), to);
-  if (command->merge == ReplyMergePolicy::kCursor && !reply.starts_with('-'))
+  if (command->reply_merge_policy == ReplyMergePolicy::kCursor && !reply.starts_with('-'))
     clamp_scan_to_slot_range();
-  if (command->merge == ReplyMergePolicy::kOneSucceeded &&
-      SplitCommand::is_library_not_found(reply) &&
-      (!requests.should_forward() || !written_shards_.empty()))
+  if (command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
+      SplitCommand::is_library_not_found_reply(reply) &&
+      (!requests.should_forward() || !keys_by_written_shard_.empty()))
     reply = "+OK\r\n";
-  if (reply.starts_with('-') && !written_shards_.empty())
+  if (reply.starts_with('-') && !keys_by_written_shard_.empty())
     reply.replace(0, 1,
                   "-ERR outcome unknown: some shards have executed it, but one has answered: ");
   first_round_replies_.clear();

@@ -85,15 +85,15 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
   };
   ScriptCallRecorder::parse_report(
       report, count, [&](std::uint32_t database, std::string_view arguments) {
-        if (server.monitor.has_watchers())
-          server.monitor.record_script_call(server.wall_us(), database, arguments);
+        if (server.monitor_feed.has_clients())
+          server.monitor_feed.record_script_call(server.unix_time_us(), database, arguments);
       });
 }
 
 // Proposes a read as a transaction, so that it queues for the locks of its keys. Otherwise, a read
 // of keys that are constantly locked would starve. The request's on_done() must call
 // finish_read_through_log().
-inline void read_through_log(Request& request) {
+inline void propose_read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
   // Owns the numeric strings that the operation's arguments point to.
   std::vector<std::string> numbers;
@@ -104,7 +104,7 @@ inline void read_through_log(Request& request) {
           std::min<std::uint64_t>(host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
       .routing_epoch = request.route.routing_epoch,
       .awaits_locks = true};
-  request.route.is_forwarded = true;
+  request.route.must_forward = true;
   if (request.route.group_mask != 0)
     return host.store().propose_multi_shard(operation, request.retry_wait_ms(), request);
   (void)host.store().propose(request.route.group, std::move(operation), request);
@@ -137,7 +137,7 @@ class ReadExecutor {
                                             resp::Writer& reply,
                                             std::vector<std::string>* retry_args = nullptr,
                                             bool has_waited = false, bool is_fresh = false,
-                                            Index last_lock = ShardAccessState::kMaxLockIndex,
+                                            Index last_lock = ShardAccessState::kMaxLogIndex,
                                             std::string* report = nullptr);
   // Calls try_read_from_memory() and writes the reply directly to the connection's output.
   [[nodiscard]] Lookup try_reply_from_memory(const Command& command, const Route& route,
@@ -147,7 +147,7 @@ class ReadExecutor {
     if (!tracking) return try_read_from_memory(command, route, args, reply);
     std::string report;
     const Lookup lookup = try_read_from_memory(command, route, args, reply, nullptr, false, false,
-                                               ShardAccessState::kMaxLockIndex, &report);
+                                               ShardAccessState::kMaxLogIndex, &report);
     if (lookup == Lookup::kFound) requests_.track_script_keys(tracking, report);
     return lookup;
   }
@@ -181,13 +181,13 @@ class ReadRequest : public Request {
               ReadExecutor& reads)
       : Request(connection_requests, request_command), read_executor_(reads) {}
 
-  // Calls on_readable() once the local replica is current enough for this read. To find that out, a
+  // Calls on_read_allowed() once the local replica is current enough for this read. To find that out, a
   // follower asks the leader for a read index. A node without a replica forwards the read instead.
   void wait_until_readable() {
     if (replica_generation() == 0) return read_remotely();
     const bool reads_here = requests.session.read_only ||
                             (command != nullptr && command->has_flag(kAllowedOnFollowers));
-    requests.host.store().notify_when_readable(route.group, requests.last_write(route.group),
+    requests.host.store().notify_when_readable(route.group, requests.last_write_ticket(route.group),
                                                reads_here, *this);
   }
   // Executes the read on another thread, so that the event loop does not wait for the disk. Starts
@@ -199,40 +199,40 @@ class ReadRequest : public Request {
   void read_from_disk(DiskReadKind view);
   // Proposes a log entry that advances the replicated time, and then repeats the read. This is
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
-  void advance_time_and_retry(OperationType type = OperationType::kAdvanceClock);
+  void advance_clock_and_retry(OperationType type = OperationType::kAdvanceClock);
 
   // Asks the store to report keys that gain elements, so that a blocking read can be woken. If
   // reporting was off until now, the store may miss keys until the next log entry has been applied.
   void start_tracking_ready_keys() {
     may_have_missed_wakeup_ =
-        !requests.host.store().key_change_reports().start_tracking_ready_keys(route.group) ||
+        !requests.host.store().key_change_tracker().start_tracking_ready_keys(route.group) ||
         may_have_missed_wakeup_;
   }
 
   // ---- Request
   void on_done(const Outcome& outcome) override;
-  void on_readable() override;
+  void on_read_allowed() override;
   void on_failed(Refusal refusal) override;
   void restart() override;
   void on_finish() override;
 
  protected:
-  std::string script_report_;  // from ScriptCallRecorder; only for CLIENT TRACKING
+  std::string script_call_report_;  // from ScriptCallRecorder; only for CLIENT TRACKING
 
  private:
-  // How often one read may call advance_time_and_retry(). Without a limit, the read could retry
+  // How often one read may call advance_clock_and_retry(). Without a limit, the read could retry
   // forever, because more keys may expire during each wait.
-  static constexpr int kMaxTimeAdvances = 16;
+  static constexpr int kMaxClockAdvances = 16;
 
   // The kind of asynchronous operation that the read is waiting for.
   enum class PendingOperation : std::uint8_t {
-    kTimeEntry,
+    kClockAdvance,
     kRemoteRead,
     kReadThroughLog,
     kMoveTargetProbe
   };
 
-  [[nodiscard]] bool is_watch() const { return command->kind == CommandKind::kWatch; }
+  [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
   [[nodiscard]] Budget budget_for(DiskReadKind view) const;
   [[nodiscard]] std::uint64_t replica_generation() const {
     return requests.host.store().replica_generation(route.group);
@@ -252,13 +252,13 @@ class ReadRequest : public Request {
   // could miss its wake-up. In that case, commits a log entry and repeats the read. The entry can't
   // precede the first attempt, because XREAD must resolve the id "$" without delay.
   void block_on_empty_result() {
-    may_have_missed_wakeup_ ? advance_time_and_retry() : block_on_keys();
+    may_have_missed_wakeup_ ? advance_clock_and_retry() : block_on_keys();
   }
   // Finishes the request with its reply. There are two exceptions. If a blocking read has found
   // nothing, it blocks. If WATCH needs the shard to start recording deletions, it runs again
   // afterwards.
   void finish_or_block() {
-    if (is_watch() && start_recording_deletions()) return;
+    if (is_watch_command() && maybe_start_tracking_deletions()) return;
     if (is_blocking_command() && is_null_reply(reply)) {
       reply.clear();
       if (!retry_args_.empty()) args = std::exchange(retry_args_, {});
@@ -268,14 +268,14 @@ class ReadRequest : public Request {
     requests.record_trace_event(*this, RequestEvent::Kind::kReply);
     requests.finish(*this);
   }
-  [[nodiscard]] bool start_recording_deletions();
+  [[nodiscard]] bool maybe_start_tracking_deletions();
   // Completes WATCH: stores the key versions from `reply` in the session, and replies OK.
   void finish_watch() {
     TransactionQueue& transaction = requests.session.transaction;
     // Skip a WATCH that a MultiShardRequest has completed, or whose refusal it will handle.
     if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
     if (!reply.starts_with('*')) return transaction.mark_watch_failed();
-    for (WatchedKey& watched : parse_watch_reply(args, reply, route.database)) {
+    for (WatchedKey& watched : parse_watch_tokens_reply(args, reply, route.database)) {
       watched.group = route.group;
       transaction.watch(std::move(watched));
     }
@@ -284,19 +284,21 @@ class ReadRequest : public Request {
   }
 
   ReadExecutor& read_executor_;
-  std::vector<std::string> retry_args_;     // arguments for the next attempt of a blocking read
-  std::uint64_t disk_read_generation_ = 0;  // id of the local replica when the disk read began
-  PendingOperation pending_operation_ = PendingOperation::kTimeEntry;
+  std::vector<std::string> retry_args_;  // arguments for the next attempt of a blocking read
+  std::uint64_t replica_generation_at_read_ =
+      0;  // id of the local replica when the disk read began
+  PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
-  int time_advance_count_ = 0;
+  int clock_advance_count_ = 0;
   // The id of a key migration whose target shard was not serving the keys when this read began.
   std::uint64_t unfinished_move_id_ = 0;
 
   std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
-  Index last_lock_index_ = ShardAccessState::kMaxLockIndex;  // the read ignores later locks
+  Index max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;  // the read ignores later locks
   int lock_wait_count_ = 0;
   std::uint64_t lock_wait_deadline_ms_ = 0;
-  bool has_time_advanced_ = false;  // the shard's clock has advanced since the request arrived
+  bool has_shard_clock_advanced_ =
+      false;  // the shard's clock has advanced since the request arrived
   // Whether this blocking read may have missed a notification that a key has gained elements. If
   // so, the read runs again before it blocks.
   bool may_have_missed_wakeup_ = false;
@@ -310,10 +312,10 @@ namespace read_detail {
 
 // The maximum number of bytes that a request may read or return on the event loop (a few
 // milliseconds of work). Larger reads run on the thread pool.
-inline constexpr std::size_t kMaxBytesOnLoop = 1 << 20;
+inline constexpr std::size_t kMaxEventLoopReadBytes = 1 << 20;
 // The maximum bytes that a read may process on the thread pool, unless Limits::max_steps_per_read
 // allows more. A read of this size can delay other reads for a second or two.
-inline constexpr std::uint64_t kMaxBytesOnPool = 2ULL << 30;
+inline constexpr std::uint64_t kMaxThreadPoolReadBytes = 2ULL << 30;
 
 // Frees a large buffer, so that a connection does not keep it forever after reading one large
 // value.
@@ -333,7 +335,7 @@ inline int first_key_position(const Command& command) {
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
   return !used.uses_exactly_one_key() && !used.uses_all_keys &&
          command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
-         &command != &versioned_read::kCommand;
+         &command != &versioned_read::kVersionedReadCommand;
 }
 
 // Returns whether a read must be repeated because keys were moved or locked while it ran. `guard`
@@ -342,7 +344,7 @@ inline bool is_read_outdated(const PublishedAccessState& shared, const ShardAcce
                              const Command& command, Args args, const Route& route) {
   if (shared.have_keys_moved_since(guard)) return true;
   const ReadWriteSet used = read_write_set_of(command, args, route.database, route.scope);
-  return needs_atomic_view(command, used) && shared.was_locked_since(guard, used);
+  return needs_atomic_view(command, used) && shared.was_any_key_locked_since(guard, used);
 }
 
 }  // namespace read_detail
@@ -363,8 +365,8 @@ inline bool is_read_outdated(const PublishedAccessState& shared, const ShardAcce
 
 inline void ReadExecutor::run(const Command& command, Args args, const Route& to) {
   ConnectionHost& host = requests_.host;
-  const bool is_readable = host.store().can_read_now(to.group, requests_.last_write(to.group),
-                                                     requests_.session.read_only);
+  const bool is_readable = host.store().can_read_now(
+      to.group, requests_.last_write_ticket(to.group), requests_.session.read_only);
   const bool is_watch = command.kind == CommandKind::kWatch;
   const std::optional<std::uint64_t> wait_ms = blocking_timeout_ms(requests_, command, args);
   // The usual case: everything is in memory, and the reply goes straight to the output.
@@ -384,7 +386,7 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& to
   ReadRequest& request =
       waiting ? *waiting : requests_.add<ReadRequest>(&command, args_bytes, values, *this);
   request.route = to;
-  request.script_tracking = requests_.script_tracking_time(command);
+  request.script_tracking_time = requests_.script_tracking_time(command);
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory_usage(request, args_bytes);
   ++requests_.reads_in_flight;
@@ -393,11 +395,12 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& to
     waiting->register_awaited_keys(*wait_ms);
     request.start_tracking_ready_keys();
   } else {
-    requests_.order_before_invalidations(request);
+    requests_.hold_invalidations_behind(request);
   }
   // If the in-memory lookup above has missed, go straight to the disk.
-  if (lookup == Lookup::kNotInMemory && host.has_free_memory()) return request.read_from_disk();
-  is_readable ? request.on_readable() : request.wait_until_readable();
+  if (lookup == Lookup::kNotInMemory && host.is_under_client_memory_limit())
+    return request.read_from_disk();
+  is_readable ? request.on_read_allowed() : request.wait_until_readable();
 }
 
 inline bool ReadExecutor::check_watch_allowed(std::size_t keys) {
@@ -428,30 +431,31 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   const ShardAccessState& guard = *published_access_state_->current();
   if (!guard.can_skip_key_checks(route.routing_epoch) &&
       guard.check_access(read_write_set_of(command, args, route.database, route.scope),
-                         route.routing_epoch, last_lock) != ShardAccessState::Admission::kAllowed)
+                         route.routing_epoch,
+                         last_lock) != ShardAccessState::AccessDecision::kAllowed)
     return Lookup::kLockedOrMoved;
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
   if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
     record_key_accesses(key_access_times_, command, args, number);
   const std::size_t begin = reply.size();
-  constexpr std::size_t kMaxBytes = read_detail::kMaxBytesOnLoop;
+  constexpr std::size_t kMaxBytes = read_detail::kMaxEventLoopReadBytes;
   const BudgetedMap map(host.store().cached_rows(route.group), kMaxBytes);
   ReadCall call{map, args, route.slot, scratch_, times};
-  call.first_key = read_detail::first_key_position(command);
+  call.first_key_position = read_detail::first_key_position(command);
   call.budget = {std::min(kMaxBytes, host.max_reply_bytes()), kMaxBytes, true};
   call.database = route.database;
-  call.database_number = number;
+  call.database_storage_number = number;
   call.retry_args = retry_args;
   call.has_waited = has_waited;
   call.key_access_times = key_access_times_;
-  call.database_numbers = &numbers;
+  call.database_storage_numbers = &numbers;
   std::unique_ptr<ScriptCallRecorder> called;
   if (command.has_flag(kScripting)) {
-    called = std::make_unique<ScriptCallRecorder>(host.control().monitor.has_watchers(),
+    called = std::make_unique<ScriptCallRecorder>(host.control().monitor_feed.has_clients(),
                                                   report != nullptr);
     call.call_recorder = called.get();
-    call.permissions = requests_.permissions();
+    call.permissions = requests_.acl_rules_text();
     call.scope = route.scope;
     call.max_memory_bytes = host.limits().max_memory_bytes;
   }
@@ -495,7 +499,7 @@ inline bool ReadExecutor::are_keys_absent(const Route& route,
 
 inline const DatabaseStorageNumbers& ReadExecutor::load_storage_numbers(GroupId group) {
   if (storage_numbers_ == nullptr || cached_group_ != group) {
-    storage_numbers_ = &requests_.host.store().database_numbers(group);
+    storage_numbers_ = &requests_.host.store().database_storage_numbers(group);
     key_access_times_ = requests_.host.store().key_access_times(group);
     published_access_state_ = &requests_.host.store().access_state(group);
     cached_group_ = group;
@@ -508,27 +512,27 @@ inline const DatabaseStorageNumbers& ReadExecutor::load_storage_numbers(GroupId 
 inline void ReadRequest::on_done(const Outcome& outcome) {
   if (requests.is_disconnected) return requests.finish(*this);
   switch (pending_operation_) {
-    case PendingOperation::kTimeEntry:
-      has_time_advanced_ = true;
+    case PendingOperation::kClockAdvance:
+      has_shard_clock_advanced_ = true;
       may_have_missed_wakeup_ = false;
       return wait_until_readable();
     case PendingOperation::kRemoteRead:
-      has_time_advanced_ = false;
+      has_shard_clock_advanced_ = false;
       return handle_remote_reply(outcome.reply);
     case PendingOperation::kReadThroughLog:
       return finish_read_through_log(*this, outcome);
     case PendingOperation::kMoveTargetProbe:
       if (outcome.kind != Outcome::Kind::kOk) return on_failed(Refusal::kRetry);
       unfinished_move_id_ = access_state_->ownership->move;
-      return on_readable();
+      return on_read_allowed();
   }
 }
 
-inline void ReadRequest::on_readable() {
+inline void ReadRequest::on_read_allowed() {
   if (requests.is_disconnected) return requests.finish(*this);
 
   if (replica_generation() == 0) return read_remotely();
-  if (!requests.host.has_free_memory()) {
+  if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
   if (!check_keys_available()) return;
@@ -537,15 +541,16 @@ inline void ReadRequest::on_readable() {
   const std::vector<std::string_view> words(args.begin(), args.end());
   resp::Writer to = writer();
   switch (read_executor_.try_read_from_memory(
-      *command, route, words, to, is_blocking_command() ? &retry_args_ : nullptr, has_blocked(),
-      has_time_advanced_, last_lock_index_, script_tracking ? &script_report_ : nullptr)) {
+      *command, route, words, to, is_blocking_command() ? &retry_args_ : nullptr,
+      has_ever_blocked(), has_shard_clock_advanced_, max_relevant_lock_index_,
+      script_tracking_time ? &script_call_report_ : nullptr)) {
     case Lookup::kLockedOrMoved:
       retry_args_.clear();
       return wait_for_available_keys();
     case Lookup::kNotInMemory:
       return read_from_disk();
     case Lookup::kExpiryPending:
-      return advance_time_and_retry();
+      return advance_clock_and_retry();
     case Lookup::kFailed:
       to.error("ERR storage failure");
       break;
@@ -561,7 +566,7 @@ inline void ReadRequest::on_readable() {
 inline bool ReadRequest::check_keys_available() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
-    retry_later_or_refuse(WaitReason::kEarlierRequest);
+    retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
     return false;
   }
   if (access_state_->can_skip_key_checks(route.routing_epoch)) return true;
@@ -569,11 +574,11 @@ inline bool ReadRequest::check_keys_available() {
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
   if (lock_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, used))
-    last_lock_index_ = access_state_->newest_lock_index();
-  const ShardAccessState::Admission verdict =
-      access_state_->check_access(used, route.routing_epoch, last_lock_index_);
-  if (verdict == ShardAccessState::Admission::kAllowed) return true;
-  if (verdict == ShardAccessState::Admission::kMoved ||
+    max_relevant_lock_index_ = access_state_->last_prepare_log_index();
+  const ShardAccessState::AccessDecision verdict =
+      access_state_->check_access(used, route.routing_epoch, max_relevant_lock_index_);
+  if (verdict == ShardAccessState::AccessDecision::kAllowed) return true;
+  if (verdict == ShardAccessState::AccessDecision::kMoved ||
       route.routing_epoch < requests.routing.routing_epoch()) {
     on_failed(Refusal::kRetry);
   } else if (!try_read_migrating_keys(used)) {
@@ -591,7 +596,7 @@ inline bool ReadRequest::check_keys_available() {
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   const Ownership& own = *access_state_->ownership;
   const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
-  if (!is_blocking_command() || has_blocked() || !own.is_closed ||
+  if (!is_blocking_command() || has_ever_blocked() || !own.is_closed ||
       !std::ranges::all_of(used.keys, is_moving))
     return false;
   const bool is_target = own.role == Ownership::Role::kReceiving;
@@ -599,12 +604,12 @@ inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
     read_from_disk();
     return true;
   }
-  const std::optional<Move>& move = requests.routing.map().move;
+  const std::optional<Move>& move = requests.routing.shard_map().move;
   if (is_target || !move || move->number != own.move) return false;
   const std::string step = protobuf::encode<proto::MoveStep>(
       MoveStep{.kind = MoveStep::Kind::kRows, .move = own.move, .token = own.token});
   pending_operation_ = PendingOperation::kMoveTargetProbe;
-  route.is_forwarded = true;
+  route.must_forward = true;
   (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {step}}, *this);
   return true;
 }
@@ -624,23 +629,23 @@ inline void ReadRequest::wait_for_available_keys() {
                          command->kind != CommandKind::kScan;
   if (is_logged) {
     pending_operation_ = PendingOperation::kReadThroughLog;
-    return read_through_log(*this);
+    return propose_read_through_log(*this);
   }
   if (now_ms > lock_wait_deadline_ms_) return on_failed(Refusal::kRetry);
-  requests.host.store().run_on_shard_change(route.group, [this] { wait_until_readable(); });
+  requests.host.store().run_on_shard_change_or_tick(route.group, [this] { wait_until_readable(); });
 }
 
 inline void ReadRequest::restart() {
   const std::vector<std::string_view> words(args.begin(), args.end());
-  Router router(requests.routing, requests.session, route.database);
-  if (!reroute(router.add(*command, words))) return;
-  lock_wait_count_ = time_advance_count_ = 0;
-  last_lock_index_ = ShardAccessState::kMaxLockIndex;
-  disk_read_generation_ = 0;
-  has_time_advanced_ = false;
+  RouteBuilder router(requests.routing, requests.session, route.database);
+  if (!try_reroute(router.add(*command, words))) return;
+  lock_wait_count_ = clock_advance_count_ = 0;
+  max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;
+  replica_generation_at_read_ = 0;
+  has_shard_clock_advanced_ = false;
   if (route.group_mask != 0 ||
-      Router::is_for_all_shards(requests.routing, *command, route.database)) {
-    if (!is_retried_alone()) return retry_later_or_refuse(WaitReason::kEarlierRequest);
+      RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
+    if (!is_retried_alone()) return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
     set_state(State::kReplaced);
     return requests.rerun_as_multi_shard(*this, words);
   }
@@ -652,10 +657,10 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
   const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
   if (view != DiskReadKind::kFewLookups)
     return {reply_bytes,
-            std::max(read_detail::kMaxBytesOnPool,
+            std::max(read_detail::kMaxThreadPoolReadBytes,
                      requests.host.limits().max_steps_per_read * kWorkPerLuaInstruction)};
   const std::uint64_t brief_bytes =
-      read_detail::kMaxBytesOnLoop + requests.host.limits().max_value_size_bytes;
+      read_detail::kMaxEventLoopReadBytes + requests.host.limits().max_value_size_bytes;
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
 }
 
@@ -669,37 +674,38 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
 inline void ReadRequest::read_from_disk(DiskReadKind view) {
   if (replica_generation() == 0) return read_remotely();
   if (access_state_ == nullptr && !check_keys_available()) return;
-  if (disk_read_generation_ == 0) disk_read_generation_ = replica_generation();
+  if (replica_generation_at_read_ == 0) replica_generation_at_read_ = replica_generation();
   requests.record_trace_event(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
   const DatabaseStorageNumbers& numbers = read_executor_.load_storage_numbers(route.group);
   const Budget budget = budget_for(view);
   auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.seqlock_version(),
-               times = store.read_times(route.group, requests.session.read_only),
+               times = store.expiry_check_times(route.group, requests.session.read_only),
                uses = read_executor_.key_access_times(),
-               is_monitored = requests.host.control().monitor.has_watchers(),
+               is_monitored = requests.host.control().monitor_feed.has_clients(),
                limits = requests.host.limits(),
                permissions =
-                   std::string(command->has_flag(kScripting) ? requests.permissions() : "")](
+                   std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
                   const OrderedMap& map) {
     resp::Writer to = writer();
     const std::size_t begin = to.size();
     const std::vector<std::string_view> words(args.begin(), args.end());
     ReadScratch scratch;
-    const BudgetedMap limited(map, budget.work_units);
-    ReadCall call{limited, words, route.slot, scratch,
-                  ReadTimes{times.applied_time_ms, times.leader_time_ms, has_time_advanced_}};
-    ScriptCallRecorder called(is_monitored, script_tracking.has_value());
+    const BudgetedMap limited(map, budget.max_work_units);
+    ReadCall call{
+        limited, words, route.slot, scratch,
+        ExpiryCheckTimes{times.applied_time_ms, times.leader_time_ms, has_shard_clock_advanced_}};
+    ScriptCallRecorder called(is_monitored, script_tracking_time.has_value());
     call.call_recorder = &called;
-    call.first_key = read_detail::first_key_position(*command);
-    call.budget = view == DiskReadKind::kFewLookups ? budget : Budget{budget.memory_bytes};
+    call.first_key_position = read_detail::first_key_position(*command);
+    call.budget = view == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
     call.database = route.database;
-    call.database_number = numbers.storage_number(route.database);
+    call.database_storage_number = numbers.storage_number(route.database);
     call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
-    call.has_waited = has_blocked();
+    call.has_waited = has_ever_blocked();
     call.key_access_times = uses;
-    call.database_numbers = &numbers;
+    call.database_storage_numbers = &numbers;
     call.permissions = permissions;
     call.scope = route.scope;
     call.max_memory_bytes = limits.max_memory_bytes;
@@ -717,7 +723,7 @@ inline void ReadRequest::read_from_disk(DiskReadKind view) {
       to.cut_back(begin);
       return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
     }
-    if (lookup == Lookup::kExpiryPending) return store.post([this] { advance_time_and_retry(); });
+    if (lookup == Lookup::kExpiryPending) return store.post([this] { advance_clock_and_retry(); });
     if (lookup == Lookup::kNotInMemory && view == DiskReadKind::kManyLookups &&
         !limited.is_over_budget()) {
       return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
@@ -731,7 +737,7 @@ inline void ReadRequest::read_from_disk(DiskReadKind view) {
           requests.host.control().stats.keyspace_hits += hits;
           requests.host.control().stats.keyspace_misses += misses;
           record_script_calls(requests.host.control(), report);
-          if (script_tracking) script_report_ = report;
+          if (script_tracking_time) script_call_report_ = report;
           finish_or_block();
         });
   };
@@ -745,7 +751,7 @@ inline bool ReadRequest::validate_disk_read_or_restart() {
       shared.has_changed_since(*access_state_) &&
       read_detail::is_read_outdated(shared, *access_state_, *command,
                                     std::vector<std::string_view>(args.begin(), args.end()), route);
-  if (std::exchange(disk_read_generation_, 0) == replica_generation() && !is_read_outdated)
+  if (std::exchange(replica_generation_at_read_, 0) == replica_generation() && !is_read_outdated)
     return true;
   reply.clear();
   retry_args_.clear();
@@ -753,34 +759,35 @@ inline bool ReadRequest::validate_disk_read_or_restart() {
   return false;
 }
 
-inline void ReadRequest::advance_time_and_retry(OperationType type) {
-  if (++time_advance_count_ > kMaxTimeAdvances) return on_failed(Refusal::kNotLeader);
+inline void ReadRequest::advance_clock_and_retry(OperationType type) {
+  if (++clock_advance_count_ > kMaxClockAdvances) return on_failed(Refusal::kNotLeader);
   requests.record_trace_event(*this, RequestEvent::Kind::kExpire);
   Operation operation;
   operation.type = type;
-  pending_operation_ = PendingOperation::kTimeEntry;
+  pending_operation_ = PendingOperation::kClockAdvance;
   (void)requests.host.store().propose(route.group, std::move(operation), *this);
 }
 
 inline void ReadRequest::read_remotely() {
-  std::string body = protobuf::encode<proto::RemoteRead>(RemoteRead{
-      std::string(command->name), args, protocol == resp::Protocol::kResp3, route.database,
-      route.slot, route.scope,
-      std::string(command->has_flag(kScripting) ? requests.permissions() : ""),
-      is_blocking_command(), has_blocked(), route.routing_epoch, script_tracking.has_value()});
+  std::string body = protobuf::encode<proto::RemoteRead>(
+      RemoteRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
+                 route.database, route.slot, route.scope,
+                 std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : ""),
+                 is_blocking_command(), has_ever_blocked(), route.routing_epoch,
+                 script_tracking_time.has_value()});
   pending_operation_ = PendingOperation::kRemoteRead;
-  requests.host.store().read_remotely(route.group, requests.last_write(route.group),
+  requests.host.store().read_remotely(route.group, requests.last_write_ticket(route.group),
                                       std::move(body), *this);
 }
 
 inline void ReadRequest::handle_remote_reply(std::string_view answer) {
   if (requests.has_earlier_queued_request(*this))
-    return retry_later_or_refuse(WaitReason::kEarlierRequest);
+    return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
   RemoteReply taken;
   if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return on_failed(Refusal::kNotLeader);
   if (!taken.reply.empty()) {
     reply = std::move(taken.reply);
-    script_report_ = std::move(taken.called);
+    script_call_report_ = std::move(taken.called);
     return finish_or_block();
   }
   if (!is_blocking_command() || !has_valid_arity(*command, taken.args.size()))
@@ -790,22 +797,22 @@ inline void ReadRequest::handle_remote_reply(std::string_view answer) {
 }
 
 inline void ReadRequest::on_failed(Refusal refusal) {
-  if (refusal == Refusal::kRetry) return retry_later_or_refuse(WaitReason::kKeyLockedOrMoved);
+  if (refusal == Refusal::kRetry) return retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
   // Treat an unknown outcome as kNotLeader, so that the read can be retried. This is safe, because
   // a read's log entry changes no key.
-  if (refusal == Refusal::kUnknown) refusal = Refusal::kNotLeader;
+  if (refusal == Refusal::kOutcomeUnknown) refusal = Refusal::kNotLeader;
   if (try_stay_blocked(refusal)) return;
-  const bool is_local_read = requests.session.read_only && !route.is_forwarded;
+  const bool is_local_read = requests.session.read_only && !route.must_forward;
   const bool may_repeat =
       refusal == Refusal::kNotLeader && !is_local_read && requests.should_forward(route);
   if (!may_repeat) return refuse(refusal);
-  retry_later_or_refuse(WaitReason::kLeader);
+  retry_later_or_refuse(RetryWaitReason::kLeader);
 }
 
 inline void ReadRequest::on_finish() {
-  if (!refusal_reason) requests.track_script_keys(script_tracking, script_report_);
+  if (!refusal_reason) requests.track_script_keys(script_tracking_time, script_call_report_);
   --requests.reads_in_flight;
-  if (is_watch()) {
+  if (is_watch_command()) {
     --requests.watches_in_flight;
     finish_watch();
   }
@@ -816,14 +823,14 @@ inline void ReadRequest::on_finish() {
 
 // Proposes a log entry that makes the replicas track key deletions, and then retries WATCH.
 // Watching an absent key requires this tracking. Returns false if nothing was proposed.
-inline bool ReadRequest::start_recording_deletions() {
-  if (!reply.starts_with('*') || time_advance_count_ >= kMaxTimeAdvances) return false;
+inline bool ReadRequest::maybe_start_tracking_deletions() {
+  if (!reply.starts_with('*') || clock_advance_count_ >= kMaxClockAdvances) return false;
   const auto is_unsure = [](const WatchedKey& watched) {
     return !watched.token.is_present && watched.token.watch_index == Index{};
   };
-  if (std::ranges::none_of(parse_watch_reply(args, reply), is_unsure)) return false;
+  if (std::ranges::none_of(parse_watch_tokens_reply(args, reply), is_unsure)) return false;
   reply.clear();
-  advance_time_and_retry(OperationType::kTrackRemovals);
+  advance_clock_and_retry(OperationType::kTrackRemovals);
   return true;
 }
 

@@ -32,7 +32,7 @@
 namespace seshat {
 
 // Executes the reads that other nodes forward because they have no replica of the shard.
-class RemoteReadExecutor final : public RemoteReader, private ConnectionHost {
+class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHost {
  public:
   explicit RemoteReadExecutor(ConnectionHost& server) : server_(server) {}
 
@@ -41,20 +41,22 @@ class RemoteReadExecutor final : public RemoteReader, private ConnectionHost {
     RemoteRead read;
     const bool ok =
         protobuf::decode<proto::RemoteRead>(body, read) && read.database < kMaxDatabases;
-    const Command* command = ok ? find_by_full_name(all_commands(), read.command) : nullptr;
-    if (ok && read.command == versioned_read::kCommand.name) command = &versioned_read::kCommand;
+    const Command* command = ok ? find_command_by_full_name(all_commands(), read.command) : nullptr;
+    if (ok && read.command == versioned_read::kVersionedReadCommand.name)
+      command = &versioned_read::kVersionedReadCommand;
     if (command == nullptr || !command->is_read() || !has_valid_arity(*command, read.args.size())) {
       return waiter.on_failed(Refusal::kNotLeader);
     }
     ConnectionHost& host = *this;
     const std::uint64_t id = ++last_client_id_;
-    Client& client = clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
+    RemoteClientProxy& client =
+        clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
     auto& request = client.requests.add<ForwardedReadRequest>(command, 0, 0, client);
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
                      true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
-    if (client.read.tracks_keys) request.script_tracking = 0;
-    request.on_readable();
+    if (client.read.tracks_keys) request.script_tracking_time = 0;
+    request.on_read_allowed();
   }
   // Frees the state of answered reads. Call it in each iteration of the event loop.
   void free_answered_reads() {
@@ -64,13 +66,14 @@ class RemoteReadExecutor final : public RemoteReader, private ConnectionHost {
 
  private:
   // A local stand-in for the remote client, for the duration of one read.
-  struct Client {
-    Client(ConnectionHost& host, std::uint64_t id, RemoteRead remote_read, Waiter& reply_waiter)
+  struct RemoteClientProxy {
+    RemoteClientProxy(ConnectionHost& host, std::uint64_t id, RemoteRead remote_read,
+                      Waiter& reply_waiter)
         : read(std::move(remote_read)), waiter(reply_waiter), requests(host, session, replies) {
       session.id = id;
       session.protocol = read.is_resp3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
       session.database = read.database;
-      requests.remote_permissions = read.permissions;
+      requests.remote_acl_rules = read.permissions;
     }
 
     RemoteRead read;
@@ -85,11 +88,11 @@ class RemoteReadExecutor final : public RemoteReader, private ConnectionHost {
   class ForwardedReadRequest final : public ReadRequest {
    public:
     ForwardedReadRequest(InFlightRequests& client_requests, const Command* request_command,
-                         Client& client)
+                         RemoteClientProxy& client)
         : ReadRequest(client_requests, request_command, client.reads), client_(client) {}
 
     [[nodiscard]] bool is_blocking_command() const override { return client_.read.may_wait; }
-    [[nodiscard]] bool has_blocked() const override { return client_.read.has_waited; }
+    [[nodiscard]] bool has_ever_blocked() const override { return client_.read.has_waited; }
     void block_on_keys() override { requests.finish(*this); }
     void on_failed(Refusal refusal) override {
       refusal_ = refusal;
@@ -100,24 +103,26 @@ class RemoteReadExecutor final : public RemoteReader, private ConnectionHost {
       if (!reply.empty()) args.clear();
       Outcome outcome{Outcome::Kind::kReply};
       outcome.reply = protobuf::encode<proto::RemoteReply>(
-          RemoteReply{std::exchange(reply, {}), std::move(args), std::move(script_report_)});
+          RemoteReply{std::exchange(reply, {}), std::move(args), std::move(script_call_report_)});
       client_.waiter.on_done(outcome);
     }
 
    private:
-    Client& client_;
+    RemoteClientProxy& client_;
     std::optional<Refusal> refusal_;
   };
 
   [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }
   [[nodiscard]] ServerControl& control() override { return server_.control(); }
   [[nodiscard]] const kv::Limits& limits() const override { return server_.limits(); }
-  [[nodiscard]] bool has_free_memory() const override { return server_.has_free_memory(); }
+  [[nodiscard]] bool is_under_client_memory_limit() const override {
+    return server_.is_under_client_memory_limit();
+  }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return server_.max_reply_bytes(); }
   void schedule_connection(std::uint64_t id) override { answered_client_ids_.push_back(id); }
 
   ConnectionHost& server_;
-  std::map<std::uint64_t, Client> clients_;
+  std::map<std::uint64_t, RemoteClientProxy> clients_;
   std::uint64_t last_client_id_ = 0;
   std::vector<std::uint64_t> answered_client_ids_;
 };

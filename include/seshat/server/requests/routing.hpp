@@ -41,7 +41,7 @@ struct Route {
   Slot slot = 0;               // slot of the first key
   std::uint32_t database = 0;  // database that was selected when the request arrived
   KeyScope scope = {};
-  bool is_forwarded = false;        // whether a follower must forward instead of redirecting
+  bool must_forward = false;        // whether a follower must forward instead of redirecting
   std::uint64_t routing_epoch = 0;  // version of the routing table that gave this route
   std::uint64_t group_mask = 0;     // bitmask of the shards if the keys span several; else 0
 
@@ -57,19 +57,21 @@ struct Route {
 };
 
 // Collects the slots and databases that a request uses, and computes its Route.
-class Router {
+class RouteBuilder {
  public:
-  Router(const RoutingTable& routing, const Session& session)
-      : Router(routing, session, session.database) {}
-  Router(const RoutingTable& routing, const Session& session, std::uint32_t database)
+  RouteBuilder(const RoutingTable& routing, const Session& session)
+      : RouteBuilder(routing, session, session.database) {}
+  RouteBuilder(const RoutingTable& routing, const Session& session, std::uint32_t database)
       : routing_(routing), session_(session), database_(database) {}
 
   // Returns whether every shard gets a copy of the request, in which case no Router is needed.
-  [[nodiscard]] static bool is_for_all_shards(const RoutingTable& routing, const Command& command,
-                                              std::uint32_t database) {
+  [[nodiscard]] static bool must_broadcast_to_shards(const RoutingTable& routing,
+                                                     const Command& command,
+                                                     std::uint32_t database) {
     if (!SplitCommand::is_broadcast_command(command) || routing.is_unsharded_cluster())
       return false;
-    return command.access_scope == AccessScope::kEverything || routing.is_sharded(database) ||
+    return command.access_scope == AccessScope::kEverything ||
+           routing.is_database_sharded(database) ||
            (command.access_scope == AccessScope::kStoredScripts && command.is_write());
   }
 
@@ -81,34 +83,36 @@ class Router {
     if (!command.is_write() || command.access_scope == AccessScope::kStoredScripts ||
         command.has_flag(kAdmin) || store.cluster_version() < ClusterVersion::k1_1)
       return std::nullopt;
-    Route to{kFirstDataGroup, 0, 0, {KeyScope::Kind::kNone}, true, store.routing().routing_epoch()};
-    for (const GroupId group : store.routing().data_groups())
+    Route to{kFirstDataGroup,         0,    0,
+             {KeyScope::Kind::kNone}, true, store.routing_table().routing_epoch()};
+    for (const GroupId group : store.routing_table().data_groups())
       to.group_mask |= std::uint64_t{1} << group.value;
     return to;
   }
 
   // Adds the keys of a single command.
-  Router& add(const Command& command, Args args) {
+  RouteBuilder& add(const Command& command, Args args) {
     add_keys(command, args, true);
     if (command.access_scope != AccessScope::kKeys && !SplitCommand::is_broadcast_command(command))
-      add_command_scope(command, args);
+      add_command_access_scope(command, args);
     return *this;
   }
   // Adds the watched keys and all queued commands of a transaction.
-  Router& add(const TransactionQueue& transaction) {
+  RouteBuilder& add(const TransactionQueue& transaction) {
     for (const WatchedKey& watched : transaction.watched_keys())
       add_watched_key(watched.key, watched.token);
     std::uint32_t database = session_.database;
     for (const auto& [command, words] : transaction.commands()) {
       if (command->has_flag(kSelectsDatabase)) {
-        database = connection_commands::selectable_database(session_, words[1]).value_or(database);
+        database =
+            connection_commands::parse_select_argument(session_, words[1]).value_or(database);
       }
       const std::vector<std::string_view> args(words.begin(), words.end());
       if (command->accesses_keys()) add_queued_command(database, *command, args);
     }
     return *this;
   }
-  Router& add(const TransactionRecord& transaction) {
+  RouteBuilder& add(const DecodedTransaction& transaction) {
     for (const auto& [key, token] : transaction.watched) add_watched_key(key, token);
     for (const auto& [database, args] : transaction.commands)
       add_queued_command(database, *kv::find(args), args);
@@ -124,8 +128,8 @@ class Router {
     if (!routing_.has_shard_map())
       return "CLUSTERDOWN no leader is known, because this node is joining the cluster";
     if (routing_.is_unsharded_cluster()) return {};
-    return crosses_databases() || !routing_.is_sharded(0) ? cross_database_error_
-                                                          : cross_slot_error_;
+    return crosses_databases() || !routing_.is_database_sharded(0) ? cross_database_error_
+                                                                   : cross_slot_error_;
   }
   // Returns the route for the commands and keys that were added so far.
   [[nodiscard]] Route route() const {
@@ -134,16 +138,16 @@ class Router {
     Route to{routing_.shard_of(database_, slot),
              slot,
              database_,
-             {routing_.key_scope_for(database_)},
+             {routing_.key_scope_in_database(database_)},
              session_.wants_forwarding,
              routing_.routing_epoch()};
     if (to.scope.kind == Kind::kAll) return to;
     // Forward requests for a migrating slot instead of redirecting them. Nodes learn of a migration
     // at different times, so they would redirect the client to each other.
-    const std::optional<Move>& move = routing_.map().move;
+    const std::optional<Move>& move = routing_.shard_map().move;
     if (database_ != 0 || !first_slot_ || other_shards_mask_ != 0 ||
         (move && move->keys.contains(slot)))
-      to.is_forwarded = true;
+      to.must_forward = true;
     if (to.scope.kind == Kind::kDatabase) return to;
     if (!first_slot_) to.group = kFirstDataGroup;
     to.scope = !first_slot_              ? KeyScope{Kind::kNone}
@@ -162,7 +166,7 @@ class Router {
   void add_queued_command(std::uint32_t database, const Command& command, Args args) {
     add_database(database);
     add_keys(command, args, false);
-    add_command_scope(command, args);
+    add_command_access_scope(command, args);
   }
   // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI: within a
   // transaction, one shard can't know whether the keys in the other shards exist.
@@ -179,11 +183,12 @@ class Router {
   }
   // Records the slot that the command names, if any, and the errors that the command would cause in
   // a sharded cluster.
-  void add_command_scope(const Command& command, Args args) {
+  void add_command_access_scope(const Command& command, Args args) {
     if (command.access_scope == AccessScope::kSlot) add_slot_from_text(args[2]);
-    if (const auto why = key_scope::cross_shard_error(command, args, true); !why.empty())
+    if (const auto why = key_scope::find_cross_shard_error(command, args, true); !why.empty())
       return void(cross_database_error_ = why);
-    if (const auto why = key_scope::cross_shard_error(command, args, database_ != 0); !why.empty())
+    if (const auto why = key_scope::find_cross_shard_error(command, args, database_ != 0);
+        !why.empty())
       cross_slot_error_ = why;
   }
   // Records that the request uses `database`. Using two databases is an error with several shards.
@@ -222,11 +227,11 @@ class Router {
 // Returns whether SSUBSCRIBE to `channel` must be redirected to another node. As in Redis Cluster,
 // a shard channel belongs to the master of its slot. Without the redirect, a client that
 // resubscribes at a new master would be subscribed twice.
-[[nodiscard]] inline bool is_channel_on_other_node(const ReplicatedStore& store,
-                                                   const Session& session,
-                                                   std::string_view channel) {
-  return store.routing().is_sharded(session.database) && !session.wants_forwarding &&
-         store.would_redirect_write(store.routing().shard_of(0, slot_of(channel)), true);
+[[nodiscard]] inline bool must_redirect_shard_channel(const ReplicatedStore& store,
+                                                      const Session& session,
+                                                      std::string_view channel) {
+  return store.routing_table().is_database_sharded(session.database) && !session.wants_forwarding &&
+         store.would_redirect_write(store.routing_table().shard_of(0, slot_of(channel)), true);
 }
 
 }  // namespace seshat

@@ -43,11 +43,11 @@ class TransactionRequest final : public ReplicatedRequest {
   TransactionRequest(InFlightRequests& connection_requests, const Command* exec, Commands commands)
       : ReplicatedRequest(connection_requests, exec),
         commands_(std::move(commands)),
-        changes_session_(std::ranges::any_of(commands_, [](const auto& queued) {
+        may_change_session_(std::ranges::any_of(commands_, [](const auto& queued) {
           // AUTH and HELLO, which change the session, are recognized by their flag kNoAuth.
           return (queued.command->flags & (kSelectsDatabase | kNoAuth | kRepliesWithPush)) != 0;
         })) {
-    if (changes_session_) ++requests.session_changes_in_flight;
+    if (may_change_session_) ++requests.session_changes_in_flight;
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
@@ -69,7 +69,7 @@ class TransactionRequest final : public ReplicatedRequest {
   }
 
   void on_finish() override {
-    if (changes_session_) --requests.session_changes_in_flight;
+    if (may_change_session_) --requests.session_changes_in_flight;
     Commands().swap(commands_);
     ReplicatedRequest::on_finish();
   }
@@ -91,7 +91,7 @@ class TransactionRequest final : public ReplicatedRequest {
   }
   // Runs the transaction's PUBLISH commands. Called if the transaction was executed, but its
   // replies are discarded.
-  void on_replies_lost() override {
+  void on_replies_discarded() override {
     for (const auto& [queued, words] : commands_) {
       if (!queued->has_flag(kPublishes)) continue;
       const std::vector<std::string_view> arguments(words.begin(), words.end());
@@ -104,8 +104,8 @@ class TransactionRequest final : public ReplicatedRequest {
   void build_exec_reply(std::string_view replies) {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
-    constexpr std::size_t kMaxLocalReplyBytes = 8 << 20;
-    // Bytes charged against kMaxLocalReplyBytes for each slow command. CONFIG GET, for example, can
+    constexpr std::size_t kMaxLocalCommandReplyBytes = 8 << 20;
+    // Bytes charged against kMaxLocalCommandReplyBytes for each slow command. CONFIG GET, for example, can
     // take a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
@@ -117,10 +117,10 @@ class TransactionRequest final : public ReplicatedRequest {
       resp::Writer to = writer();
       if (queued->accesses_keys()) {
         kv::reply_resp3(take_first_reply(replies), queued, to);
-      } else if (local_bytes > kMaxLocalReplyBytes) {
+      } else if (local_bytes > kMaxLocalCommandReplyBytes) {
         to.error("ERR transaction too large: this command was not run");
       } else {
-        run_local(*queued, words);
+        run_local_command(*queued, words);
         local_bytes += reply.size() - begin;
         if (!queued->has_flag(kFast) && !queued->has_flag(kRepliesWithPush))
           local_bytes += kSlowCommandCostBytes;
@@ -133,17 +133,17 @@ class TransactionRequest final : public ReplicatedRequest {
     }
   }
   // Executes a queued command that this node answers without Raft, such as HELLO.
-  void run_local(const Command& queued, const TransactionQueue::Words& words) {
+  void run_local_command(const Command& queued, const TransactionQueue::Words& words) {
     Session& session = requests.session;
     const std::vector<std::string_view> arguments(words.begin(), words.end());
     // Check the permission again, because a subscription outlives the transaction.
     if (queued.has_flag(kSubscribes) && session.permissions) {
       const AclCheckResult verdict = session.permissions->check(queued, arguments);
       if (!verdict.is_allowed()) {
-        return writer().error(acl_commands::no_permission_error(session, verdict, queued.name));
+        return writer().error(acl_commands::format_noperm_error(session, verdict, queued.name));
       }
     }
-    if (queued.has_flag(kRepliesWithPush)) requests.replies.set_message_barrier(*this);
+    if (queued.has_flag(kRepliesWithPush)) requests.replies.hold_messages_behind(*this);
     queued.local({queued, arguments, session, requests.host.control(), reply});
     // HELLO also sets the protocol of the transaction's remaining replies.
     if (queued.name == "hello") protocol = session.protocol;
@@ -153,7 +153,7 @@ class TransactionRequest final : public ReplicatedRequest {
   std::vector<std::pair<KeyUnit, GroupId>> watched_key_shards_;
   // Whether the transaction may change the database, user, protocol or subscriptions of the
   // session.
-  const bool changes_session_;
+  const bool may_change_session_;
 };
 
 // Executes the transactions and scripts of one connection.
@@ -172,9 +172,11 @@ class TransactionExecutor {
         !command.is_allowed_in_transaction(requests_.host.store().cluster_version()) ||
         mutes_replies) {
       problem = "ERR Command not allowed inside a transaction";
-    } else if (command.has_flag(kDenyOom) &&
-               requests_.host.store().is_disk_full(
-                   Router(requests_.routing, requests_.session).add(command, args).route().group)) {
+    } else if (command.has_flag(kDenyOom) && requests_.host.store().is_disk_full(
+                                                 RouteBuilder(requests_.routing, requests_.session)
+                                                     .add(command, args)
+                                                     .route()
+                                                     .group)) {
       problem = kDiskFullError;
     } else if (transaction.queued_commands_bytes() + TransactionQueue::command_size_bytes(args) >
                max_bytes) {
@@ -188,13 +190,13 @@ class TransactionExecutor {
       return requests_.reply_error(problem);
     }
     transaction.queue_command(command, args);
-    requests_.reply_at_once([&](std::string& out) { out += "+QUEUED\r\n"; });
+    requests_.add_complete_reply([&](std::string& out) { out += "+QUEUED\r\n"; });
   }
   // Executes EXEC. Requires that TransactionQueue::has_work_for_exec() is true.
   void run_exec(const Command& exec) {
     Session& session = requests_.session;
     TransactionQueue transaction = std::exchange(session.transaction, {});
-    const std::optional<Route> to = requests_.route(transaction);
+    const std::optional<Route> to = requests_.route_or_reply_error(transaction);
     if (!to) return;
     const std::string denied = permission_error_for(transaction);
     if (!denied.empty()) return requests_.reply_error(denied);
@@ -217,17 +219,18 @@ class TransactionExecutor {
     for (const auto& [queued, words] : request.commands()) {
       const std::vector<std::string_view> args(words.begin(), words.end());
       if (queued->accesses_keys()) requests_.track_read_keys(*queued, args);
-      if (!request.script_tracking)
-        request.script_tracking = requests_.script_tracking_time(*queued);
+      if (!request.script_tracking_time)
+        request.script_tracking_time = requests_.script_tracking_time(*queued);
     }
-    requests_.order_before_invalidations(request);
+    requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
   // Executes a script. Most scripts that only read are answered without a log entry.
   void run_script(const Command& command, Args args, const Route& to) {
     const bool may_read = command.read != nullptr && requests_.replies.empty();
-    if (may_read && requests_.host.store().can_read_now(to.group, requests_.last_write(to.group),
-                                                        requests_.session.read_only)) {
+    if (may_read &&
+        requests_.host.store().can_read_now(to.group, requests_.last_write_ticket(to.group),
+                                            requests_.session.read_only)) {
       if (read_executor_.try_reply_from_memory(command, to, args) == Lookup::kFound) return;
     }
     TransactionQueue script;
@@ -237,8 +240,8 @@ class TransactionExecutor {
     if (!requests_.require_lua_on_all_nodes(operation.type)) return;
     auto& request = requests_.add<WriteRequest>(&command, script.queued_commands_bytes(), 1);
     request.route = to;
-    request.script_tracking = requests_.script_tracking_time(command);
-    requests_.order_before_invalidations(request);
+    request.script_tracking_time = requests_.script_tracking_time(command);
+    requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
 
@@ -252,9 +255,10 @@ class TransactionExecutor {
       const std::vector<std::string_view> args(words.begin(), words.end());
       const AclCheckResult verdict = session.permissions->check(*command, args);
       if (verdict.is_allowed()) continue;
-      acl_commands::log_denial(requests_.host.control(), session, verdict, *command, args, "multi");
+      acl_commands::add_denial_to_acl_log(requests_.host.control(), session, verdict, *command,
+                                          args, "multi");
       return "EXECABORT Transaction discarded because of: " +
-             acl_commands::no_permission_error(session, verdict, command->name);
+             acl_commands::format_noperm_error(session, verdict, command->name);
     }
     return {};
   }
@@ -268,7 +272,7 @@ class TransactionExecutor {
     bool has_scripts = false;
     for (const auto& [command, words] : transaction.commands()) {
       if (command->has_flag(kSelectsDatabase)) {
-        database = connection_commands::selectable_database(requests_.session, words[1])
+        database = connection_commands::parse_select_argument(requests_.session, words[1])
                        .value_or(database);
       }
       if (!command->accesses_keys()) continue;
@@ -282,9 +286,9 @@ class TransactionExecutor {
         limits.max_transaction_size_bytes, requests_.host.max_reply_bytes());
     if (has_scripts) {
       operation.max_key_size_bytes = limits.max_key_size_bytes;
-      operation.permissions = requests_.permissions();
+      operation.permissions = requests_.acl_rules_text();
       operation.scope = to.scope;
-      operation.is_monitored = requests_.host.control().monitor.has_watchers();
+      operation.is_monitored = requests_.host.control().monitor_feed.has_clients();
       operation.tracks_keys = requests_.session.tracking.should_track_read_keys() &&
                               requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
     }

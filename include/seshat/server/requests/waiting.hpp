@@ -62,12 +62,12 @@ class BlockingRequest final : public Type, private BlockedRequest {
     Type::on_finish();
   }
   [[nodiscard]] bool is_blocking_command() const override { return true; }
-  [[nodiscard]] bool has_blocked() const override { return has_blocked_; }
+  [[nodiscard]] bool has_ever_blocked() const override { return has_ever_blocked_; }
   // Blocks the request after an attempt has found no data.
   void block_on_keys() override {
-    has_blocked_ = requests.session.is_blocked = true;
+    has_ever_blocked_ = requests.session.is_blocked = true;
     this->set_state(Request::State::kBlocked);
-    requests.retry_queued_soon();
+    requests.schedule_queued_retries();
     blocked_clients().on_attempt_found_nothing(blocked_client_id_, may_have_missed_key_change());
   }
   // Keeps a blocked request waiting after a transient refusal, and schedules a retry. Returns false
@@ -77,14 +77,17 @@ class BlockingRequest final : public Type, private BlockedRequest {
     const bool is_transient = refusal == Refusal::kNotLeader || refusal == Refusal::kNoQuorum ||
                               refusal == Refusal::kRetry || refusal == Refusal::kLogFull ||
                               refusal == Refusal::kBusy;
-    if (!is_transient || !has_blocked_ || must_redirect() || requests.is_disconnected) return false;
+    if (!is_transient || !has_ever_blocked_ || must_redirect() || requests.is_disconnected)
+      return false;
     this->set_state(Request::State::kBlocked);
-    requests.retry_queued_soon();
+    requests.schedule_queued_retries();
     blocked_clients().retry_at(blocked_client_id_,
                                requests.host.control().now_ms() + kRetryDelayMs);
     return true;
   }
-  void on_rerouted() override { blocked_clients().set_group(blocked_client_id_, route.group); }
+  void on_rerouted() override {
+    blocked_clients().set_request_raft_group(blocked_client_id_, route.group);
+  }
   void unblock_as_timed_out() override {
     blocked_clients().unblock_request(blocked_client_id_, UnblockReason::kTimeout);
   }
@@ -101,9 +104,9 @@ class BlockingRequest final : public Type, private BlockedRequest {
     const AclCheckResult verdict =
         session.permissions ? session.permissions->check(*command, words) : AclCheckResult{};
     if (verdict.is_allowed()) return this->restart();
-    acl_commands::log_denial(requests.host.control(), session, verdict, *command, words,
-                             "toplevel");
-    this->writer().error(acl_commands::no_permission_error(session, verdict, command->name));
+    acl_commands::add_denial_to_acl_log(requests.host.control(), session, verdict, *command, words,
+                                        "toplevel");
+    this->writer().error(acl_commands::format_noperm_error(session, verdict, command->name));
     requests.finish(*this);
   }
   // Ends the wait of a blocked request, and replies with a null or an error, depending on `why`.
@@ -113,13 +116,13 @@ class BlockingRequest final : public Type, private BlockedRequest {
       case UnblockReason::kTimeout:
         this->writer().null_array();
         break;
-      case UnblockReason::kUnblocked:
+      case UnblockReason::kClientUnblockError:
         this->writer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
         break;
       case UnblockReason::kRedirected:
         this->writer().error(requests.refusal_text(route, Refusal::kNotLeader));
         break;
-      case UnblockReason::kStopping:  // the error makes the client connect to another node
+      case UnblockReason::kNodeStopping:  // the error makes the client connect to another node
         requests.refuse_while_stopping(this->writer());
         break;
     }
@@ -129,7 +132,7 @@ class BlockingRequest final : public Type, private BlockedRequest {
   [[nodiscard]] bool must_redirect() const override {
     const bool reads_here = this->is_read() && requests.session.read_only &&
                             requests.host.store().replica_generation(route.group) != 0;
-    return !reads_here && !route.is_forwarded &&
+    return !reads_here && !route.must_forward &&
            requests.host.store().would_redirect_write(route.group,
                                                       requests.session.is_cluster_aware);
   }
@@ -137,14 +140,14 @@ class BlockingRequest final : public Type, private BlockedRequest {
   [[nodiscard]] BlockedClients& blocked_clients() const { return *requests.host.blocked_clients(); }
   // Returns whether the last attempt may have missed a key change that was already reported.
   [[nodiscard]] bool may_have_missed_key_change() const {
-    return this->is_read() || this->write_ticket.forwarded_id != 0;
+    return this->is_read() || this->write_ticket.forwarded_request_id != 0;
   }
   // Sends invalidations right after the reply, so that a tracking client does not cache the reply.
   void prevent_client_caching();
 
   BlockedClients::Id blocked_client_id_ = 0;
   // Whether the request has blocked at least once.
-  bool has_blocked_ = false;
+  bool has_ever_blocked_ = false;
 };
 
 // Invalidations do not wait for the reply to a blocking read (XREAD). So the invalidation of a
@@ -153,7 +156,7 @@ class BlockingRequest final : public Type, private BlockedRequest {
 template <class Type>
 void BlockingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;
-  requests.replies.set_message_barrier(*this);
+  requests.replies.hold_messages_behind(*this);
   const std::vector<std::string_view> words(args.begin(), args.end());
   for (std::string& key : keys_to_block_on(*command, words)) {
     requests.host.control().tracked_keys.uncacheable_keys.emplace_back(requests.session.id,

@@ -49,14 +49,14 @@ class ReplicatedRequest : public Request {
 
     if ((route.routing_epoch != 0 || !all.routing.is_unsharded_cluster()) &&
         !try_keep_pipeline_order(operation))
-      return retry_operation_later(codec::encode(operation), WaitReason::kEarlierRequest);
-    save_for_retry(operation);
+      return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
+    maybe_save_for_retry(operation);
     if (route.group_mask != 0)
       return all.host.store().propose_multi_shard(operation, retry_wait_ms(), *this);
     const WriteTicket mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
     if (mark_of_entry.was_refused()) return;
     write_ticket = mark_of_entry;
-    all.note_write(group, mark_of_entry);
+    all.record_last_write(group, mark_of_entry);
   }
 
   // ---- Request
@@ -70,60 +70,61 @@ class ReplicatedRequest : public Request {
     const bool was_undone =
         outcome.kind == Outcome::Kind::kNone || outcome.kind == Outcome::Kind::kTooLarge;
     if (outcome.detail_as<Index>() != Index{})
-      requests.host.control().note_script_published(route.group, outcome.detail_as<Index>());
-    if (!was_undone && (requests.is_disconnected || !is_reply)) on_replies_lost();
+      requests.host.control().record_script_publish(route.group, outcome.detail_as<Index>());
+    if (!was_undone && (requests.is_disconnected || !is_reply)) on_replies_discarded();
     if (requests.is_disconnected) return requests.finish(*this);
-    if (!was_undone) requests.track_script_keys(script_tracking, outcome.called_commands);
+    if (!was_undone) requests.track_script_keys(script_tracking_time, outcome.called_commands);
     if (requests.session.tracking.skips_own_writes && write_ticket.index != Index{}) {
-      requests.host.control().tracked_keys.record_entry_writer(route.group, write_ticket.index,
-                                                               requests.session.id);
+      requests.host.control().tracked_keys.record_log_entry_writer(route.group, write_ticket.index,
+                                                                   requests.session.id);
     }
-    if (write_ticket.forwarded_id != 0 && !is_valid_outcome(outcome))
-      return on_failed(Refusal::kUnknown);
+    if (write_ticket.forwarded_request_id != 0 && !is_valid_outcome(outcome))
+      return on_failed(Refusal::kOutcomeUnknown);
     if (is_blocking_command() && is_reply && is_null_reply(outcome.reply)) return block_on_keys();
     finish_with_outcome(outcome);
   }
   void on_failed(Refusal refusal) override {
-    if (refusal == Refusal::kUnknown && write_ticket.forwarded_id == 0) {
-      requests.forget_write(route.group, write_ticket);
+    if (refusal == Refusal::kOutcomeUnknown && write_ticket.forwarded_request_id == 0) {
+      requests.forget_last_write(route.group, write_ticket);
     }
     if (try_stay_blocked(refusal)) return;
-    if (refusal != Refusal::kNotLeader || retry_operation_.empty()) return refuse(refusal);
+    if (refusal != Refusal::kNotLeader || operation_to_retry_.empty()) return refuse(refusal);
     write_ticket = {};
-    retry_later_or_refuse(WaitReason::kLeader);
+    retry_later_or_refuse(RetryWaitReason::kLeader);
   }
 
   void on_finish() override {
     requests.slow_write_limiter.end_write(may_be_slow_);
-    std::string().swap(retry_operation_);
+    std::string().swap(operation_to_retry_);
   }
 
  protected:
   // Retries the write with its saved operation.
   void restart() override {
-    const std::string bytes = retry_operation_;
-    restart_with(*codec::decode_operation(bytes));
+    const std::string bytes = operation_to_retry_;
+    reroute_and_propose(*codec::decode_operation(bytes));
   }
 
   // Retries the write `operation`, after routing it again with the current shard map.
-  void restart_with(Operation operation) {
+  void reroute_and_propose(Operation operation) {
     if (requests.is_disconnected) return requests.finish(*this);
-    set_retry_operation({});
-    if (operation.type == OperationType::kUsers) {
+    set_operation_to_retry({});
+    if (operation.type == OperationType::kChangeAclUsers) {
       route.routing_epoch = requests.routing.routing_epoch();
       return propose(std::move(operation));
     }
-    Router router(requests.routing, requests.session, route.database);
+    RouteBuilder router(requests.routing, requests.session, route.database);
     const bool is_exec = command->kind == CommandKind::kExec;
     const std::vector<std::string_view> words =
         is_exec ? operation.arguments : command_args_of(operation);
-    if (!reroute(is_exec ? router.add(*decode_transaction(words)) : router.add(*command, words)))
+    if (!try_reroute(is_exec ? router.add(*decode_transaction(words))
+                             : router.add(*command, words)))
       return;
-    if (Router::is_for_all_shards(requests.routing, *command, route.database)) {
+    if (RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
       if (!is_retried_alone())
-        return retry_operation_later(codec::encode(operation), WaitReason::kEarlierRequest);
+        return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
       const std::optional<Route> to =
-          Router::atomic_broadcast_route(requests.host.store(), *command);
+          RouteBuilder::atomic_broadcast_route(requests.host.store(), *command);
       if (!to) {
         set_state(State::kReplaced);
         return requests.rerun_as_multi_shard(*this, words);
@@ -131,10 +132,10 @@ class ReplicatedRequest : public Request {
       route = *to;
     }
     if (route.group_mask != 0 && !is_retried_alone())
-      return retry_operation_later(codec::encode(operation), WaitReason::kEarlierRequest);
+      return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
     if (has_scripts(operation.type)) operation.scope = route.scope;
     if (is_blocking_command())
-      (void)requests.host.store().key_change_reports().start_tracking_ready_keys(route.group);
+      (void)requests.host.store().key_change_tracker().start_tracking_ready_keys(route.group);
     propose(std::move(operation));
   }
 
@@ -146,38 +147,39 @@ class ReplicatedRequest : public Request {
     return kv::is_valid_outcome(outcome, false, 1);
   }
   // Called if the operation was executed, but the client will not get the replies of its commands.
-  virtual void on_replies_lost() {}
+  virtual void on_replies_discarded() {}
 
  private:
   // Saves the operation for a retry. A forwarded operation may reach a node that is no longer the
   // leader.
-  void save_for_retry(const Operation& operation) {
-    constexpr std::size_t kMaxBytes = 1 << 20;
+  void maybe_save_for_retry(const Operation& operation) {
+    constexpr std::size_t kMaxSavedOperationBytes = 1 << 20;
     if (!requests.should_forward(route)) return;
-    if (TransactionQueue::command_size_bytes(operation.arguments) > kMaxBytes) return;
-    set_retry_operation(codec::encode(operation));
+    if (TransactionQueue::command_size_bytes(operation.arguments) > kMaxSavedOperationBytes) return;
+    set_operation_to_retry(codec::encode(operation));
   }
-  void set_retry_operation(std::string operation) {
+  void set_operation_to_retry(std::string operation) {
     requests.replies.set_memory_usage(*this,
-                                      memory_bytes - retry_operation_.size() + operation.size());
-    retry_operation_ = std::move(operation);
+                                      memory_bytes - operation_to_retry_.size() + operation.size());
+    operation_to_retry_ = std::move(operation);
   }
 
   // ---- Many shards
   // Keeps pipelined writes in order: marks `operation` so that the shard refuses it if an earlier
   // write of the connection was refused. Returns false if the write must wait for earlier requests.
   [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
-    if (operation.type == OperationType::kUsers) return true;
+    if (operation.type == OperationType::kChangeAclUsers) return true;
     const bool is_first = reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
     if (requests.has_earlier_queued_request(*this) || (route.group_mask != 0 && !is_first))
       return false;
     operation.routing_epoch = route.routing_epoch;
     operation.awaits_locks = is_retried_alone() || reply_receiver != nullptr;
     operation.ordered_since = is_first ? Index{} : requests.last_refused_index[route.group] + 1;
-    operation.pipeline = operation.awaits_locks || route.group_mask != 0
-                             ? 0
-                             : 1 + static_cast<std::uint32_t>(requests.session.id %
-                                                              ShardAccessState::kConnectionBuckets);
+    operation.pipeline =
+        operation.awaits_locks || route.group_mask != 0
+            ? 0
+            : 1 + static_cast<std::uint32_t>(requests.session.id %
+                                             ShardAccessState::kConnectionBucketCount);
     if (route.group_mask == 0) return true;
     requests.delay_later_requests(*this);
     if (operation.max_transaction_size_bytes == 0)
@@ -188,11 +190,11 @@ class ReplicatedRequest : public Request {
     if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
     Index& last = requests.last_refused_index[route.group];
     last = std::max(last, outcome.detail_as<Index>());
-    retry_operation_later(outcome.reply, WaitReason::kKeyLockedOrMoved);
+    retry_operation_later(outcome.reply, RetryWaitReason::kKeyLockedOrMoved);
   }
   // Saves the encoded `operation`, and queues the request for a retry.
-  void retry_operation_later(std::string operation, WaitReason reason) {
-    set_retry_operation(std::move(operation));
+  void retry_operation_later(std::string operation, RetryWaitReason reason) {
+    set_operation_to_retry(std::move(operation));
     write_ticket = {};
     retry_later_or_refuse(reason);
   }
@@ -200,7 +202,7 @@ class ReplicatedRequest : public Request {
   // the latest commit entry is recorded as this client's last write.
   void record_multi_shard_commit() {
     (void)route.any_group_matches([this](GroupId group) {
-      requests.note_write(group, requests.host.store().last_commit_step(group));
+      requests.record_last_write(group, requests.host.store().last_two_phase_commit_ticket(group));
       return false;
     });
   }
@@ -215,7 +217,7 @@ class ReplicatedRequest : public Request {
   }
 
   const bool may_be_slow_;
-  std::string retry_operation_;  // the encoded operation, kept for a retry
+  std::string operation_to_retry_;  // the encoded operation, kept for a retry
 };
 
 // A write that consists of a single command.
@@ -227,8 +229,8 @@ class WriteRequest : public ReplicatedRequest {
     if (!is_blocking_command()) return ReplicatedRequest::restart();
     const std::vector<std::string_view> words(args.begin(), args.end());
     Operation operation = kv::operation_of(*command, words, requests.host.limits(), route.database);
-    operation.has_waited = has_blocked();
-    restart_with(std::move(operation));
+    operation.has_waited = has_ever_blocked();
+    reroute_and_propose(std::move(operation));
   }
   void on_finish() override {
     std::vector<std::string>().swap(args);
@@ -239,8 +241,10 @@ class WriteRequest : public ReplicatedRequest {
   void finish_with_outcome(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kReply && outcome.reply == kv::kValueTooLargeReply) {
       writer().error(kv::too_large_text(kv::TooLarge::kValue, requests.host.limits()));
-    } else if (route.group_mask != 0 && command->merge == ReplyMergePolicy::kOneSucceeded &&
-               !requests.should_forward() && SplitCommand::is_library_not_found(outcome.reply)) {
+    } else if (route.group_mask != 0 &&
+               command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
+               !requests.should_forward() &&
+               SplitCommand::is_library_not_found_reply(outcome.reply)) {
       // A Redis Cluster client sends FUNCTION DELETE to every master. The first master deletes the
       // library in all shards, so "not found" counts as success.
       writer().simple_string("OK");
@@ -271,12 +275,12 @@ class WriteExecutor {
       request.route = to;
       request.args.assign(args.begin(), args.end());
       request.register_awaited_keys(*wait_ms);
-      if (are_awaited_keys_absent(request)) return request.block_on_keys();
+      if (can_block_without_log_entry(request)) return request.block_on_keys();
       request.propose(std::move(operation));
     } else {
       auto& request = requests_.add<WriteRequest>(&command, args_bytes, values);
       request.route = to;
-      requests_.order_before_invalidations(request);
+      requests_.hold_invalidations_behind(request);
       request.propose(std::move(operation));
     }
     wake_blocked_clients(command, args);
@@ -286,21 +290,22 @@ class WriteExecutor {
   // Returns whether all keys of a blocking write (BLPOP) are absent, so that it can block without a
   // log entry. Returns false if the store was not yet reporting key changes, because the client
   // could then miss its wake-up.
-  [[nodiscard]] bool are_awaited_keys_absent(const WriteRequest& request) {
+  [[nodiscard]] bool can_block_without_log_entry(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
     // This call turns on the reporting of keys that gain elements, if it was off.
-    const bool is_reported = store.key_change_reports().start_tracking_ready_keys(group);
+    const bool is_reported = store.key_change_tracker().start_tracking_ready_keys(group);
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
     return request.command->consumer_group_of == nullptr &&  // XREADGROUP fails on absent keys
-           is_reported && store.can_read_now(group, requests_.last_write(group), false) &&
+           is_reported && store.can_read_now(group, requests_.last_write_ticket(group), false) &&
            read_executor_.are_keys_absent(request.route, keys_to_block_on(*request.command, words));
   }
   // Wakes clients that are blocked on keys to which the command may add elements. String commands
   // are skipped, because the woken clients would only get WRONGTYPE.
   void wake_blocked_clients(const Command& command, Args args) {
     BlockedClients* clients = requests_.host.blocked_clients();
-    if (clients == nullptr || clients->count() == 0 || !command.has_flag(kDenyOom)) return;
+    if (clients == nullptr || clients->blocked_request_count() == 0 || !command.has_flag(kDenyOom))
+      return;
     if (command.group == "string") return;
     for_each_key(command, args, [&](std::string_view key) {
       clients->wake_for_proposed_write(requests_.session.database, key);

@@ -6,7 +6,7 @@
 //   DIR/<history>/node-2/end                        timeline and position where the synced WAL ends
 //
 // DIR is sql.archive_dir. Each restore or recovery begins a new <history> folder, which is named by
-// sql::GroupView::history_name().
+// sql::RaftGroupView::database_history_id().
 //
 // Each node archives the WAL from the Raft log, independently of its PostgreSQL server. So a change
 // of the primary leaves no gap, and the archive never has WAL that was undone. If a node misses
@@ -38,24 +38,25 @@ namespace seshat::postgres {
 class WalArchiver {
  public:
   // How often the archiver's thread runs.
-  static constexpr std::chrono::milliseconds kInterval{500};
+  static constexpr std::chrono::milliseconds kArchiveInterval{500};
 
   // Creates an archiver that writes to `directory` (sql.archive_dir). An empty path disables it.
-  WalArchiver(std::string directory, sql::Group& group, Logger logger)
+  WalArchiver(std::string directory, sql::RaftGroup& group, Logger logger)
       : directory_(std::move(directory)),
         group_(group),
         logger_(std::move(logger)),
-        next_piece_to_archive_(directory_.empty() ? sql::Report::kNoWalNeeded : 0) {}
+        next_piece_to_archive_(directory_.empty() ? sql::PostgresReport::kNoWalNeeded : 0) {}
 
   void archive_new_wal() {
-    const sql::GroupView view = group_.view();
-    if (!view.log.is_established || !view.recovery_id || view.log.next <= next_piece_to_archive_)
+    const sql::RaftGroupView view = group_.view();
+    if (!view.wal_metadata.is_established || !view.recovery_id ||
+        view.wal_metadata.next <= next_piece_to_archive_)
       return;
     if (lagging_since_ms_ == 0) lagging_since_ms_ = clock_.now_ms();
     const Result<void> done = write_and_sync_wal(view);
     if (done) lagging_since_ms_ = 0;
     const std::lock_guard lock(mutex_);
-    problem_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
+    last_error_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
   }
   // Returns the sequence number of the next WAL chunk to archive.
   [[nodiscard]] std::uint64_t next_piece_to_archive() const { return next_piece_to_archive_; }
@@ -67,9 +68,9 @@ class WalArchiver {
   // Returns how often WAL was skipped, leaving a gap in this node's archive.
   [[nodiscard]] std::uint64_t wal_gap_count() const { return wal_gap_count_; }
   // Returns why archiving fails or lags, or an empty string if it works.
-  [[nodiscard]] std::string problem() const {
+  [[nodiscard]] std::string unhealthy_reason() const {
     const std::lock_guard lock(mutex_);
-    if (!problem_.empty() || lag_secs() < 20) return problem_;
+    if (!last_error_.empty() || lag_secs() < 20) return last_error_;
     return "WAL has waited for the archive for more than 20 s: sql.archive_dir hangs, or is too "
            "slow";
   }
@@ -77,19 +78,20 @@ class WalArchiver {
  private:
   // Writes all new WAL from the Raft log to the archive and syncs it. Opens the folder each time,
   // because its file system may have been remounted.
-  [[nodiscard]] Result<void> write_and_sync_wal(const sql::GroupView& view) {
+  [[nodiscard]] Result<void> write_and_sync_wal(const sql::RaftGroupView& view) {
     Result<Directory> folder = Directory::open(directory_);
     for (const std::string& name :
-         {view.history_name(), "node-" + std::to_string(view.self.value)}) {
+         {view.database_history_id(), "node-" + std::to_string(view.self.value)}) {
       if (folder) folder = Directory::open(folder->absolute_path(name));
     }
     if (!folder) return folder.error();
     // 0 in an empty folder.
-    std::uint64_t next = parse_uint_or_zero(folder->read_file("next-piece"));
-    const bool has_gap = (next != 0 || next_piece_to_archive_ != 0) && next < view.log.first;
+    std::uint64_t next = parse_uint_or_zero(folder->read_file_or_empty("next-piece"));
+    const bool has_gap =
+        (next != 0 || next_piece_to_archive_ != 0) && next < view.wal_metadata.first;
     std::string end;
     WalFiles files(*folder, "");
-    for (next = std::max(next, view.log.first); next < view.log.next;) {
+    for (next = std::max(next, view.wal_metadata.first); next < view.wal_metadata.next;) {
       const auto pieces = group_.read_wal(next);
       if (!pieces) return pieces.error();
       if (pieces->empty()) break;
@@ -99,7 +101,7 @@ class WalArchiver {
       next += pieces->size();
       end = std::to_string(pieces->back().timeline) + " " + format_lsn(pieces->back().end_lsn());
     }
-    Result<void> done = files.sync();
+    Result<void> done = files.sync_and_close_segment();
     if (done)
       done =
           folder->write_file_atomically("next-piece", std::to_string(next), Directory::Sync::kYes);
@@ -116,7 +118,7 @@ class WalArchiver {
   }
 
   const std::string directory_;
-  sql::Group& group_;
+  sql::RaftGroup& group_;
   const Logger logger_;
   // The sequence number of the next WAL chunk to archive.
   std::atomic<std::uint64_t> next_piece_to_archive_;
@@ -125,7 +127,7 @@ class WalArchiver {
   std::atomic<std::uint64_t> wal_gap_count_{0};
   mutable std::mutex mutex_;
   // Why the last attempt to archive WAL has failed; empty if it succeeded.
-  std::string problem_;
+  std::string last_error_;
 };
 
 }  // namespace seshat::postgres

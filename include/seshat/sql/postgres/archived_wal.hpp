@@ -29,7 +29,7 @@
 namespace seshat::postgres {
 
 // Returns the position at which a WAL file begins, or nullopt if `name` is not a WAL file name.
-[[nodiscard]] inline std::optional<Lsn> segment_start(std::string_view name) {
+[[nodiscard]] inline std::optional<Lsn> parse_segment_start_lsn(std::string_view name) {
   if (name.size() != 24 || name.find_first_not_of("0123456789ABCDEF") != name.npos)
     return std::nullopt;
   return (parse_hex_prefix(name.substr(8, 8)) << 32) +
@@ -37,7 +37,8 @@ namespace seshat::postgres {
 }
 
 // Returns the paths of the per-node folders in the archive folder `history`.
-[[nodiscard]] inline Result<std::vector<std::string>> node_folders(const std::string& history) {
+[[nodiscard]] inline Result<std::vector<std::string>> list_node_archive_folders(
+    const std::string& history) {
   Result<std::vector<std::string>> names = backup::list_folder(history);
   if (!names) return names;
   for (std::string& name : *names) name = backup::join_path(history, name);
@@ -55,9 +56,9 @@ class WalArchiveReader {
   // The position and kind of one WAL record.
   struct Record {
     Lsn begin = 0;
-    Lsn next = 0;                 // start of the next record, or of the page header preceding it
-    std::uint64_t commit_us = 0;  // Unix time of the commit; 0 if the record is not a commit
-    bool is_prepare = false;      // the record is a PREPARE TRANSACTION
+    Lsn next = 0;  // start of the next record, or of the page header preceding it
+    std::uint64_t committed_at_us = 0;  // Unix time of the commit; 0 if the record is not a commit
+    bool is_prepare = false;            // the record is a PREPARE TRANSACTION
   };
 
   [[nodiscard]] static Result<WalArchiveReader> open(const std::vector<std::string>& folders);
@@ -78,8 +79,8 @@ class WalArchiveReader {
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
     const auto found = std::ranges::find_if(
-        timeline_ends_, [&](const auto& fork) { return position < fork.second; });
-    return found == timeline_ends_.end() ? latest_timeline_ : found->first;
+        timeline_switch_points_, [&](const auto& fork) { return position < fork.second; });
+    return found == timeline_switch_points_.end() ? latest_timeline_ : found->first;
   }
   // Returns the name of the WAL file that contains `position`.
   [[nodiscard]] std::string segment_name_at(Lsn position) const {
@@ -88,7 +89,7 @@ class WalArchiveReader {
   // Returns the contents of PostgreSQL's history file for `timeline`.
   [[nodiscard]] std::string timeline_history_text(std::uint32_t timeline) const {
     std::string text;
-    for (const auto& [parent, end] : timeline_ends_) {
+    for (const auto& [parent, end] : timeline_switch_points_) {
       if (parent < timeline)
         text += std::to_string(parent) + "\t" + format_lsn(end) + "\tarchived\n";
     }
@@ -98,7 +99,7 @@ class WalArchiveReader {
  private:
   static constexpr std::size_t kRecordHeaderBytes = 24;
 
-  // One node's archive folder, with its open file and cached page. The last element of sources_ has
+  // One node's archive folder, with its open file and cached page. The last element of source_folders_ has
   // no folder: it overlays the pages of all folders, to read records that no single folder has in
   // full.
   struct SourceFolder {
@@ -125,17 +126,18 @@ class WalArchiveReader {
   }
 
   // The archive folders from which WAL is read; see SourceFolder.
-  std::vector<SourceFolder> sources_;
-  std::size_t current_source_ = 0;
-  std::map<Lsn, std::size_t> source_by_start_lsn_ = {{0, 0}};  // values are indexes into sources_
+  std::vector<SourceFolder> source_folders_;
+  std::size_t current_source_index_ = 0;
+  std::map<Lsn, std::size_t> source_index_by_start_lsn_ = {
+      {0, 0}};  // values are indexes into source_folders_
   // The WAL positions at which the available segment files begin.
-  std::set<Lsn> segment_starts_;
+  std::set<Lsn> segment_start_lsns_;
   std::uint32_t latest_timeline_ = 0;
   // The WAL position at which each earlier timeline ends, by timeline number.
-  TimelineSwitchPoints timeline_ends_;
+  TimelineSwitchPoints timeline_switch_points_;
   // The end of the archived WAL: the highest (timeline, position) in any node's file "end". It is
   // zero for archives of Seshat 1.0, which have no such file.
-  std::pair<std::uint64_t, Lsn> archive_end_;
+  std::pair<std::uint64_t, Lsn> archive_end_position_;
   std::uint64_t page_magic_ = 0;  // page magic number, which depends on PostgreSQL's version
 };
 
@@ -152,14 +154,14 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
   for (const std::string& folder : folders) {
     const std::string end = read_file_or_empty(folder + "/end");
     if (const auto words = split(end, " "); words.size() == 2)
-      wal.archive_end_ =
-          std::max(wal.archive_end_, {parse_uint_or_zero(words[0]), parse_lsn(words[1])});
+      wal.archive_end_position_ =
+          std::max(wal.archive_end_position_, {parse_uint_or_zero(words[0]), parse_lsn(words[1])});
     const auto names = backup::list_folder(folder);
     if (!names) return names.error();
     for (const std::string& name : *names) {
       const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));
-      if (const auto start = segment_start(name)) {
-        wal.segment_starts_.insert(*start);
+      if (const auto start = parse_segment_start_lsn(name)) {
+        wal.segment_start_lsns_.insert(*start);
         timelines.insert(timeline);
       }
       const TimelineSwitchPoints forks =
@@ -168,13 +170,13 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
               : TimelineSwitchPoints();
       if (!forks.empty()) ++histories[timeline][forks];
     }
-    wal.sources_.push_back({folder});
+    wal.source_folders_.push_back({folder});
   }
-  wal.sources_.push_back({});
+  wal.source_folders_.push_back({});
   if (!timelines.empty()) wal.latest_timeline_ = *timelines.begin();
   if (histories.empty()) return wal;
   wal.latest_timeline_ = histories.rbegin()->first;
-  wal.timeline_ends_ =
+  wal.timeline_switch_points_ =
       std::ranges::max_element(histories.rbegin()->second, {}, [](const auto& each) {
         return each.second;
       })->first;
@@ -182,12 +184,12 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
 }
 
 inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn position) {
-  const std::pair at(timeline_at(position), position - position % kPageBytes);
+  const std::pair at(timeline_at(position), position - position % kWalPageBytes);
   if (std::exchange(source.cached_page_position, at) == at && !source.page.empty())
     return source.page;
-  source.page.assign(kPageBytes, '\0');
+  source.page.assign(kWalPageBytes, '\0');
   if (source.folder.empty()) {
-    for (SourceFolder& other : std::span(sources_).first(sources_.size() - 1))
+    for (SourceFolder& other : std::span(source_folders_).first(source_folders_.size() - 1))
       std::ranges::transform(source.page, read_page(other, position), source.page.begin(),
                              [](char a, char b) { return a != 0 ? a : b; });
     return source.page;
@@ -197,9 +199,9 @@ inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn po
     source.file = FileHandle(::open((source.folder + "/" + name).c_str(),
                                     O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
   }
-  if (::pread(source.file.fd(), source.page.data(), kPageBytes,
+  if (::pread(source.file.fd(), source.page.data(), kWalPageBytes,
               static_cast<off_t>(at.second % kWalSegmentBytes)) < 0)
-    source.page.assign(kPageBytes, '\0');
+    source.page.assign(kWalPageBytes, '\0');
   return source.page;
 }
 
@@ -207,7 +209,7 @@ inline bool WalArchiveReader::has_valid_page_header(std::string_view page, Lsn a
   constexpr std::uint64_t kLongHeaderFlag = 2;
   const bool is_first = at % kWalSegmentBytes == 0;
   if (is_first &&
-      (read_uint(page, 32, 4) != kWalSegmentBytes || read_uint(page, 36, 4) != kPageBytes))
+      (read_uint(page, 32, 4) != kWalSegmentBytes || read_uint(page, 36, 4) != kWalPageBytes))
     return false;
   return read_uint(page, 8, 8) == at && read_uint(page, 4, 4) == timeline_at(at) &&
          read_uint(page, 2, 2) < 16 &&
@@ -220,16 +222,16 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
   constexpr std::uint64_t kContinuationFlag = 1;
   // Page flag: a crash left the previous record unfinished.
   constexpr std::uint64_t kAbortedRecordFlag = 8;
-  constexpr std::size_t kParsedPrefixBytes = 64;
+  constexpr std::size_t kRecordBytesToParse = 64;
   const std::uint64_t length =
-      read_uint(read_page(source, position), skip_page_header(position) % kPageBytes, 4);
+      read_uint(read_page(source, position), skip_page_header(position) % kWalPageBytes, 4);
   if (length < kRecordHeaderBytes) return std::nullopt;
   std::string head;
   std::uint32_t checksum = 0;
   Lsn at = position;
   for (std::uint64_t done = 0; done < length;) {
     std::string_view bytes = read_page(source, at);
-    if (at % kPageBytes == 0) {
+    if (at % kWalPageBytes == 0) {
       const std::uint64_t flags = read_uint(bytes, 2, 2);
       if (!has_valid_page_header(bytes, at)) return std::nullopt;
       if (done != 0 && (flags & (kAbortedRecordFlag | kContinuationFlag)) == kAbortedRecordFlag)
@@ -239,8 +241,8 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
         return std::nullopt;
       at = skip_page_header(at);
     }
-    bytes = bytes.substr(at % kPageBytes, length - done);
-    head += bytes.substr(0, kParsedPrefixBytes - head.size());
+    bytes = bytes.substr(at % kWalPageBytes, length - done);
+    head += bytes.substr(0, kRecordBytesToParse - head.size());
     checksum =
         crc32c(bytes.substr(done < kRecordHeaderBytes
                                 ? std::min<std::size_t>(kRecordHeaderBytes - done, bytes.size())
@@ -273,37 +275,40 @@ inline void WalArchiveReader::parse_record_head(std::string_view head, Record& r
   std::size_t at = kRecordHeaderBytes;
   if (read_uint(head, at, 1) == kOrigin) at += 3;
   if (read_uint(head, at, 1) == kTopLevel) at += 5;
-  record.commit_us =
+  record.committed_at_us =
       kPostgresEpochUs + read_uint(head, at + (read_uint(head, at, 1) == kShortData ? 2 : 5), 8);
 }
 
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn position) {
-  const std::size_t first = current_source_ + 1 == sources_.size() ? 0 : current_source_;
-  for (std::size_t i = 0; i < sources_.size(); ++i) {
-    const std::size_t source = (first + i) % sources_.size();
-    const std::optional<Record> record = read_record_from(sources_[source], position);
+  const std::size_t first =
+      current_source_index_ + 1 == source_folders_.size() ? 0 : current_source_index_;
+  for (std::size_t i = 0; i < source_folders_.size(); ++i) {
+    const std::size_t source = (first + i) % source_folders_.size();
+    const std::optional<Record> record = read_record_from(source_folders_[source], position);
     if (!record) continue;
-    if (std::exchange(current_source_, source) != source) source_by_start_lsn_[position] = source;
+    if (std::exchange(current_source_index_, source) != source)
+      source_index_by_start_lsn_[position] = source;
     return record;
   }
   return std::nullopt;
 }
 
-// Searches page by page for the first readable record after `position`. Stops at archive_end_,
+// Searches page by page for the first readable record after `position`. Stops at archive_end_position_,
 // because later WAL may have been archived during the read. Only the first page that a node
 // archived can lack a header; there the search starts at the first nonzero byte.
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_after(Lsn position) {
-  for (const Lsn start : segment_starts_) {
-    for (Lsn at = std::max(start, position - position % kPageBytes); at < start + kWalSegmentBytes;
-         at += kPageBytes) {
-      if (archive_end_.second != 0 && at >= archive_end_.second) return std::nullopt;
-      const std::string_view bytes = read_page(sources_.back(), at);
+  for (const Lsn start : segment_start_lsns_) {
+    for (Lsn at = std::max(start, position - position % kWalPageBytes);
+         at < start + kWalSegmentBytes; at += kWalPageBytes) {
+      if (archive_end_position_.second != 0 && at >= archive_end_position_.second)
+        return std::nullopt;
+      const std::string_view bytes = read_page(source_folders_.back(), at);
       const std::size_t used = bytes.find_first_not_of('\0');
       if (used == bytes.npos) continue;
       const Lsn first = has_valid_page_header(bytes, at)
-                            ? align_up(record_end(at, read_uint(bytes, 16, 4)))
+                            ? align_up(wal_record_end_lsn(at, read_uint(bytes, 16, 4)))
                             : at + used / 8 * 8;
-      if (first <= position || first >= at + kPageBytes) continue;
+      if (first <= position || first >= at + kWalPageBytes) continue;
       if (const std::optional<Record> record = read_record(first)) return record;
     }
   }
@@ -313,14 +318,14 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_aft
 // Returns whether the archive extends past the unreadable record at `position`. The record's length
 // field may be damaged, so this function also searches for a later record.
 inline bool WalArchiveReader::has_wal_after(Lsn position) {
-  for (Lsn at = skip_page_header(position) + 8; at % kPageBytes != 0 && at < archive_end_.second;
-       at += 8) {
+  for (Lsn at = skip_page_header(position) + 8;
+       at % kWalPageBytes != 0 && at < archive_end_position_.second; at += 8) {
     if (read_record(at)) return true;
   }
-  const std::uint64_t length =
-      read_uint(read_page(sources_.back(), position), skip_page_header(position) % kPageBytes, 4);
-  return record_end(position, std::max<std::uint64_t>(length, kRecordHeaderBytes)) <=
-             archive_end_.second ||
+  const std::uint64_t length = read_uint(read_page(source_folders_.back(), position),
+                                         skip_page_header(position) % kWalPageBytes, 4);
+  return wal_record_end_lsn(position, std::max<std::uint64_t>(length, kRecordHeaderBytes)) <=
+             archive_end_position_.second ||
          find_record_after(position);
 }
 
@@ -328,11 +333,13 @@ inline std::string WalArchiveReader::assemble_segment(Lsn start) {
   std::string bytes;
   bytes.reserve(kWalSegmentBytes);
   for (Lsn at = start; at < start + kWalSegmentBytes; at = start + bytes.size()) {
-    const auto next = source_by_start_lsn_.upper_bound(at);
-    Lsn end = next == source_by_start_lsn_.end() ? at + kPageBytes : next->first;
-    if (const auto fork = timeline_ends_.find(timeline_at(at)); fork != timeline_ends_.end())
+    const auto next = source_index_by_start_lsn_.upper_bound(at);
+    Lsn end = next == source_index_by_start_lsn_.end() ? at + kWalPageBytes : next->first;
+    if (const auto fork = timeline_switch_points_.find(timeline_at(at));
+        fork != timeline_switch_points_.end())
       end = std::min(end, fork->second);
-    bytes += read_page(sources_[std::prev(next)->second], at).substr(at % kPageBytes, end - at);
+    bytes += read_page(source_folders_[std::prev(next)->second], at)
+                 .substr(at % kWalPageBytes, end - at);
   }
   return bytes;
 }
@@ -340,17 +347,17 @@ inline std::string WalArchiveReader::assemble_segment(Lsn start) {
 inline std::set<std::string> WalArchiveReader::damaged_files(Lsn begin, Lsn end) {
   std::set<std::string> files;
   std::string good_segment;
-  for (Lsn at = begin; at < end && sources_.size() > 2;) {
+  for (Lsn at = begin; at < end && source_folders_.size() > 2;) {
     if (good_segment.empty() || at % kWalSegmentBytes == 0)
       good_segment = assemble_segment(at - at % kWalSegmentBytes);
-    const auto fork = timeline_ends_.find(timeline_at(at));
-    const Lsn size = std::min({end, align_up(at + 1, kPageBytes),
-                               fork == timeline_ends_.end() ? end : fork->second}) -
+    const auto fork = timeline_switch_points_.find(timeline_at(at));
+    const Lsn size = std::min({end, align_up(at + 1, kWalPageBytes),
+                               fork == timeline_switch_points_.end() ? end : fork->second}) -
                      at;
     const std::string_view expected =
         std::string_view(good_segment).substr(at % kWalSegmentBytes, size);
-    for (SourceFolder& source : std::span(sources_).first(sources_.size() - 1)) {
-      const std::string_view found = read_page(source, at).substr(at % kPageBytes, size);
+    for (SourceFolder& source : std::span(source_folders_).first(source_folders_.size() - 1)) {
+      const std::string_view found = read_page(source, at).substr(at % kWalPageBytes, size);
       if (found != expected &&
           !std::ranges::equal(found, expected, [](char a, char b) { return a == 0 || a == b; }))
         files.insert(source.folder + "/" + segment_name_at(at));

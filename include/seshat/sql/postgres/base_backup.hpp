@@ -2,7 +2,7 @@
 // seshat/sql/postgres/base_backup.hpp - produces a backup of the SQL database, on any node.
 //
 //   read_next_chunk() ...   returns pg_basebackup's archive, then the WAL files that are complete
-//   pause_outbox()          pauses the outbox, and fixes the WAL position at which the backup ends
+//   pause_outbox_and_mark_end()          pauses the outbox, and fixes the WAL position at which the backup ends
 //   resume_outbox()
 //   read_next_chunk() ...   returns the WAL up to that position; the last file is padded with zeros
 //
@@ -45,7 +45,7 @@ class BaseBackup {
                                                                  const std::string& bin,
                                                                  const std::string& name,
                                                                  const std::string& history) {
-    auto primary = Connection::open(home, {Port::kPrimary});
+    auto primary = Connection::open(home, {UnixSocketPort::kPrimary});
     if (!primary) return primary.error();
     const auto slot = (*primary)->query_row(
         "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()) FROM "
@@ -59,15 +59,15 @@ class BaseBackup {
     auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(ends[0]));
     const FileHandle child_socket(ends[1]);
     backup->timeline_ = static_cast<std::uint32_t>(parse_hex_prefix((*slot)[1].substr(0, 8)));
-    backup->next_segment_start_ = parse_lsn((*slot)[0]) / kWalSegmentBytes * kWalSegmentBytes;
-    backup->set_output(
-        backup::encode_tar_member(backup::kWalOriginFileName,
-                                  history + " " + format_lsn(backup->next_segment_start_) + "\n"));
+    backup->next_segment_start_lsn_ = parse_lsn((*slot)[0]) / kWalSegmentBytes * kWalSegmentBytes;
+    backup->set_pending_output(backup::encode_tar_member(
+        backup::kWalOriginFileName,
+        history + " " + format_lsn(backup->next_segment_start_lsn_) + "\n"));
     backup->pg_basebackup_.emplace(
         home, Subprocess::Options{
                   {bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
-                   "--no-manifest", "--checkpoint=fast", "--host=" + home.subprocess_path(),
-                   "--port=" + std::to_string(static_cast<int>(Port::kPrimary)),
+                   "--no-manifest", "--checkpoint=fast", "--host=" + home.path_for_subprocess(),
+                   "--port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)),
                    "--username=" + std::string(kSuperuserName)},
                   {},
                   child_socket.fd()});
@@ -78,52 +78,53 @@ class BaseBackup {
       : primary_connection_(std::move(primary)), tar_socket_(std::move(archive)) {}
 
   // Returns the next bytes of the backup. After the first empty result, the caller must call
-  // pause_outbox() and resume_outbox(), and then read on. The next empty result ends the backup.
+  // pause_outbox_and_mark_end() and resume_outbox(), and then read on. The next empty result ends the backup.
   [[nodiscard]] Result<std::string> read_next_chunk() {
     constexpr std::size_t kChunkBytes = 1 << 20;
     Result<void> taken;
-    if (output_.empty() && pg_basebackup_) taken = read_tar_stream(kChunkBytes);
-    if (output_.empty() && taken) taken = read_segment();
+    if (pending_output_.empty() && pg_basebackup_) taken = read_tar_stream(kChunkBytes);
+    if (pending_output_.empty() && taken) taken = read_next_wal_segment();
     if (!taken) return taken.error();
-    std::string piece = output_.substr(sent_bytes_, kChunkBytes);
-    sent_bytes_ += piece.size();
-    if (sent_bytes_ == output_.size()) set_output({});
+    std::string piece = pending_output_.substr(output_read_offset_, kChunkBytes);
+    output_read_offset_ += piece.size();
+    if (output_read_offset_ == pending_output_.size()) set_pending_output({});
     return piece;
   }
 
   // Pauses the outbox (Redis commands queued by SQL), and records the current WAL position as the
   // end of the backup.
-  [[nodiscard]] Result<void> pause_outbox(const PostgresHome& home) {
-    auto paused = Connection::open(home, {Port::kPrimary, std::string(kKeysDatabase)});
+  [[nodiscard]] Result<void> pause_outbox_and_mark_end(const PostgresHome& home) {
+    auto paused =
+        Connection::open(home, {UnixSocketPort::kPrimary, std::string(kRedisPseudoDatabase)});
     if (!paused) return paused.error();
-    pause_connection_ = *std::move(paused);
+    outbox_pause_connection_ = *std::move(paused);
     const auto now = primary_connection_->query_row("SELECT pg_current_wal_insert_lsn()");
     if (!now) return now.error();
     end_lsn_ = parse_lsn(now->front());
     return primary_connection_->await_wal_in_raft_log();
   }
-  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox(). Fails if the pause
+  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox_and_mark_end(). Fails if the pause
   // ended early because its connection broke.
   [[nodiscard]] Result<void> resume_outbox() {
-    const std::unique_ptr<Connection> paused = std::move(pause_connection_);
+    const std::unique_ptr<Connection> paused = std::move(outbox_pause_connection_);
     return paused ? paused->execute("") : Error{"this backup has not paused"};
   }
   [[nodiscard]] bool is_complete() const {
-    return end_lsn_ && next_segment_start_ >= *end_lsn_ && output_.empty();
+    return end_lsn_ && next_segment_start_lsn_ >= *end_lsn_ && pending_output_.empty();
   }
 
  private:
-  void set_output(std::string bytes) {
-    output_ = std::move(bytes);
-    sent_bytes_ = 0;
+  void set_pending_output(std::string bytes) {
+    pending_output_ = std::move(bytes);
+    output_read_offset_ = 0;
   }
 
-  // Reads from pg_basebackup until `output_` holds at least `size_bytes` or the tar stream ends.
+  // Reads from pg_basebackup until `pending_output_` holds at least `size_bytes` or the tar stream ends.
   [[nodiscard]] Result<void> read_tar_stream(std::size_t size_bytes) {
-    while (output_.size() < size_bytes) {
+    while (pending_output_.size() < size_bytes) {
       const std::string_view bytes = tar_socket_.read();
       if (bytes.empty()) return finish_tar_stream();
-      output_ += bytes;
+      pending_output_ += bytes;
     }
     return {};
   }
@@ -136,42 +137,45 @@ class BaseBackup {
     const Result<std::string> history =
         primary_connection_->read_wal_file(history_file_name(timeline_), kWalSegmentBytes);
     if (!history) return history.error();
-    output_ += backup::encode_tar_member("pg_wal/" + history_file_name(timeline_), *history);
+    pending_output_ +=
+        backup::encode_tar_member("pg_wal/" + history_file_name(timeline_), *history);
     return {};
   }
 
-  // Reads the next WAL file into output_. The base backup begins with a checkpoint, so it needs no
+  // Reads the next WAL file into pending_output_. The base backup begins with a checkpoint, so it needs no
   // WAL from before begin().
-  [[nodiscard]] Result<void> read_segment() {
+  [[nodiscard]] Result<void> read_next_wal_segment() {
     const auto flushed = primary_connection_->query_row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();
     const Lsn end =
         end_lsn_.value_or(parse_lsn(flushed->front()) / kWalSegmentBytes * kWalSegmentBytes);
-    while (output_.empty() && next_segment_start_ < end) {
-      const std::string name = segment_file_name(timeline_, next_segment_start_);
+    while (pending_output_.empty() && next_segment_start_lsn_ < end) {
+      const std::string name = segment_file_name(timeline_, next_segment_start_lsn_);
       Result<std::string> bytes = primary_connection_->read_wal_file(
-          name, std::min(end - next_segment_start_, kWalSegmentBytes));
+          name, std::min(end - next_segment_start_lsn_, kWalSegmentBytes));
       if (!bytes) return bytes.error();
-      next_segment_start_ += kWalSegmentBytes;
+      next_segment_start_lsn_ += kWalSegmentBytes;
       if (bytes->empty() && !has_read_wal_segment_) continue;
       if (bytes->empty()) return Error{"the primary does not have the WAL file " + name};
       has_read_wal_segment_ = true;
       bytes->resize(kWalSegmentBytes);
-      set_output(backup::encode_tar_member("pg_wal/" + name, *bytes));
+      set_pending_output(backup::encode_tar_member("pg_wal/" + name, *bytes));
     }
     return {};
   }
 
   const std::unique_ptr<Connection> primary_connection_;
-  std::unique_ptr<Connection> pause_connection_;  // the outbox is paused while this is open
+  std::unique_ptr<Connection> outbox_pause_connection_;  // the outbox is paused while this is open
   Socket tar_socket_;
   std::optional<Subprocess> pg_basebackup_;  // reset when its output ends
   std::uint32_t timeline_ = 0;
-  Lsn next_segment_start_ = 0;  // the next WAL file begins here
-  std::optional<Lsn> end_lsn_;  // WAL position at which the backup ends; set by pause_outbox()
+  Lsn next_segment_start_lsn_ = 0;  // the next WAL file begins here
+  std::optional<Lsn>
+      end_lsn_;  // WAL position at which the backup ends; set by pause_outbox_and_mark_end()
   bool has_read_wal_segment_ = false;
-  std::string output_;
-  std::size_t sent_bytes_ = 0;  // bytes of output_ that read_next_chunk() has returned
+  std::string pending_output_;
+  std::size_t output_read_offset_ =
+      0;  // bytes of pending_output_ that read_next_chunk() has returned
 };
 
 }  // namespace seshat::postgres

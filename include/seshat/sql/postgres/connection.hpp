@@ -89,11 +89,11 @@ class PgMessageReader {
 
   // Reads the next message. Returns false if the pipe has ended or the message is too long.
   [[nodiscard]] bool read_next() {
-    while (unread_bytes_.empty() || !scanner_.read_next_message(unread_bytes_)) {
+    while (unread_bytes_.empty() || !scanner_.try_read_next_message(unread_bytes_)) {
       unread_bytes_ = pipe_.read();
       if (unread_bytes_.empty()) return false;
     }
-    return !scanner_.is_truncated();
+    return !scanner_.is_body_truncated();
   }
   [[nodiscard]] char type() const { return scanner_.type(); }
   [[nodiscard]] std::string_view body() const { return scanner_.body(); }
@@ -117,11 +117,11 @@ class Connection {
   using Row = std::vector<std::string>;  // NULL becomes an empty string
   using Rows = std::vector<Row>;
   struct Options {
-    Port port = Port::kLocalServer;
+    UnixSocketPort port = UnixSocketPort::kLocalServer;
     std::string database = "postgres";
     bool is_for_replication = false;
     std::chrono::milliseconds timeout = {};  // timeout for each answer; 0: none
-    std::uint32_t major = 0;  // the server's major version; required for user databases
+    std::uint32_t major_version = 0;  // the server's major version; required for user databases
   };
 
   // Connects as the superuser, overriding any session defaults that the database's owner has set.
@@ -149,12 +149,12 @@ class Connection {
                                      {"statement_timeout", "0"},
                                      {"synchronous_commit", "on"}};
     if (options.is_for_replication) parameters["replication"] = "true";
-    if (options.major >= 17) parameters["transaction_timeout"] = "0";
-    constexpr std::chrono::seconds kStartTimeout{15};
-    connection->socket().set_timeout(kStartTimeout);
-    Result<Rows> begun = connection->round_trip(pgwire::encode_startup_message(parameters));
+    if (options.major_version >= 17) parameters["transaction_timeout"] = "0";
+    constexpr std::chrono::seconds kHandshakeTimeout{15};
+    connection->socket().set_timeout(kHandshakeTimeout);
+    Result<Rows> begun = connection->send_and_read_rows(pgwire::encode_startup_message(parameters));
     if (code != nullptr) *code = connection->sqlstate();
-    if (begun && options.major != 0) {
+    if (begun && options.major_version != 0) {
       begun = connection->query(
           "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source = 'database'");
     }
@@ -170,7 +170,7 @@ class Connection {
   // Runs the statements in `text` and returns all their rows. For a replication command, returns
   // when the server begins to stream.
   [[nodiscard]] Result<Rows> query(std::string_view text) {
-    return round_trip(pgwire::MessageBuilder().add_cstring(text).to_message('Q'));
+    return send_and_read_rows(pgwire::MessageBuilder().add_cstring(text).to_message('Q'));
   }
   // Returns the SQLSTATE of the last query, or an empty string if the server sent no error.
   [[nodiscard]] const std::string& sqlstate() const { return sqlstate_; }
@@ -218,7 +218,7 @@ class Connection {
   static constexpr std::size_t kMaxMessageBytes = 1 << 30;
 
   // Sends the encoded `request`, and waits for PostgreSQL's result rows or error.
-  [[nodiscard]] Result<Rows> round_trip(const std::string& request) {
+  [[nodiscard]] Result<Rows> send_and_read_rows(const std::string& request) {
     Rows rows;
     std::optional<Error> error;
     sqlstate_.clear();

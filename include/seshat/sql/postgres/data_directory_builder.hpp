@@ -53,7 +53,8 @@ namespace seshat::postgres {
 [[nodiscard]] inline std::vector<std::string> tar_extract_command(const PostgresHome& home,
                                                                   const std::string& folder) {
   const char* tar = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
-  return {tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.subprocess_path(folder)};
+  return {
+      tar, "-x", "-m", "-B", "--ignore-zeros", "-f", "-", "-C", home.path_for_subprocess(folder)};
 }
 
 // Creates this node's copy of the PostgreSQL database, with initdb, pg_basebackup or pg_rewind.
@@ -65,22 +66,22 @@ class DataDirectoryBuilder {
     const PostgresHome& home;
     Installation installation;
     Logger logger;
-    const sql::Group& group;
+    const sql::RaftGroup& group;
     std::uint64_t reserve_bytes;  // disk space that must stay free
   };
 
   DataDirectoryBuilder(Environment environment, const sql::Postgres::CopyPlan& plan)
       : environment_(std::move(environment)),
         home_(environment_.home),
-        plan_(plan),
-        result_(std::async(std::launch::async, [this] {
+        copy_plan_(plan),
+        build_result_(std::async(std::launch::async, [this] {
           name_this_thread("seshat-copy");
-          for (const char* leftover : {"next", "old"}) home_.remove(leftover);
+          for (const char* leftover : {"next", "old"}) home_.remove_all(leftover);
           Result<Lsn> made = make_data_directory();
-          if (!made) home_.remove("next");
+          if (!made) home_.remove_all("next");
           return made;
         })) {}
-  ~DataDirectoryBuilder() { cancel(); }  // the destructor of result_ then joins the thread
+  ~DataDirectoryBuilder() { cancel(); }  // the destructor of build_result_ then joins the thread
   DataDirectoryBuilder(const DataDirectoryBuilder&) = delete;
   DataDirectoryBuilder& operator=(const DataDirectoryBuilder&) = delete;
 
@@ -92,20 +93,22 @@ class DataDirectoryBuilder {
   // Returns the WAL position that the new copy of the database has reached, or nullopt while
   // copying continues. The result can be taken only once.
   [[nodiscard]] std::optional<Result<Lsn>> take_result() {
-    if (result_.wait_for(std::chrono::seconds(0)) != std::future_status::ready) return std::nullopt;
-    return result_.get();
+    if (build_result_.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
+      return std::nullopt;
+    return build_result_.get();
   }
 
  private:
   using Arguments = std::vector<std::string>;
 
   [[nodiscard]] Result<Lsn> make_data_directory() {
-    const CopyMethod method = plan_.method;
+    const CopyMethod method = copy_plan_.method;
     if (method == CopyMethod::kCreate) {
-      const Result<void> made = home_.contains(backup::kRestoredSqlFile) ? unpack_restored_backup()
-                                                                         : create_with_initdb();
+      const Result<void> made = home_.contains(backup::kRestoredSqlFileName)
+                                    ? unpack_restored_backup()
+                                    : create_with_initdb();
       for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
-        home_.remove("next/" + std::string(name));
+        home_.remove_all("next/" + std::string(name));
       const Result<void> synced =
           made ? run_program("initdb", {"--sync-only", pgdata_option()}) : made;
       return synced ? Result<Lsn>(0) : synced.error();
@@ -120,7 +123,9 @@ class DataDirectoryBuilder {
       copied = clone_with_basebackup();
     }
     if (!copied) return copied;
-    if (Result<void> logged = plan_.from_replica ? fetch_wal() : await_wal_in_raft_log(); !logged)
+    if (Result<void> logged =
+            copy_plan_.from_replica ? fetch_wal_from_standby() : await_wal_in_raft_log();
+        !logged)
       return logged.error();
     const Result<void> marked =
         home_.write_file_atomically("next/standby.signal", {}, PostgresHome::Sync::kYes);
@@ -128,11 +133,11 @@ class DataDirectoryBuilder {
   }
 
   [[nodiscard]] std::string pgdata_option() const {
-    return "--pgdata=" + home_.subprocess_path("next");
+    return "--pgdata=" + home_.path_for_subprocess("next");
   }
   [[nodiscard]] std::string source_conninfo() const {
-    return "host=" + quote_sql(home_.subprocess_path()) +
-           " port=" + std::to_string(static_cast<int>(Port::kPrimary)) +
+    return "host=" + quote_sql(home_.path_for_subprocess()) +
+           " port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)) +
            " dbname=postgres user=" + std::string(kSuperuserName);
   }
   // Runs `program` and logs its output. A relative name means one of PostgreSQL's programs. `input`
@@ -152,7 +157,7 @@ class DataDirectoryBuilder {
   [[nodiscard]] Result<void> unpack_restored_backup() {
     home_.make_directory("next");
     return postgres::run_program(
-        home_, {tar_extract_command(home_, "next"), std::string(backup::kRestoredSqlFile)},
+        home_, {tar_extract_command(home_, "next"), std::string(backup::kRestoredSqlFileName)},
         is_cancelled_);
   }
 
@@ -168,11 +173,12 @@ class DataDirectoryBuilder {
 #endif
     if (Result<void> made = run_program("initdb", std::move(arguments)); !made) return made;
     const std::string schema = schema_upgrade_sql(0) + "\n";
-    Result<void> done = run_single_user_sql("template1", std::string(kCreateInitialRolesSql)
-                                                             .append(kCreateRolesSql)
-                                                             .append(schema)
-                                                             .append(kCreateInitialDatabasesSql)
-                                                             .append(finish_global_upgrade_sql()));
+    Result<void> done =
+        run_single_user_sql("template1", std::string(kCreateInitialRolesSql)
+                                             .append(kCreateRolesSql)
+                                             .append(schema)
+                                             .append(kCreateInitialDatabasesSql)
+                                             .append(global_upgrade_epilogue_sql()));
     return done ? run_single_user_sql("template0", schema) : done;
   }
   [[nodiscard]] Result<void> run_single_user_sql(const std::string& database,
@@ -182,28 +188,29 @@ class DataDirectoryBuilder {
         !written)
       return written;
     Result<void> done = run_program("postgres",
-                                    {"--single", "-D", home_.subprocess_path("next"), "-F", "-j",
-                                     "-c", "exit_on_error=on", database},
+                                    {"--single", "-D", home_.path_for_subprocess("next"), "-F",
+                                     "-j", "-c", "exit_on_error=on", database},
                                     "script");
-    home_.remove("script");
+    home_.remove_all("script");
     return done;
   }
 
   [[nodiscard]] Result<void> connect_to_source() {
-    Result<std::unique_ptr<Connection>> opened = Connection::open(home_, {Port::kPrimary});
+    Result<std::unique_ptr<Connection>> opened =
+        Connection::open(home_, {UnixSocketPort::kPrimary});
     if (!opened) return Error{"the primary can't be reached: " + opened.error().text};
     {
       const std::lock_guard lock(mutex_);
       if (is_cancelled_) return Error{"it was cancelled"};
       source_connection_ = *std::move(opened);
     }
-    if (plan_.from_replica) return {};
+    if (copy_plan_.from_replica) return {};
     const auto row = source_connection_->query_row(
         "SELECT pg_walfile_name(pg_current_wal_lsn()), pg_current_wal_flush_lsn()", 2);
     if (!row) return row.error();
-    if (parse_hex_prefix((*row)[0].substr(0, 8)) != plan_.timeline.number)
+    if (parse_hex_prefix((*row)[0].substr(0, 8)) != copy_plan_.timeline.number)
       return Error{"the primary has changed"};
-    start_lsn_ = parse_lsn((*row)[1]);
+    source_lsn_at_copy_start_ = parse_lsn((*row)[1]);
     return {};
   }
 
@@ -212,8 +219,8 @@ class DataDirectoryBuilder {
     const Result<Lsn> end = source_connection_->flush_wal_locally();
     if (!end) return end.error();
     for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
-      const sql::WalMetadata log = environment_.group.view().log;
-      if (log.current_timeline() != plan_.timeline) return Error{"the primary has changed"};
+      const sql::WalMetadata log = environment_.group.view().wal_metadata;
+      if (log.current_timeline() != copy_plan_.timeline) return Error{"the primary has changed"};
       if (log.end >= *end) return {};
       if (Result<void> alive = source_connection_->execute("SELECT"); !alive) return alive;
     }
@@ -222,15 +229,15 @@ class DataDirectoryBuilder {
   // Copies the WAL files that the clone needs from the PostgreSQL standby on the Raft leader.
   // Streaming is not enough: a standby streams only the records that it has replayed, but the Raft
   // log may end in the middle of a record.
-  [[nodiscard]] Result<void> fetch_wal() {
+  [[nodiscard]] Result<void> fetch_wal_from_standby() {
     const auto segment_suffix = [](Lsn position) {
       return quote_sql(segment_file_name(0, position).substr(8));
     };
     const auto names = source_connection_->query(
         "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
         "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
-        segment_suffix(first_needed_lsn()) + " AND " +
-        segment_suffix(environment_.group.view().log.end) + ")");
+        segment_suffix(read_recovery_start_lsn()) + " AND " +
+        segment_suffix(environment_.group.view().wal_metadata.end) + ")");
     if (!names) return names.error();
     for (const Connection::Row& row : *names) {
       const Result<std::string> bytes = source_connection_->read_wal_file(row.at(0));
@@ -241,8 +248,9 @@ class DataDirectoryBuilder {
         return done;
     }
     const auto is_replica = source_connection_->query_row("SELECT pg_is_in_recovery()");
-    const bool is_same = is_replica && is_replica->front() == "t" &&
-                         environment_.group.view().log.current_timeline() == plan_.timeline;
+    const bool is_same =
+        is_replica && is_replica->front() == "t" &&
+        environment_.group.view().wal_metadata.current_timeline() == copy_plan_.timeline;
     return is_same ? Result<void>() : Error{"the primary has changed"};
   }
 
@@ -252,9 +260,9 @@ class DataDirectoryBuilder {
     if (!size) return size.error();
     const std::uint64_t needed_bytes =
         parse_uint_or_zero(size->front()) + 2 * kWalSegmentBytes + environment_.reserve_bytes;
-    if (home_.free_bytes() >= needed_bytes) return {};
-    if (!plan_.may_delete_old ||
-        home_.free_bytes() + home_.disk_usage_bytes("data") < needed_bytes) {
+    if (home_.free_disk_bytes() >= needed_bytes) return {};
+    if (!copy_plan_.may_delete_old_data_dir ||
+        home_.free_disk_bytes() + home_.disk_usage_bytes("data") < needed_bytes) {
       return Error{"a new copy of the database and limits.min_free_disk_mb need " +
                    std::to_string(needed_bytes >> 20) +
                    " MB of free disk space: make room, or delete " + home_.absolute_path("data") +
@@ -263,32 +271,32 @@ class DataDirectoryBuilder {
     environment_.logger.warn(
         "deletes its stale copy of the database to make room; a majority has a current one");
     Result<void> moved = home_.rename("data", "old");
-    home_.remove("old");
+    home_.remove_all("old");
     return moved;
   }
 
   // Copies the folder "data" to "next". Some file systems share the blocks between the two.
   [[nodiscard]] Result<void> duplicate_data_directory() {
-    if (home_.free_bytes() < home_.disk_usage_bytes("data") + environment_.reserve_bytes) {
+    if (home_.free_disk_bytes() < home_.disk_usage_bytes("data") + environment_.reserve_bytes) {
       return Error{"the disk has no room for a duplicate"};
     }
-    return run_program("/bin/cp",
-                       {"-Rp", home_.subprocess_path("data"), home_.subprocess_path("next")});
+    return run_program(
+        "/bin/cp", {"-Rp", home_.path_for_subprocess("data"), home_.path_for_subprocess("next")});
   }
 
   // Copies the source server's data into the directory "next" with pg_basebackup. Returns the WAL
   // position at which the copy ends.
   [[nodiscard]] Result<Lsn> clone_with_basebackup() {
-    home_.remove("next");
+    home_.remove_all("next");
     if (Result<void> room = ensure_disk_space(); !room) return room.error();
     const Result<void> done = run_program(
         "pg_basebackup", {pgdata_option(), "--dbname=" + source_conninfo(), "--checkpoint=fast",
-                          plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
+                          copy_plan_.from_replica ? "--wal-method=none" : "--wal-method=stream",
                           "--manifest-checksums=NONE"});
     if (!done) return done.error();
     const Lsn end =
-        parse_lsn_after_label(home_.read_file("next/backup_manifest"), "\"End-LSN\": \"");
-    home_.remove("next/backup_manifest");
+        parse_lsn_after_label(home_.read_file_or_empty("next/backup_manifest"), "\"End-LSN\": \"");
+    home_.remove_all("next/backup_manifest");
     return end;
   }
 
@@ -297,26 +305,27 @@ class DataDirectoryBuilder {
   // reaches back far enough, which pg_rewind does not check.
   [[nodiscard]] Result<Lsn> rewind_data_directory() {
     Result<void> done = duplicate_data_directory();
-    home_.remove("next/postmaster.pid");
+    home_.remove_all("next/postmaster.pid");
     if (done) done = write_config_files(environment_.config, home_, "next");
     if (done) done = source_connection_->execute("CHECKPOINT");
     if (done)
-      done = run_program("pg_rewind", {"--target-pgdata=" + home_.subprocess_path("next"),
+      done = run_program("pg_rewind", {"--target-pgdata=" + home_.path_for_subprocess("next"),
                                        "--source-server=" + source_conninfo()});
     if (!done) return done.error();
-    const Lsn first = first_needed_lsn();
+    const Lsn first = read_recovery_start_lsn();
     const bool has_history =
-        home_.contains("next/pg_wal/" + history_file_name(plan_.timeline.number));
+        home_.contains("next/pg_wal/" + history_file_name(copy_plan_.timeline.number));
     if (first == 0 || !has_history ||
         !WalFiles(home_, "next/pg_wal/")
-             .has_all_segments(plan_.timeline.number, first, start_lsn_)) {
+             .has_all_segments(copy_plan_.timeline.number, first, source_lsn_at_copy_start_)) {
       return Error{"the primary does not have the WAL since the fork any more (wal_keep_size)"};
     }
-    return start_lsn_;
+    return source_lsn_at_copy_start_;
   }
   // Returns the WAL position at which recovery of the new data directory starts.
-  [[nodiscard]] Lsn first_needed_lsn() const {
-    return parse_lsn_after_label(home_.read_file("next/backup_label"), "START WAL LOCATION: ");
+  [[nodiscard]] Lsn read_recovery_start_lsn() const {
+    return parse_lsn_after_label(home_.read_file_or_empty("next/backup_label"),
+                                 "START WAL LOCATION: ");
   }
   // Returns the WAL position that follows the last `label` in `text`, or 0 if there is no label.
   [[nodiscard]] static Lsn parse_lsn_after_label(std::string_view text, std::string_view label) {
@@ -326,13 +335,13 @@ class DataDirectoryBuilder {
 
   const Environment environment_;
   const PostgresHome& home_;
-  const sql::Postgres::CopyPlan plan_;
-  Lsn start_lsn_ = 0;  // end of the primary's WAL when copying began
-  std::mutex mutex_;   // guards changes of is_cancelled_ and source_connection_
+  const sql::Postgres::CopyPlan copy_plan_;
+  Lsn source_lsn_at_copy_start_ = 0;  // end of the primary's WAL when copying began
+  std::mutex mutex_;                  // guards changes of is_cancelled_ and source_connection_
   std::atomic<bool> is_cancelled_{false};
   std::unique_ptr<Connection> source_connection_;
   // The result of the thread that makes the copy.
-  std::future<Result<Lsn>> result_;
+  std::future<Result<Lsn>> build_result_;
 };
 
 }  // namespace seshat::postgres

@@ -50,8 +50,8 @@ namespace seshat::postgres {
                                                          " ALLOW_CONNECTIONS " + how);
   };
   if (Result<void> allowed = allow("true"); !allowed) return failure(allowed.error());
-  auto opened =
-      Connection::open(home, {Port::kLocalServer, name, false, std::chrono::seconds(15), major});
+  auto opened = Connection::open(
+      home, {UnixSocketPort::kLocalServer, name, false, std::chrono::seconds(15), major});
   if (Result<void> closed = allow("false"); !closed) return failure(closed.error());
   if (!opened) return failure(opened.error());
   const auto row = (*opened)->query_row(std::string(kSchemaVersionQuery) + ", seshat.origin()", 2);
@@ -69,9 +69,9 @@ namespace seshat::postgres {
 }
 
 // Upgrades the roles and template0, if they are from an older version.
-[[nodiscard]] inline Result<void> upgrade_roles_and_template(const PostgresHome& home,
-                                                             Connection& control,
-                                                             std::uint32_t major) {
+[[nodiscard]] inline Result<void> upgrade_roles_and_template0(const PostgresHome& home,
+                                                              Connection& control,
+                                                              std::uint32_t major) {
   const auto row = control.query_row(std::string(kGlobalObjectsVersionQuery) +
                                          ", oid FROM pg_database WHERE datname = 'template0'",
                                      2);
@@ -80,7 +80,7 @@ namespace seshat::postgres {
   if (Result<void> done = control.execute(kCreateRolesSql); !done) return done;
   const auto opened =
       open_and_upgrade_database(home, control, parse_uint_or_zero((*row)[1]), major);
-  return opened ? control.execute(finish_global_upgrade_sql()) : opened.error();
+  return opened ? control.execute(global_upgrade_epilogue_sql()) : opened.error();
 }
 
 }  // namespace seshat::postgres

@@ -81,8 +81,8 @@ class Directory {
     if (account && ::fchown(opened.fd(), account->user, account->group) != 0) {
       return error_from_errno(opened.absolute_path_ + " can't be given to sql.user");
     }
-    opened.access_path_ = "/proc/self/fd/" + std::to_string(opened.fd());
-    if (!opened.contains(".")) opened.access_path_ = opened.absolute_path_;
+    opened.syscall_path_ = "/proc/self/fd/" + std::to_string(opened.fd());
+    if (!opened.contains(".")) opened.syscall_path_ = opened.absolute_path_;
     return opened;
   }
 
@@ -92,8 +92,8 @@ class Directory {
   }
   // Returns the path by which this process opens `file`. Use the path only while the object that
   // impersonate_owner() returns is alive.
-  [[nodiscard]] std::string access_path(std::string_view file) const {
-    return access_path_ + "/" += file;
+  [[nodiscard]] std::string syscall_path(std::string_view file) const {
+    return syscall_path_ + "/" += file;
   }
   [[nodiscard]] int fd() const { return handle_.fd(); }
   // Returns the directory's owner, or nullopt if that is the user of this process.
@@ -107,16 +107,16 @@ class Directory {
   [[nodiscard]] FileHandle open_file(std::string_view file, int flags) const {
     const ScopedFilesystemUser owner = impersonate_owner();
     return FileHandle(
-        ::open(access_path(file).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
+        ::open(syscall_path(file).c_str(), flags | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
   }
   // Returns whether `file` exists in this directory. A symbolic link counts even if it is broken.
   [[nodiscard]] bool contains(std::string_view file) const {
     const ScopedFilesystemUser owner = impersonate_owner();
     struct ::stat status{};
-    return ::lstat(access_path(file).c_str(), &status) == 0;
+    return ::lstat(syscall_path(file).c_str(), &status) == 0;
   }
   // Returns the contents of `file`, at most its last 16 MB. Returns "" if it can't be read.
-  [[nodiscard]] std::string read_file(std::string_view file) const {
+  [[nodiscard]] std::string read_file_or_empty(std::string_view file) const {
     const FileHandle in = open_file(file, O_RDONLY);
     const off_t end = ::lseek(in.fd(), 0, SEEK_END);
     const off_t size = std::clamp<off_t>(end, 0, 16 << 20);
@@ -128,7 +128,7 @@ class Directory {
     const ScopedFilesystemUser owner = impersonate_owner();
     std::vector<std::string> names;
     std::error_code error;
-    for (std::filesystem::directory_iterator at(access_path(directory), error), end;
+    for (std::filesystem::directory_iterator at(syscall_path(directory), error), end;
          !error && at != end; at.increment(error)) {
       names.push_back(at->path().filename().string());
     }
@@ -141,16 +141,16 @@ class Directory {
       struct ::stat status{};
       return ::lstat(file, &status) == 0 ? static_cast<std::uint64_t>(status.st_blocks) * 512 : 0;
     };
-    std::uint64_t sum = size_of(access_path(directory).c_str());
+    std::uint64_t sum = size_of(syscall_path(directory).c_str());
     std::error_code error;
-    for (std::filesystem::recursive_directory_iterator at(access_path(directory), error), end;
+    for (std::filesystem::recursive_directory_iterator at(syscall_path(directory), error), end;
          !error && at != end; at.increment(error)) {
       sum += size_of(at->path().c_str());
     }
     return sum;
   }
   // Returns the free space on the disk, without the blocks that are reserved for root.
-  [[nodiscard]] std::uint64_t free_bytes() const {
+  [[nodiscard]] std::uint64_t free_disk_bytes() const {
     struct ::statvfs disk{};
     return ::fstatvfs(fd(), &disk) == 0 ? std::uint64_t{disk.f_bavail} * disk.f_frsize : 0;
   }
@@ -158,30 +158,30 @@ class Directory {
   // Creates a subdirectory. Errors are ignored; a later use of the subdirectory then fails.
   void make_directory(std::string_view directory) const {
     const ScopedFilesystemUser owner = impersonate_owner();
-    ::mkdir(access_path(directory).c_str(), 0700);
+    ::mkdir(syscall_path(directory).c_str(), 0700);
   }
   // Removes a file or a directory tree. Errors are ignored.
-  void remove(std::string_view file) const {
+  void remove_all(std::string_view file) const {
     const ScopedFilesystemUser owner = impersonate_owner();
     std::error_code ignored;
-    std::filesystem::remove_all(access_path(file), ignored);
+    std::filesystem::remove_all(syscall_path(file), ignored);
   }
 
   enum class Sync : std::uint8_t { kNo, kYes };
   [[nodiscard]] Result<void> rename(std::string_view from, std::string_view to,
                                     Sync sync = Sync::kYes) const {
     const ScopedFilesystemUser owner = impersonate_owner();
-    if (::rename(access_path(from).c_str(), access_path(to).c_str()) != 0)
+    if (::rename(syscall_path(from).c_str(), syscall_path(to).c_str()) != 0)
       return error_from_errno(absolute_path(to) + " can't be written");
     if (sync == Sync::kNo) return {};
-    return backup::sync_directory(std::filesystem::path(access_path(to)).parent_path());
+    return backup::sync_directory(std::filesystem::path(syscall_path(to)).parent_path());
   }
   // Writes `file` atomically, through a temporary file, and pads it with zeros to `size_bytes`.
   [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
                                                    std::string_view contents, Sync sync,
                                                    std::size_t size_bytes = 0) const {
     const std::string partial = file + ".new";
-    remove(partial);
+    remove_all(partial);
     const FileHandle out = open_file(partial, O_WRONLY | O_CREAT | O_EXCL);
     if (out.fd() < 0) return error_from_errno(absolute_path(file) + " can't be written");
     if (Result<void> done = backup::write_all(out.fd(), contents, absolute_path(file)); !done)
@@ -197,7 +197,7 @@ class Directory {
   Directory() = default;
 
   std::string absolute_path_;
-  std::string access_path_;  // the directory as /proc/self/fd/N, or `absolute_path_` without /proc
+  std::string syscall_path_;  // the directory as /proc/self/fd/N, or `absolute_path_` without /proc
   FileHandle handle_;
   std::optional<OsAccount> owner_account_;
 };

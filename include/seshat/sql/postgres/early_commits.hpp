@@ -32,15 +32,16 @@ class EarlyCommitCounter {
     server_process_ = server;
   }
   // Counts the log line if it reports a commit that has stopped waiting for replication.
-  void note_log_line(const LogLine& line) {
-    if (line.is_early_commit()) ++count_;
+  void count_if_early_commit(const LogLine& line) {
+    if (line.reports_canceled_sync_wait()) ++count_;
   }
 
   // Returns how many commits PostgreSQL has made visible without waiting for replication. Returns
   // nullopt if PostgreSQL has ended, because there may then be such commits that it has not logged.
-  [[nodiscard]] std::optional<std::uint64_t> count() {
+  [[nodiscard]] std::optional<std::uint64_t> drain_log_and_count() {
     const std::lock_guard lock(mutex_);
-    if (server_process_ == nullptr || !server_process_->drain_output()) return std::nullopt;
+    if (server_process_ == nullptr || !server_process_->drain_output_and_check_alive())
+      return std::nullopt;
     return count_.load();
   }
 

@@ -99,9 +99,9 @@ END $$;)sql";
 
 // Installs the extension `name` if it is missing, or updates it if `is_update` is true. Returns the
 // extension's version.
-[[nodiscard]] inline Result<std::string> install_extension(Connection& database,
-                                                           const std::string& name,
-                                                           bool is_update) {
+[[nodiscard]] inline Result<std::string> install_or_update_extension(Connection& database,
+                                                                     const std::string& name,
+                                                                     bool is_update) {
   std::string script = "SET seshat.extension = " + quote_sql(name) +
                        "; SET seshat.updates = " + (is_update ? "on;" : "off;");
   const auto row =

@@ -38,14 +38,18 @@ namespace seshat::postgres {
 
 // The port numbers in the names of the Unix sockets. kLocalServer reaches this node's PostgreSQL,
 // kRedisKeys the Redis keys, and kPrimary the PostgreSQL primary on whichever node it runs.
-enum class Port : std::uint16_t { kLocalServer = 5432, kRedisKeys = 5433, kPrimary = 5434 };
+enum class UnixSocketPort : std::uint16_t {
+  kLocalServer = 5432,
+  kRedisKeys = 5433,
+  kPrimary = 5434
+};
 
 // The directory <data_dir>/sql, which holds all files and sockets of this node's PostgreSQL.
 class PostgresHome : public Directory {
  public:
   // File descriptor numbers under which child programs inherit the lock file and this directory.
-  static constexpr int kLockFd = 8;
-  static constexpr int kDirectoryFd = 9;
+  static constexpr int kInheritedLockFd = 8;
+  static constexpr int kInheritedDirectoryFd = 9;
 
   // Opens or creates the directory `sql` in `data_dir`. `user` is the setting sql.user.
   [[nodiscard]] static Result<PostgresHome> open(const std::string& data_dir,
@@ -58,24 +62,24 @@ class PostgresHome : public Directory {
   }
 
   // Returns the path by which PostgreSQL's programs reach `file` in this directory.
-  [[nodiscard]] std::string subprocess_path(std::string_view file = {}) const {
-    return file.empty() ? subprocess_path_ : subprocess_path_ + "/" += file;
+  [[nodiscard]] std::string path_for_subprocess(std::string_view file = {}) const {
+    return file.empty() ? path_for_subprocess_ : path_for_subprocess_ + "/" += file;
   }
   // Returns the file name of the Unix socket for `port`.
-  [[nodiscard]] static std::string socket_file_name(Port port) {
+  [[nodiscard]] static std::string socket_file_name(UnixSocketPort port) {
     return ".s.PGSQL." + std::to_string(static_cast<int>(port));
   }
   // Connects to the Unix socket for `port` in this directory.
-  [[nodiscard]] Result<std::shared_ptr<Socket>> connect(Port port) const {
+  [[nodiscard]] Result<std::shared_ptr<Socket>> connect(UnixSocketPort port) const {
     const ScopedFilesystemUser owner = impersonate_owner();
-    return connect_unix_socket(access_path(socket_file_name(port)));
+    return connect_unix_socket(syscall_path(socket_file_name(port)));
   }
 
   // Tries to lock the directory. Child programs inherit the lock, so this returns false while a
   // program of an earlier node process still runs.
   [[nodiscard]] bool try_lock() {
     if (lock_file_.fd() >= 0) return true;
-    FileHandle file(::open(access_path("lock").c_str(),
+    FileHandle file(::open(syscall_path("lock").c_str(),
                            O_RDONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK, 0600));
     if (file.fd() >= 0 && ::flock(file.fd(), LOCK_EX | LOCK_NB) == 0) lock_file_ = std::move(file);
     return lock_file_.fd() >= 0;
@@ -85,12 +89,12 @@ class PostgresHome : public Directory {
  private:
   explicit PostgresHome(Directory directory)
       : Directory(std::move(directory)),
-        subprocess_path_(access_path(".") == absolute_path(".")
-                             ? absolute_path(".")
-                             : "/proc/self/fd/" + std::to_string(kDirectoryFd)) {}
+        path_for_subprocess_(syscall_path(".") == absolute_path(".")
+                                 ? absolute_path(".")
+                                 : "/proc/self/fd/" + std::to_string(kInheritedDirectoryFd)) {}
 
   // The path by which child processes (PostgreSQL's programs) reach this directory.
-  std::string subprocess_path_;
+  std::string path_for_subprocess_;
   // The file on which this process holds an exclusive flock(), once it has locked the directory.
   FileHandle lock_file_;
 };

@@ -32,13 +32,13 @@ namespace seshat::postgres {
 
 // The oldest supported major version of PostgreSQL. Replicas of older versions recycle WAL files,
 // and could replace one that Seshat is writing.
-inline constexpr std::uint32_t kOldestMajorVersion = 15;
+inline constexpr std::uint32_t kMinSupportedMajorVersion = 15;
 
 // An installation of PostgreSQL on this machine.
 struct Installation {
   std::string bin_dir;  // the directory with PostgreSQL's programs
   std::string version;  // full version, such as "15.8"
-  std::uint32_t major = 0;
+  std::uint32_t major_version = 0;
 };
 
 // A user account of the operating system.
@@ -58,14 +58,14 @@ struct OsAccount {
 namespace detail {
 
 // Returns the number at the start of `text` (15 for "15.8", 18 for "18beta1"), or 0 if it has none.
-[[nodiscard]] inline std::uint32_t leading_number(std::string_view text) {
+[[nodiscard]] inline std::uint32_t parse_leading_number(std::string_view text) {
   return parse_number<std::uint32_t>(text.substr(0, text.find_first_not_of("0123456789")))
       .value_or(0);
 }
 
 // Returns the installation in the directory `bin`, if there is one. It parses the output of
 // `postgres --version`, such as "postgres (PostgreSQL) 15.8 (Debian 15.8-1)".
-[[nodiscard]] inline std::optional<Installation> installation_in(const std::string& bin) {
+[[nodiscard]] inline std::optional<Installation> detect_installation_in(const std::string& bin) {
   if (::access((bin + "/postgres").c_str(), X_OK) != 0 || bin.find('\'') != std::string::npos) {
     return std::nullopt;
   }
@@ -75,14 +75,14 @@ namespace detail {
   const std::size_t size = std::fread(line.data(), 1, line.size(), program);
   ::pclose(program);
   const std::vector<std::string_view> words = split({line.data(), size}, " \n");
-  if (words.size() < 3 || leading_number(words[2]) == 0) return std::nullopt;
+  if (words.size() < 3 || parse_leading_number(words[2]) == 0) return std::nullopt;
   return Installation{std::filesystem::absolute(bin).string(), std::string(words[2]),
-                      leading_number(words[2])};
+                      parse_leading_number(words[2])};
 }
 
 // Returns the directories to search for PostgreSQL: the entries of PATH, and the install locations
 // of Debian, Red Hat and Homebrew.
-[[nodiscard]] inline std::vector<std::string> search_directories() {
+[[nodiscard]] inline std::vector<std::string> candidate_bin_directories() {
   std::vector<std::string> places;
   const char* path = std::getenv("PATH");
   for (const std::string_view each : split(path != nullptr ? path : "", ":")) {
@@ -99,32 +99,33 @@ namespace detail {
 
 // Returns whether the `postgres` binary contains the warnings that sql/postgres/early_commits.hpp
 // relies on. A small file is accepted unchecked, because it is only a wrapper for the real binary.
-[[nodiscard]] inline bool warns_of_early_commits(const std::string& bin) {
+[[nodiscard]] inline bool has_sync_rep_cancel_warnings(const std::string& bin) {
   const std::string program = read_file_or_empty(bin + "/postgres");
   const auto has = [&](std::string_view text) { return program.find(text) != std::string::npos; };
-  return program.size() < (1 << 20) || std::ranges::all_of(kEarlyCommitWarnings, has);
+  return program.size() < (1 << 20) || std::ranges::all_of(kSyncRepCancelWarnings, has);
 }
 
 // Returns why Seshat can't use the given installation, or "" if it can. `major` is the required
 // major version, or 0 for any.
-[[nodiscard]] inline std::string why_unsupported(const Installation& found, std::uint32_t major) {
+[[nodiscard]] inline std::string unsupported_reason(const Installation& found,
+                                                    std::uint32_t major) {
   const std::string has = found.bin_dir + " has PostgreSQL " + found.version;
   const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
-  if (major != 0 && found.major != major) {
+  if (major != 0 && found.major_version != major) {
     const std::string needed = "PostgreSQL " + std::to_string(major);
     return has + ", but the database was made with " + needed + ": install " + needed + advice;
   }
-  if (found.major < kOldestMajorVersion) {
-    return has + ", which is too old: install " + std::to_string(kOldestMajorVersion) +
+  if (found.major_version < kMinSupportedMajorVersion) {
+    return has + ", which is too old: install " + std::to_string(kMinSupportedMajorVersion) +
            " or newer" + advice;
   }
-  constexpr std::array kPrograms = {"initdb", "pg_basebackup", "pg_controldata", "pg_rewind",
-                                    "pg_waldump"};
-  const auto missing = std::ranges::find_if(kPrograms, [&](const char* program) {
+  constexpr std::array kRequiredPrograms = {"initdb", "pg_basebackup", "pg_controldata",
+                                            "pg_rewind", "pg_waldump"};
+  const auto missing = std::ranges::find_if(kRequiredPrograms, [&](const char* program) {
     return ::access((found.bin_dir + "/" + program).c_str(), X_OK) != 0;
   });
-  if (missing == kPrograms.end()) {
-    if (warns_of_early_commits(found.bin_dir)) return {};
+  if (missing == kRequiredPrograms.end()) {
+    if (has_sync_rep_cancel_warnings(found.bin_dir)) return {};
     return has +
            ", which reports cancelled commits in a way that Seshat does not know: install a "
            "version from 15 to 18" +
@@ -137,7 +138,7 @@ namespace detail {
 
 // Returns the major version that created a data directory, or 0 if there is no such directory.
 [[nodiscard]] inline std::uint32_t data_directory_version(const std::string& directory) {
-  return detail::leading_number(read_file_or_empty(directory + "/PG_VERSION"));
+  return detail::parse_leading_number(read_file_or_empty(directory + "/PG_VERSION"));
 }
 
 // Finds a usable PostgreSQL in `bin` (sql.postgres_dir), or in the usual directories if `bin` is
@@ -145,10 +146,11 @@ namespace detail {
 [[nodiscard]] inline Result<Installation> find_installation(const std::string& bin,
                                                             std::uint32_t major) {
   std::string problem;
-  for (const std::string& place : bin.empty() ? detail::search_directories() : std::vector{bin}) {
-    const std::optional<Installation> found = detail::installation_in(place);
+  for (const std::string& place :
+       bin.empty() ? detail::candidate_bin_directories() : std::vector{bin}) {
+    const std::optional<Installation> found = detail::detect_installation_in(place);
     if (!found) continue;
-    const std::string why = detail::why_unsupported(*found, major);
+    const std::string why = detail::unsupported_reason(*found, major);
     if (why.empty()) return *found;
     if (problem.empty()) problem = why;
   }
@@ -168,7 +170,7 @@ namespace detail {
       std::filesystem::canonical(installation.bin_dir + "/postgres", error)
           .parent_path()
           .parent_path();
-  const std::string major = std::to_string(installation.major);
+  const std::string major = std::to_string(installation.major_version);
   std::set<std::string> names;
   for (const std::string& place :
        {"../../../share/postgresql/" + major, "share/postgresql@" + major,

@@ -26,7 +26,7 @@ namespace seshat::postgres {
 inline constexpr std::string_view kLogLinePrefix = "\\n@%p|%e|%b|";
 
 // The warnings that PostgreSQL logs when a commit stops waiting for replication (syncrep.c).
-inline constexpr std::array<std::string_view, 2> kEarlyCommitWarnings = {
+inline constexpr std::array<std::string_view, 2> kSyncRepCancelWarnings = {
     "canceling wait for synchronous replication due to user request",
     "canceling the wait for synchronous replication and terminating connection due to "
     "administrator command"};
@@ -39,10 +39,10 @@ struct LogLine {
   std::string_view backend_type = {};  // the type of the process, such as "client backend"
 
   // Returns whether the line warns that a commit has stopped waiting for replication.
-  [[nodiscard]] bool is_early_commit() const {
+  [[nodiscard]] bool reports_canceled_sync_wait() const {
     constexpr std::string_view kWarningPrefix = "WARNING:  ";
     return !pid.empty() && text.starts_with(kWarningPrefix) &&
-           std::ranges::count(kEarlyCommitWarnings, text.substr(kWarningPrefix.size())) != 0;
+           std::ranges::count(kSyncRepCancelWarnings, text.substr(kWarningPrefix.size())) != 0;
   }
   // Returns whether the line reports that recovery has failed because of damaged files, rather than
   // for lack of resources or because of a setting.

@@ -60,13 +60,13 @@ class Outbox {
   };
   struct Environment {
     const PostgresHome& home;
-    sql::RedisBridge& keys;
+    sql::RedisBridge& redis_bridge;
     CommandCounts& counts;
     Logger logger;
     sql::DatabaseIdentity database;
     // Identifies the SQL data since its last restore or recovery; see
-    // sql::GroupView::history_name().
-    std::string history;
+    // sql::RaftGroupView::history_name().
+    std::string database_history_id;
     std::size_t max_workers;
   };
   // One call of the SQL function seshat.at_commit().
@@ -95,7 +95,7 @@ class Outbox {
   // none, or nullopt if the outbox has stopped.
   [[nodiscard]] std::optional<std::string> await_commands(Oid oid, Pid pid);
   // Returns whether await_commands(oid, pid) would return at once, without a warning.
-  [[nodiscard]] bool has_nothing_to_await(Oid oid, Pid pid) const {
+  [[nodiscard]] bool are_session_commands_done(Oid oid, Pid pid) const {
     const std::lock_guard lock(mutex_);
     const auto found = workers_.find(oid);
     return !is_stopping_ && (found == workers_.end() || !found->second->sessions.contains(pid));
@@ -112,22 +112,22 @@ class Outbox {
   // already done so. Connecting also upgrades Seshat's schema in that database.
   [[nodiscard]] Result<void> scan_for_pending_commands(Oid oid) {
     std::unique_lock lock(mutex_);
-    return unscanned_databases_.contains(oid) ? connect_worker(lock, oid) : Result<void>();
+    return unscanned_databases_.contains(oid) ? ensure_worker_connected(lock, oid) : Result<void>();
   }
 
   // Pauses command delivery, so that a backup sees no half-delivered command. Until resume(), each
   // command has either not begun, or was executed and deleted from the outbox. Returns false after
   // a timeout or stop(). The caller must call resume() whatever the result.
-  [[nodiscard]] bool pause() {
+  [[nodiscard]] bool pause_and_await_batches() {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     ++pause_count_;
-    const auto has_batch = [](const auto& each) { return each.second->may_have_batch; };
+    const auto has_batch = [](const auto& each) { return each.second->may_have_batch_in_flight; };
     return state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
       return is_stopping_ || std::ranges::none_of(workers_, has_batch);
     }) && !is_stopping_;
   }
-  // Undoes one pause(), and wakes the delivery threads.
+  // Undoes one pause_and_await_batches(), and wakes the delivery threads.
   void resume() {
     const std::lock_guard lock(mutex_);
     --pause_count_;
@@ -142,7 +142,7 @@ class Outbox {
     return count;
   }
   // Returns the error of one of the per-database worker threads, or "" if none is failing.
-  [[nodiscard]] std::string problem() const {
+  [[nodiscard]] std::string any_worker_error() const {
     const std::lock_guard lock(mutex_);
     return errors_by_database_.empty() ? "" : errors_by_database_.begin()->second;
   }
@@ -153,7 +153,7 @@ class Outbox {
   static constexpr std::chrono::seconds kWorkerWaitTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
   // How long await_commands() waits while no shard completes a batch.
-  static constexpr std::uint64_t kShardTimeoutMs = 5'000;
+  static constexpr std::uint64_t kShardProgressTimeoutMs = 5'000;
   static constexpr std::uint64_t kWorkerIdleTimeoutMs = 1'000;
   // The maximum number of committed transactions per database that may wait for delivery.
   static constexpr std::size_t kMaxPendingTransactions = 1'000'000;
@@ -170,11 +170,11 @@ class Outbox {
   struct Worker {
     // Returns when delivery last made progress for transaction `xid`: the latest time at which
     // one of the shards that the transaction waits for completed a batch.
-    [[nodiscard]] std::uint64_t last_progress_ms(Xid xid) {
+    [[nodiscard]] std::uint64_t last_progress_at_ms(Xid xid) {
       std::uint64_t at_ms = 0;
       if (!pending_shards.contains(xid)) return at_ms;
       for (const raft::GroupId shard : pending_shards[xid])
-        at_ms = std::max(at_ms, last_batch_done_ms[shard]);
+        at_ms = std::max(at_ms, last_batch_done_at_ms[shard]);
       return at_ms;
     }
 
@@ -183,14 +183,14 @@ class Outbox {
     std::map<Pid, SessionState> sessions;
     // For each committed transaction, the shards that still have to execute some of its commands.
     std::map<Xid, std::set<raft::GroupId>> pending_shards;
-    std::map<raft::GroupId, std::uint64_t> last_batch_done_ms;
-    std::uint64_t last_used_ms = 0;
+    std::map<raft::GroupId, std::uint64_t> last_batch_done_at_ms;
+    std::uint64_t last_used_at_ms = 0;
     // queue_ended_transactions() numbers its PostgreSQL snapshots. These are the latest numbers.
     std::uint64_t last_requested_snapshot = 0;
     std::uint64_t last_processed_snapshot = 0;
     std::uint64_t failure_count = 0;
     bool is_connected = false;
-    bool may_have_batch = false;  // a batch of commands may be in flight to a shard
+    bool may_have_batch_in_flight = false;  // a batch of commands may be in flight to a shard
     bool has_ended = false;
     std::shared_ptr<Socket> socket;
     // Wakes the worker thread. The pointer is shared with reply callbacks, which may outlive the
@@ -202,8 +202,8 @@ class Outbox {
   void scan_for_pending_commands();
   // Starts a worker for the database `oid` if it has none, and waits until the worker is
   // connected. Also registers `call` with the worker, unless `call` is null.
-  [[nodiscard]] Result<void> connect_worker(Lock& lock, Oid oid,
-                                            const AtCommitCall* call = nullptr);
+  [[nodiscard]] Result<void> ensure_worker_connected(Lock& lock, Oid oid,
+                                                     const AtCommitCall* call = nullptr);
   void run_worker(Oid oid, Worker& worker);
   // Delivers the queued Redis commands of the database `oid` to their shards.
   [[nodiscard]] Result<void> deliver_commands(Lock& lock, Oid oid, Worker& worker,
@@ -264,7 +264,7 @@ inline void Outbox::scan_for_pending_commands() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
     for (const Oid oid : std::set(unscanned_databases_)) {
-      if (unscanned_databases_.contains(oid)) (void)connect_worker(lock, oid);
+      if (unscanned_databases_.contains(oid)) (void)ensure_worker_connected(lock, oid);
     }
     is_initial_scan_done_ = !is_stopping_;
     state_changed_.notify_all();
@@ -286,10 +286,10 @@ inline Result<void> Outbox::register_call(const AtCommitCall& call) {
   };
   if (!state_changed_.wait_for(lock, kWorkerWaitTimeout, has_room))
     return Error{"too many commands wait for their shards"};
-  return connect_worker(lock, call.database_oid, &call);
+  return ensure_worker_connected(lock, call.database_oid, &call);
 }
 
-inline Result<void> Outbox::connect_worker(Lock& lock, Oid oid, const AtCommitCall* call) {
+inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid oid, const AtCommitCall* call) {
   if (is_stopping_) return Error{"the primary is changing"};
   for (const auto& ended : std::exchange(ended_workers_, {})) ended->thread.join();
   if (!workers_.contains(oid)) {
@@ -303,7 +303,7 @@ inline Result<void> Outbox::connect_worker(Lock& lock, Oid oid, const AtCommitCa
   }
   const std::shared_ptr<Worker> worker = workers_[oid];
   if (call != nullptr) {
-    worker->last_used_ms = clock_.now_ms();
+    worker->last_used_at_ms = clock_.now_ms();
     worker->open_xids.insert(call->xid);
     SessionState& session = worker->sessions[call->pid];
     session.commit_waits[call->xid] |= call->commit_waits;
@@ -318,7 +318,7 @@ inline Result<void> Outbox::connect_worker(Lock& lock, Oid oid, const AtCommitCa
 }
 
 // Waits until the committed at_commit commands of a session have run. Gives up with a warning if
-// none of the shards involved completes a batch for kShardTimeoutMs.
+// none of the shards involved completes a batch for kShardProgressTimeoutMs.
 inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
@@ -344,8 +344,8 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
     if (is_stopping_) return std::nullopt;
     state_changed_.wait_for(lock, kPollInterval);
     for (const auto& [xid, commit_waits] : session.commit_waits)
-      since_ms = std::max(since_ms, worker->last_progress_ms(xid));
-    if (clock_.now_ms() < since_ms + kShardTimeoutMs) continue;
+      since_ms = std::max(since_ms, worker->last_progress_at_ms(xid));
+    if (clock_.now_ms() < since_ms + kShardProgressTimeoutMs) continue;
     warning =
         "the transaction has ended, but commands of at_commit have not run yet, because their "
         "shard takes no writes or a backup begins; they will run later";
@@ -402,30 +402,30 @@ inline void Outbox::run_worker(Oid oid, Worker& worker) {
 inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker,
                                              Connection& connection) {
   worker.socket = connection.shared_socket();
-  OutboxDelivery delivery({connection, environment_.keys,
-                           environment_.history + "/" + std::to_string(oid),
+  OutboxDelivery delivery({connection, environment_.redis_bridge,
+                           environment_.database_history_id + "/" + std::to_string(oid),
                            [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
-  const bool had_batch = std::exchange(worker.may_have_batch, true);
+  const bool had_batch = std::exchange(worker.may_have_batch_in_flight, true);
   unscanned_databases_.erase(oid);
   errors_by_database_.erase(oid);
   state_changed_.notify_all();
   Result<std::set<Xid>> found = run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
-  if (!found) worker.may_have_batch = had_batch;
+  if (!found) worker.may_have_batch_in_flight = had_batch;
   if (!found) return found.error();
   worker.open_xids.merge(*found);
   worker.open_xids.insert(worker.committed_xids.begin(), worker.committed_xids.end());
   while (!is_stopping_) {
     if (Result<void> done = queue_ended_transactions(lock, worker, delivery); !done) return done;
     const bool may_claim = pause_count_ == 0;
-    worker.may_have_batch = worker.may_have_batch || may_claim;
+    worker.may_have_batch_in_flight = worker.may_have_batch_in_flight || may_claim;
     const auto progress = run_unlocked(lock, [&] { return delivery.advance_batches(may_claim); });
     if (!progress) return progress.error();
-    worker.may_have_batch = delivery.has_unfinished_batch();
+    worker.may_have_batch_in_flight = delivery.has_unfinished_batch();
     record_progress(worker, *progress);
     state_changed_.notify_all();
     if (worker.open_xids.empty() && worker.committed_xids.empty() &&
-        clock_.now_ms() > worker.last_used_ms + kWorkerIdleTimeoutMs)
+        clock_.now_ms() > worker.last_used_at_ms + kWorkerIdleTimeoutMs)
       break;
     lock.unlock();
     worker.wakeup->wait_until(std::chrono::steady_clock::now() + kPollInterval);
@@ -441,12 +441,13 @@ inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
                                                      OutboxDelivery& delivery) {
   if (worker.open_xids.empty()) return {};
   ++worker.last_requested_snapshot;
-  const Result<Snapshot> snapshot = run_unlocked(lock, [&] { return delivery.current_snapshot(); });
+  const Result<MvccSnapshot> snapshot =
+      run_unlocked(lock, [&] { return delivery.query_mvcc_snapshot(); });
   if (!snapshot) return snapshot.error();
   std::vector<Xid> ended;
   std::erase_if(worker.open_xids, [&](Xid xid) {
-    if (snapshot->has_ended(xid)) ended.push_back(xid);
-    return snapshot->has_ended(xid);
+    if (snapshot->has_transaction_ended(xid)) ended.push_back(xid);
+    return snapshot->has_transaction_ended(xid);
   });
   worker.committed_xids.insert(ended.begin(), ended.end());
   worker.last_processed_snapshot = worker.last_requested_snapshot;
@@ -457,7 +458,7 @@ inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progre
   environment_.counts.executed_commands += progress.completed_rows - progress.errors.size();
   environment_.counts.failed_commands += progress.errors.size();
   for (const raft::GroupId shard : progress.completed_shards)
-    worker.last_batch_done_ms[shard] = clock_.now_ms();
+    worker.last_batch_done_at_ms[shard] = clock_.now_ms();
   for (const auto& [xid, shard] : progress.queued_xid_shards)
     worker.pending_shards[xid].insert(shard);
   for (const auto& [xid, shard] : progress.finished_xid_shards)
@@ -466,7 +467,7 @@ inline void Outbox::record_progress(Worker& worker, const OutboxDelivery::Progre
     const std::string text = "a command of at_commit has failed; it stays in seshat.outbox";
     environment_.logger.warn(text, {{"xid", xid}, {"reason", error}});
     // Keeps the worker alive, so that the session can still fetch the error.
-    worker.last_used_ms = clock_.now_ms();
+    worker.last_used_at_ms = clock_.now_ms();
     for (auto& [pid, session] : worker.sessions) {
       if (session.commit_waits.contains(xid) && session.commit_waits[xid])
         session.error = text + ": " += error;

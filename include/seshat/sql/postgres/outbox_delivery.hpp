@@ -44,13 +44,15 @@ namespace seshat::postgres {
 using Xid = std::uint64_t;  // a 64-bit PostgreSQL transaction id, which does not wrap around
 
 // A PostgreSQL snapshot: it tells which transactions had ended at one moment.
-struct Snapshot {
+struct MvccSnapshot {
   Xid xmax = 0;  // no transaction with this id or a higher one had ended
   // The transactions that were in progress when the snapshot was taken.
   std::set<Xid> running_xids = {};
 
   // Returns whether transaction `xid` had committed or aborted when this snapshot was taken.
-  [[nodiscard]] bool has_ended(Xid xid) const { return xid < xmax && !running_xids.contains(xid); }
+  [[nodiscard]] bool has_transaction_ended(Xid xid) const {
+    return xid < xmax && !running_xids.contains(xid);
+  }
 };
 
 // Sends the Redis commands in one SQL database's table seshat.outbox to the shards that run them.
@@ -58,7 +60,7 @@ class OutboxDelivery {
  public:
   struct Environment {
     Connection& connection;
-    sql::RedisBridge& keys;
+    sql::RedisBridge& redis_bridge;
     std::string source;  // identifies this outbox to the shards; see sql::RedisBridge::OutboxBatch
     // Called when a shard has replied. It may be called on any thread, even after the
     // OutboxDelivery is destroyed.
@@ -84,11 +86,11 @@ class OutboxDelivery {
   [[nodiscard]] Result<std::set<Xid>> load_pending_xids();
   // Returns PostgreSQL's current snapshot. It parses text such as "10:20:10,14": the oldest running
   // transaction id, the next id, and the list of running ids.
-  [[nodiscard]] Result<Snapshot> current_snapshot() {
+  [[nodiscard]] Result<MvccSnapshot> query_mvcc_snapshot() {
     const auto row = connection_.query_row("SELECT pg_current_snapshot()");
     if (!row) return row.error();
     const std::vector<std::string_view> numbers = split(row->front(), ":,");
-    Snapshot snapshot{parse_uint_or_zero(numbers.at(1))};
+    MvccSnapshot snapshot{parse_uint_or_zero(numbers.at(1))};
     for (std::size_t i = 2; i < numbers.size(); ++i)
       snapshot.running_xids.insert(parse_uint_or_zero(numbers[i]));
     return snapshot;
@@ -102,7 +104,7 @@ class OutboxDelivery {
   [[nodiscard]] Result<Progress> advance_batches(bool may_claim);
   // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
   [[nodiscard]] bool has_unfinished_batch() const {
-    return std::ranges::any_of(shards_,
+    return std::ranges::any_of(deliveries_by_shard_,
                                [](const auto& each) { return !each.second.batch.empty(); });
   }
 
@@ -182,13 +184,13 @@ class OutboxDelivery {
   const Environment environment_;
   Connection& connection_;
   const BootClock clock_{};
-  std::map<raft::GroupId, ShardDelivery> shards_;
+  std::map<raft::GroupId, ShardDelivery> deliveries_by_shard_;
   // For each transaction, the number of its outbox rows that are not delivered yet.
-  std::map<Xid, std::uint64_t> pending_rows_by_xid_;
+  std::map<Xid, std::uint64_t> pending_row_count_by_xid_;
   // Whether load_pending_xids() has found batches whose commit may not be in the Raft log yet.
   bool may_have_unreplicated_batch_ = false;
   // The progress that the next advance_batches() will return.
-  Progress progress_;
+  Progress unreported_progress_;
 };
 
 // =================================================================================================
@@ -216,7 +218,8 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
                         "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
   if (!claimed) return claimed.error();
   add_claimed_rows(*claimed);
-  for (const Connection::Row& row : *claimed) ++pending_rows_by_xid_[parse_uint_or_zero(row.at(4))];
+  for (const Connection::Row& row : *claimed)
+    ++pending_row_count_by_xid_[parse_uint_or_zero(row.at(4))];
   may_have_unreplicated_batch_ = !claimed->empty();
   return found;
 }
@@ -234,7 +237,7 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& found) {
     for (const Connection::Row& row : *rows) {
       found.insert(parse_uint_or_zero(row.at(4)));
       const Result<raft::GroupId> shard =
-          environment_.keys.validate_outbox_command(decode_command(row));
+          environment_.redis_bridge.validate_outbox_command(decode_command(row));
       if (!shard || *shard == parse_shard_id(row[0])) continue;
       statements += "UPDATE seshat.outbox SET shard = " + std::to_string(shard->value) +
                     pending_rows_filter_sql(parse_uint_or_zero(row[4]), parse_shard_id(row[0])) +
@@ -254,12 +257,12 @@ inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>&
   for (const Connection::Row& row : *parts) {
     const QueuedRows part{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
                           parse_uint_or_zero(row.at(3)) + 1};
-    shards_[parse_shard_id(row[1])].queue.push_back(part);
-    pending_rows_by_xid_[part.xid] += part.rows;
-    progress_.queued_xid_shards.emplace_back(part.xid, parse_shard_id(row[1]));
+    deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(part);
+    pending_row_count_by_xid_[part.xid] += part.rows;
+    unreported_progress_.queued_xid_shards.emplace_back(part.xid, parse_shard_id(row[1]));
   }
   for (const Xid xid : ended) {
-    if (!pending_rows_by_xid_.contains(xid)) progress_.finished_xids.push_back(xid);
+    if (!pending_row_count_by_xid_.contains(xid)) unreported_progress_.finished_xids.push_back(xid);
   }
   return {};
 }
@@ -269,7 +272,7 @@ inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>&
 // and the shard ignores the duplicate.
 inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may_claim) {
   std::string deletions;
-  for (auto& [id, shard] : shards_) {
+  for (auto& [id, shard] : deliveries_by_shard_) {
     receive_reply(shard);
     if (!shard.batch.empty() && shard.unexecuted_positions.empty())
       deletions += complete_batch(id, shard);
@@ -281,20 +284,20 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
   }
   if (done && !deletions.empty()) {
     done = connection_.execute(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
-                               sql_array_of(progress_.finished_xids));
+                               sql_array_of(unreported_progress_.finished_xids));
     // Form new batches only in the next call, so that clients get their replies first.
     environment_.wake();
   } else if (done && may_claim) {
     done = claim_batches();
   }
   if (!done) return done.error();
-  for (auto& [id, shard] : shards_) send_batch(id, shard);
-  return std::exchange(progress_, {});
+  for (auto& [id, shard] : deliveries_by_shard_) send_batch(id, shard);
+  return std::exchange(unreported_progress_, {});
 }
 
 inline Result<void> OutboxDelivery::claim_batches() {
   std::string statements;
-  for (auto& [id, shard] : shards_) {
+  for (auto& [id, shard] : deliveries_by_shard_) {
     std::uint64_t rows = 0;
     std::uint64_t size_bytes = 0;
     while (shard.batch.empty() && !shard.queue.empty() && rows < kMaxBatchRows &&
@@ -330,7 +333,7 @@ inline Result<void> OutboxDelivery::claim_batches() {
 // command again, because limits may have changed since seshat.at_commit() queued it.
 inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
   for (const Connection::Row& row : rows) {
-    ShardDelivery& shard = shards_[parse_shard_id(row.at(0))];
+    ShardDelivery& shard = deliveries_by_shard_[parse_shard_id(row.at(0))];
     ClaimedRow claimed{parse_uint_or_zero(row.at(4)), parse_uint_or_zero(row.at(3)),
                        decode_command(row)};
     const std::uint64_t position = parse_uint_or_zero(row[2]) << kRowIdBits | claimed.id;
@@ -338,7 +341,8 @@ inline void OutboxDelivery::add_claimed_rows(const Connection::Rows& rows) {
       shard.queue.front().last_claimed_id =
           std::max(shard.queue.front().last_claimed_id, claimed.id);
     }
-    if (const auto checked = environment_.keys.validate_outbox_command(claimed.command); checked) {
+    if (const auto checked = environment_.redis_bridge.validate_outbox_command(claimed.command);
+        checked) {
       shard.unexecuted_positions.insert(
           std::ranges::upper_bound(shard.unexecuted_positions, position), position);
     } else {
@@ -361,7 +365,7 @@ inline void OutboxDelivery::send_batch(raft::GroupId id, ShardDelivery& shard) {
   }
   shard.promise = std::make_shared<std::promise<BatchResult>>();
   shard.pending_reply = shard.promise->get_future();
-  environment_.keys.execute_batch(
+  environment_.redis_bridge.execute_batch(
       std::move(batch), [promise = shard.promise, wake = environment_.wake](BatchResult result) {
         promise->set_value(std::move(result));
         wake();
@@ -371,13 +375,13 @@ inline void OutboxDelivery::send_batch(raft::GroupId id, ShardDelivery& shard) {
 // Processes the shard's reply, if it has arrived. If the rows were too large for one log entry, the
 // next attempt sends half as many.
 inline void OutboxDelivery::receive_reply(ShardDelivery& shard) {
-  constexpr std::uint64_t kRetryMs = 50;
+  constexpr std::uint64_t kRetryDelayMs = 50;
   if (!shard.pending_reply.valid() ||
       shard.pending_reply.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
     return;
   BatchResult executed = shard.pending_reply.get();
   if (executed.status == BatchResult::Status::kTryAgain) {
-    shard.retry_at_ms = clock_.now_ms() + kRetryMs;
+    shard.retry_at_ms = clock_.now_ms() + kRetryDelayMs;
     return;
   }
   if (executed.status == BatchResult::Status::kTooLarge) {
@@ -395,26 +399,26 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDeliver
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> ids;
   for (auto& [position, row] : std::exchange(shard.batch, {})) {
-    ++progress_.completed_rows;
+    ++unreported_progress_.completed_rows;
     ids[row.xid].push_back(row.id);
-    if (--pending_rows_by_xid_[row.xid] == 0) {
-      pending_rows_by_xid_.erase(row.xid);
-      progress_.finished_xids.push_back(row.xid);
+    if (--pending_row_count_by_xid_[row.xid] == 0) {
+      pending_row_count_by_xid_.erase(row.xid);
+      unreported_progress_.finished_xids.push_back(row.xid);
     }
     if (row.error.empty()) continue;
     std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
     statements += "UPDATE seshat.outbox SET error = " + quote_sql(row.error) +
                   pending_rows_filter_sql(row.xid, id) + "= " + std::to_string(row.id) + "; ";
-    progress_.errors.emplace_back(row.xid, row.error);
+    unreported_progress_.errors.emplace_back(row.xid, row.error);
   }
   for (const auto& [xid, row_ids] : ids) {
     if (shard.queue.empty() || shard.queue.front().xid != xid)
-      progress_.finished_xid_shards.emplace_back(xid, id);
+      unreported_progress_.finished_xid_shards.emplace_back(xid, id);
     statements += "DELETE FROM seshat.outbox" + pending_rows_filter_sql(xid, id) + "BETWEEN " +
                   std::to_string(row_ids.front()) + " AND " + std::to_string(row_ids.back()) + "; ";
   }
   shard.rows_per_request = kMaxBatchRows;
-  progress_.completed_shards.insert(id);
+  unreported_progress_.completed_shards.insert(id);
   return statements;
 }
 

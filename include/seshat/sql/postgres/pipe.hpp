@@ -79,7 +79,7 @@ class Pipe {
 // A Pipe that reads from and writes to a socket.
 class Socket final : public Pipe {
  public:
-  explicit Socket(FileHandle file) : file_(std::move(file)) {}
+  explicit Socket(FileHandle file) : socket_handle_(std::move(file)) {}
 
   // Sets the time after which a blocked read() or write() fails. 0 means no timeout.
   void set_timeout(std::chrono::milliseconds time) {
@@ -87,18 +87,18 @@ class Socket final : public Pipe {
     const timeval limit{static_cast<time_t>(time.count() / 1000),
                         static_cast<suseconds_t>(time.count() % 1000 * 1000)};
     for (const int option : {SO_RCVTIMEO, SO_SNDTIMEO}) {
-      ::setsockopt(file_.fd(), SOL_SOCKET, option, &limit, sizeof limit);
+      ::setsockopt(socket_handle_.fd(), SOL_SOCKET, option, &limit, sizeof limit);
     }
   }
   // Waits up to `time` for the socket to become readable, and returns whether it is.
   [[nodiscard]] bool wait_until_readable(std::chrono::milliseconds time) const {
-    pollfd watched{file_.fd(), POLLIN, 0};
+    pollfd watched{socket_handle_.fd(), POLLIN, 0};
     return ::poll(&watched, 1, static_cast<int>(time.count())) > 0;
   }
   // Writes a few bytes without blocking. Closes the socket if they do not fit in its send buffer.
   void write_or_close(std::string_view bytes) {
     const ssize_t sent =
-        ::send(file_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
+        ::send(socket_handle_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
     if (sent != static_cast<ssize_t>(bytes.size())) close();
   }
 
@@ -106,13 +106,13 @@ class Socket final : public Pipe {
   [[nodiscard]] bool write(std::string_view bytes) override {
     while (send(bytes, 0) && !bytes.empty() && !has_timeout_) {
       // Wait for buffer space with poll(), because a PipeWatcher has made the socket non-blocking.
-      pollfd watched{file_.fd(), POLLOUT, 0};
+      pollfd watched{socket_handle_.fd(), POLLOUT, 0};
       ::poll(&watched, 1, -1);
     }
     return bytes.empty();
   }
-  void half_close() override { ::shutdown(file_.fd(), SHUT_WR); }
-  void close() override { ::shutdown(file_.fd(), SHUT_RDWR); }
+  void half_close() override { ::shutdown(socket_handle_.fd(), SHUT_WR); }
+  void close() override { ::shutdown(socket_handle_.fd(), SHUT_RDWR); }
 
   [[nodiscard]] std::optional<std::string_view> try_read() override {
     return receive(MSG_DONTWAIT);
@@ -121,7 +121,7 @@ class Socket final : public Pipe {
     return send(bytes, MSG_DONTWAIT);
   }
   void notify_when_ready(PipeEvent what, PipeWatcher& watcher) override {
-    watcher.watch_socket(file_.fd(), what);
+    watcher.watch_socket(socket_handle_.fd(), what);
   }
 
  private:
@@ -129,27 +129,29 @@ class Socket final : public Pipe {
   // empty view at the end of the stream or after an error.
   [[nodiscard]] std::optional<std::string_view> receive(int flags) {
     constexpr std::size_t kMaxBufferBytes = 128 << 10;
-    if (last_read_size_ == buffer_.size())
-      buffer_.resize(std::min(2 * buffer_.size(), kMaxBufferBytes));
+    if (last_read_size_ == receive_buffer_.size())
+      receive_buffer_.resize(std::min(2 * receive_buffer_.size(), kMaxBufferBytes));
     ssize_t size = 0;
     do {
-      size = ::recv(file_.fd(), buffer_.data(), buffer_.size(), flags);
+      size = ::recv(socket_handle_.fd(), receive_buffer_.data(), receive_buffer_.size(), flags);
     } while (size < 0 && errno == EINTR);
     last_read_size_ = static_cast<std::size_t>(std::max<ssize_t>(size, 0));
     if (size < 0 && errno == EAGAIN) return std::nullopt;
-    return std::string_view(buffer_.data(), last_read_size_);
+    return std::string_view(receive_buffer_.data(), last_read_size_);
   }
   [[nodiscard]] bool send(std::string_view& bytes, int flags) {
     while (!bytes.empty()) {
-      const ssize_t size = ::send(file_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | flags);
+      const ssize_t size =
+          ::send(socket_handle_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | flags);
       if (size < 0 && errno != EINTR) return errno == EAGAIN;
       if (size > 0) bytes.remove_prefix(static_cast<std::size_t>(size));
     }
     return true;
   }
 
-  FileHandle file_;
-  std::string buffer_ = std::string(8 << 10, '\0');  // receive buffer; grows while reads fill it
+  FileHandle socket_handle_;
+  std::string receive_buffer_ =
+      std::string(8 << 10, '\0');  // receive buffer; grows while reads fill it
   std::size_t last_read_size_ = 0;
   bool has_timeout_ = false;
 };

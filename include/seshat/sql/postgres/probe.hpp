@@ -29,18 +29,18 @@ namespace seshat::postgres {
 class HealthProbe {
  public:
   // The time between two health checks of PostgreSQL.
-  static constexpr std::chrono::milliseconds kInterval{1'500};
+  static constexpr std::chrono::milliseconds kProbeInterval{1'500};
   // How long PostgreSQL may fail or not answer before the node reports that it does not serve.
   static constexpr std::uint64_t kHangTimeoutMs = 6'000;
 
   // For how long and why the health probe has been failing.
-  struct Failure {
+  struct FailureStatus {
     std::uint64_t duration_ms = 0;
     std::string reason = {};
   };
 
   // Tracks how long one step of the probe (connecting or committing) has waited for the server.
-  struct WaitTimer {
+  struct HangTimer {
     void begin(std::uint64_t now_ms, const char* what) {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
@@ -48,7 +48,7 @@ class HealthProbe {
     // Records that PostgreSQL has made progress. Stops the timer, or restarts it if the probe is
     // still blocked. A blocked probe needs the timer, because no later probe would notice if
     // PostgreSQL hung now.
-    void note_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
+    void record_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
     }
@@ -87,24 +87,24 @@ class HealthProbe {
   }
 
   // Returns whether a probe has found PostgreSQL's lock table full, and clears that flag.
-  [[nodiscard]] bool take_lock_table_full() { return is_lock_table_full_.exchange(false); }
+  [[nodiscard]] bool take_lock_table_full_flag() { return is_lock_table_full_.exchange(false); }
   // Restarts the timers that detect a hung server. Call it when a client has blocked the probe. A
   // failover would not help then, because the client could also block the next primary.
-  void restart_timers() {
+  void restart_hang_timers() {
     const std::lock_guard lock(mutex_);
-    for (WaitTimer* wait : {&connect_timer_, &commit_timer_}) {
+    for (HangTimer* wait : {&connect_timer_, &commit_timer_}) {
       if (wait->since_ms != 0) wait->since_ms = clock_.now_ms();
     }
   }
 
   // Returns for how long and why the probe has been failing. Call it often. `logged` is the end of
   // the WAL in the Raft log.
-  [[nodiscard]] Failure poll_failure(sql::Lsn logged) {
+  [[nodiscard]] FailureStatus poll_failure_status(sql::Lsn logged) {
     const std::lock_guard lock(mutex_);
-    if (logged > replicated_wal_end_) commit_timer_.note_progress(clock_.now_ms());
+    if (logged > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
     replicated_wal_end_ = std::max(replicated_wal_end_, logged);
     const std::uint64_t now_ms = clock_.now_ms();
-    const WaitTimer& longest = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
+    const HangTimer& longest = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
                                    ? connect_timer_
                                    : commit_timer_;
     return {longest.age_ms(now_ms), longest.reason};
@@ -126,9 +126,9 @@ class HealthProbe {
   std::atomic<bool> is_lock_table_full_{false};
   std::mutex mutex_;  // guards the members below
   // Measures how long the health check has been waiting for a connection.
-  WaitTimer connect_timer_;
+  HangTimer connect_timer_;
   // Measures how long the health check has been waiting for a commit.
-  WaitTimer commit_timer_;
+  HangTimer commit_timer_;
   // The highest WAL position that is known to be in the Raft log.
   sql::Lsn replicated_wal_end_ = 0;
 };

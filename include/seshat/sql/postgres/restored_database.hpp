@@ -2,7 +2,7 @@
 // seshat/sql/postgres/restored_database.hpp - makes a node's copy of the database from a backup.
 //
 //   unpack_backup_chunk() ...   tar unpacks the backup into sql/data
-//   finish()                    replays the WAL, checks that each database opens, writes sql/copy
+//   replay_wal_and_finish()                    replays the WAL, checks that each database opens, writes sql/copy
 //
 // WAL from the archive is supplied on demand, so the disk holds only a few of its files at a time.
 // PostgreSQL's restore_command prints the name of the WAL file that it needs. It then waits on a
@@ -25,25 +25,25 @@
 namespace seshat::postgres {
 
 // Where a backup begins in the WAL archive. It is parsed from the file backup::kWalOriginFileName.
-struct BackupOrigin {
+struct BackupWalOrigin {
   std::string history_name;  // name of the archive folder with the database's WAL
   // The WAL position at which the backup begins.
   Lsn start_lsn = 0;
 
   // Parses the first line of `text`: a folder name and an LSN. Returns nullopt if it has another
   // form.
-  [[nodiscard]] static std::optional<BackupOrigin> parse(std::string_view text) {
+  [[nodiscard]] static std::optional<BackupWalOrigin> parse(std::string_view text) {
     const std::vector<std::string_view> words = split(text.substr(0, text.find('\n')), " ");
     if (words.size() != 2 || words[0].find_first_not_of("0123456789-") != words[0].npos)
       return std::nullopt;
-    return BackupOrigin{std::string(words[0]), parse_lsn(words[1])};
+    return BackupWalOrigin{std::string(words[0]), parse_lsn(words[1])};
   }
 };
 
 // Builds a node's PostgreSQL data directory from a backup.
 class DatabaseRestorer {
  public:
-  // The value of `until_us` that makes finish() replay the entire archive.
+  // The value of `until_us` that makes replay_wal_and_finish() replay the entire archive.
   static constexpr std::uint64_t kUntilLatestCommit = ~std::uint64_t{0};
 
   // Prepares a restore into `home`. It uses only `config.archive_dir` and `config.postgres_dir`.
@@ -56,10 +56,11 @@ class DatabaseRestorer {
   // nullopt or before the backup, no archived WAL is replayed. With `force`, a database that
   // can't be opened is not an error. Returns the time of the last commit replayed from the
   // archive, or 0. All times are Unix times.
-  [[nodiscard]] Result<std::uint64_t> finish(std::uint64_t taken_at_ms,
-                                             std::optional<std::uint64_t> until_us, bool force);
+  [[nodiscard]] Result<std::uint64_t> replay_wal_and_finish(std::uint64_t taken_at_ms,
+                                                            std::optional<std::uint64_t> until_us,
+                                                            bool force);
 
-  // Returns the names of the databases that finish(), called with `force`, could not open.
+  // Returns the names of the databases that replay_wal_and_finish(), called with `force`, could not open.
   [[nodiscard]] const std::vector<std::string>& unusable_databases() const {
     return unusable_databases_;
   }
@@ -84,27 +85,27 @@ class DatabaseRestorer {
             home_.write_file_atomically("script", query + "\n", PostgresHome::Sync::kNo);
         !written)
       return written;
-    return run_program(
-        home_,
-        {{bin_dir_ + "/postgres", "--single", "-D", home_.subprocess_path("data"), "--", database},
-         "script",
-         -1,
-         on_line},
-        false);
+    return run_program(home_,
+                       {{bin_dir_ + "/postgres", "--single", "-D",
+                         home_.path_for_subprocess("data"), "--", database},
+                        "script",
+                        -1,
+                        on_line},
+                       false);
   }
 
   PostgresHome home_;
   const Config::Sql& config_;
   std::string bin_dir_;
   std::vector<std::string> unusable_databases_;
-  std::optional<Subprocess> tar_;
-  std::optional<Socket> tar_input_;
+  std::optional<Subprocess> tar_process_;
+  std::optional<Socket> tar_input_socket_;
   std::optional<WalArchiveReader> archive_reader_;
   Lsn backup_end_lsn_ = 0;
   WalArchiveReader::Record target_commit_;  // the last commit to replay from the archive, if any
   // Whether replayed WAL files are kept, because PostgreSQL rereads prepared transactions from
   // them.
-  bool keeps_replayed_wal_ = false;
+  bool must_keep_replayed_wal_ = false;
 };
 
 // =================================================================================================
@@ -112,40 +113,40 @@ class DatabaseRestorer {
 // =================================================================================================
 
 inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes) {
-  if (!tar_) {
+  if (!tar_process_) {
     std::array<int, 2> ends{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
       return error_from_errno("tar can't be started");
-    tar_input_.emplace(FileHandle(ends[0]));
+    tar_input_socket_.emplace(FileHandle(ends[0]));
     const FileHandle tar_end(ends[1]);
     home_.make_directory("data");
-    tar_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
-                                            .input_fd = ends[1]});
+    tar_process_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
+                                                    .input_fd = ends[1]});
     // Wait until tar has started and inherited its socket. send_signal() does the waiting; signal 0
     // has no effect.
-    tar_->send_signal(0);
+    tar_process_->send_signal(0);
   }
-  if (tar_input_->write(bytes)) return {};
+  if (tar_input_socket_->write(bytes)) return {};
   const Result<void> ended = end_unpacking();
   return ended ? Error{"tar has ended early"} : ended;
 }
 
 inline Result<void> DatabaseRestorer::end_unpacking() {
-  tar_input_->half_close();
+  tar_input_socket_->half_close();
   const Result<void> ended =
-      tar_->wait_for_exit(std::chrono::hours(1)).value_or(Error{"tar does not end"});
+      tar_process_->wait_for_exit(std::chrono::hours(1)).value_or(Error{"tar does not end"});
   return ended ? ended
                : Error{"the SQL database can't be written to " + home_.absolute_path("data") +
                        "; is its disk full? " + ended.error().text};
 }
 
-inline Result<std::uint64_t> DatabaseRestorer::finish(std::uint64_t taken_at_ms,
-                                                      std::optional<std::uint64_t> until_us,
-                                                      bool force) {
+inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
+    std::uint64_t taken_at_ms, std::optional<std::uint64_t> until_us, bool force) {
   Result<void> done = end_unpacking();
   if (!done) return done.error();
-  const auto installation = find_installation(
-      config_.postgres_dir, detail::leading_number(home_.read_file("data/PG_VERSION")));
+  const auto installation =
+      find_installation(config_.postgres_dir,
+                        detail::parse_leading_number(home_.read_file_or_empty("data/PG_VERSION")));
   if (!installation)
     return Error{installation.error().text +
                  " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
@@ -157,26 +158,27 @@ inline Result<std::uint64_t> DatabaseRestorer::finish(std::uint64_t taken_at_ms,
   }
   if (done) done = replay_wal();
   if (done) done = verify_databases(force);
-  for (const char* name : {"script", "databases", "answers"}) home_.remove(name);
+  for (const char* name : {"script", "databases", "answers"}) home_.remove_all(name);
   for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
-    home_.remove("data/" + std::string(name));
+    home_.remove_all("data/" + std::string(name));
   if (done)
     done = run_program(
-        home_, {{bin_dir_ + "/initdb", "--sync-only", "--pgdata=" + home_.subprocess_path("data")}},
+        home_,
+        {{bin_dir_ + "/initdb", "--sync-only", "--pgdata=" + home_.path_for_subprocess("data")}},
         false);
   const sql::LocalCopyMetadata copy{sql::LocalCopyMetadata::Kind::kPrimary, system_random() | 1,
                                     system_random() | 1};
   if (done) done = home_.write_file_atomically("copy", sql::encode(copy), PostgresHome::Sync::kYes);
   if (!done) return done.error();
-  return target_commit_.commit_us;
+  return target_commit_.committed_at_us;
 }
 
 inline Result<void> DatabaseRestorer::open_archive() {
-  const auto origin =
-      BackupOrigin::parse(home_.read_file("data/" + std::string(backup::kWalOriginFileName)));
+  const auto origin = BackupWalOrigin::parse(
+      home_.read_file_or_empty("data/" + std::string(backup::kWalOriginFileName)));
   if (!origin) return Error{"this backup is older than the archive: use a newer one"};
   const std::string history = backup::join_path(config_.archive_dir, origin->history_name);
-  auto folders = node_folders(history);
+  auto folders = list_node_archive_folders(history);
   if (!folders) return folders.error();
   if (folders->empty())
     return Error{history + ", the archive of this backup's database, is missing"};
@@ -185,11 +187,11 @@ inline Result<void> DatabaseRestorer::open_archive() {
   Result<WalArchiveReader> all = WalArchiveReader::open(*folders);
   if (!own || !all) return own ? all.error() : own.error();
   // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
-  const std::string label = home_.read_file("data/backup_label");
+  const std::string label = home_.read_file_or_empty("data/backup_label");
   backup_end_lsn_ =
       parse_lsn(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
   while (const auto record = own->read_record(backup_end_lsn_)) {
-    keeps_replayed_wal_ = keeps_replayed_wal_ || record->is_prepare;
+    must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
     backup_end_lsn_ = record->next;
   }
   archive_reader_.emplace(*std::move(all));
@@ -204,10 +206,10 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   std::uint64_t newest_us = 0;
   while (const auto record = archive_reader_->read_record(position)) {
     position = record->next;
-    if (record->commit_us > until_us) return {};
-    if (record->commit_us != 0) target_commit_ = *record;
-    newest_us = std::max(newest_us, record->commit_us);
-    keeps_replayed_wal_ = keeps_replayed_wal_ || record->is_prepare;
+    if (record->committed_at_us > until_us) return {};
+    if (record->committed_at_us != 0) target_commit_ = *record;
+    newest_us = std::max(newest_us, record->committed_at_us);
+    must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
   }
   const bool has_gap = archive_reader_->has_wal_after(position);
   if (newest_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
@@ -229,7 +231,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
       "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
   Result<void> done;
-  if (target_commit_.commit_us != 0) {
+  if (target_commit_.committed_at_us != 0) {
     const std::uint32_t timeline = archive_reader_->timeline_at(target_commit_.begin);
     settings +=
         "recovery_target_action = promote\nrecovery_target_timeline = " + std::to_string(timeline) +
@@ -242,7 +244,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
                                          archive_reader_->timeline_history_text(timeline),
                                          PostgresHome::Sync::kNo);
     const ScopedFilesystemUser owner = home_.impersonate_owner();
-    if (::mkfifo(home_.access_path("answers").c_str(), 0600) != 0)
+    if (::mkfifo(home_.syscall_path("answers").c_str(), 0600) != 0)
       return error_from_errno(home_.absolute_path("answers") + " can't be created");
   }
   if (done)
@@ -259,7 +261,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
       "postgres",
       "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
       "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
-          quote_sql(home_.subprocess_path("databases")),
+          quote_sql(home_.path_for_subprocess("databases")),
       answer);
   return replayed || !done ? done
                            : Error{"the SQL database does not start: " + replayed.error().text};
@@ -268,13 +270,13 @@ inline Result<void> DatabaseRestorer::replay_wal() {
 // Writes the archived WAL file `name` to the file "fetched", for restore_command. Returns false if
 // PostgreSQL should look for the file in pg_wal instead.
 inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
-  const std::optional<Lsn> start = segment_start(name);
+  const std::optional<Lsn> start = parse_segment_start_lsn(name);
   if (!start || *start + kWalSegmentBytes <= backup_end_lsn_ || *start >= target_commit_.next)
     return false;
   for (const std::string& old : home_.list(kWalDirectory)) {
-    const Lsn at = segment_start(old).value_or(0);
-    if (!keeps_replayed_wal_ && at > backup_end_lsn_ && at + kWalSegmentBytes < *start)
-      home_.remove(std::string(kWalDirectory) + old);
+    const Lsn at = parse_segment_start_lsn(old).value_or(0);
+    if (!must_keep_replayed_wal_ && at > backup_end_lsn_ && at + kWalSegmentBytes < *start)
+      home_.remove_all(std::string(kWalDirectory) + old);
   }
   if (Result<void> written = home_.write_file_atomically(
           "fetched", archive_reader_->assemble_segment(*start), PostgresHome::Sync::kNo);
@@ -284,13 +286,13 @@ inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
 }
 
 inline Result<void> DatabaseRestorer::verify_databases(bool force) {
-  const std::string lines = home_.read_file("databases");
+  const std::string lines = home_.read_file_or_empty("databases");
   for (const std::string_view line : split(lines, "\n")) {
     const std::string name = decode_hex_words({&line, 1}).front();
-    if (line[0] == '1' && (force || target_commit_.commit_us == 0)) continue;
+    if (line[0] == '1' && (force || target_commit_.committed_at_us == 0)) continue;
     if (line[0] == '1')
       return Error{
-          "at " + format_iso_time(target_commit_.commit_us) + ", DROP DATABASE " + name +
+          "at " + format_iso_time(target_commit_.committed_at_us) + ", DROP DATABASE " + name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string detail;  // PostgreSQL's DETAIL line, which names a missing locale
     const Result<void> opened = run_single_user(name, "SELECT", [&](std::string_view output_line) {

@@ -228,7 +228,7 @@ inline constexpr std::string_view kStandInRolesQuery = R"sql((
 
 // Returns an SQL expression for the oid of the role with which a session has logged in. The session
 // is a row of pg_stat_get_activity().
-[[nodiscard]] inline std::string login_role_sql() {
+[[nodiscard]] inline std::string login_role_oid_sql() {
   return "coalesce((SELECT operator FROM " + std::string(kStandInRolesQuery) +
          " WHERE id = usesysid), usesysid::int8)";
 }
@@ -242,8 +242,8 @@ inline constexpr std::string_view kManagedRolesQuery =
 // connected. From PostgreSQL 16 on, users can create roles; such a role may stay connected only
 // while its creator may. The creator is the member to which the superuser (oid 10) has granted the
 // role's ADMIN option.
-[[nodiscard]] inline std::string may_stay_connected_sql() {
-  return login_role_sql() +
+[[nodiscard]] inline std::string allowed_session_condition_sql() {
+  return login_role_oid_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
          "(current_setting('server_version_num')::int < 160000 OR oid IN " +
          std::string(kManagedRolesQuery) +
@@ -275,7 +275,7 @@ inline constexpr std::string_view kGlobalObjectsVersionQuery =
 // record the version. The database `keys` only reserves its name, and refuses connections so that
 // tools skip it. Users may create nothing in the database `postgres`, where operators have their
 // full rights.
-[[nodiscard]] inline std::string finish_global_upgrade_sql() {
+[[nodiscard]] inline std::string global_upgrade_epilogue_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "
          "'" +

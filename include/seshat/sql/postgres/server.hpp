@@ -43,7 +43,7 @@ namespace seshat::postgres {
 // Runs and controls the PostgreSQL server of this node.
 class Server final : public sql::Postgres {
  public:
-  Server(const Config& config, PostgresHome& home, const sql::Group& group,
+  Server(const Config& config, PostgresHome& home, const sql::RaftGroup& group,
          EarlyCommitCounter& early_commits, Logger logger)
       : config_(config.sql),
         min_free_disk_bytes_(config.limits.min_free_disk_mb << 20),
@@ -76,23 +76,25 @@ class Server final : public sql::Postgres {
   [[nodiscard]] Status poll() override;
   // Returns why PostgreSQL has failed, according to its log output.
   [[nodiscard]] FailureCause failure_cause() override {
-    if (postgres_process_) (void)postgres_process_->drain_output();
+    if (postgres_process_) (void)postgres_process_->drain_output_and_check_alive();
     return failure_cause_;
   }
-  [[nodiscard]] bool is_disk_low() override { return home_.free_bytes() < min_free_disk_bytes_; }
+  [[nodiscard]] bool is_disk_low() override {
+    return home_.free_disk_bytes() < min_free_disk_bytes_;
+  }
 
   // Returns the stored metadata of the data directory. First swaps in a new data directory, if one
   // is ready.
   [[nodiscard]] sql::LocalCopyMetadata load_copy_metadata() override {
     if (!swap_in_new_data_dir()) return {};
     const Result<sql::LocalCopyMetadata> copy =
-        sql::decode<sql::LocalCopyMetadata>(home_.read_file("copy"));
+        sql::decode<sql::LocalCopyMetadata>(home_.read_file_or_empty("copy"));
     return copy && home_.contains("data/PG_VERSION") ? *copy : sql::LocalCopyMetadata{};
   }
   // Syncs the WAL files, and then durably stores `copy`, the metadata of this node's database
   // files.
   [[nodiscard]] Result<void> save_copy_metadata(const sql::LocalCopyMetadata& copy) override {
-    if (Result<void> synced = wal_files_.sync(); !synced) return synced;
+    if (Result<void> synced = wal_files_.sync_and_close_segment(); !synced) return synced;
     return home_.write_file_atomically("copy", sql::encode(copy), PostgresHome::Sync::kYes);
   }
   [[nodiscard]] Result<void> write_wal(const sql::WalPiece& piece) override {
@@ -116,13 +118,14 @@ class Server final : public sql::Postgres {
         plan);
     state_ = LifecycleState::kCopying;
   }
-  [[nodiscard]] Result<void> install_copy(const sql::LocalCopyMetadata& copy) override {
-    (void)wal_files_.sync();  // closes the open WAL file in the old data directory
+  [[nodiscard]] Result<void> install_database_copy(const sql::LocalCopyMetadata& copy) override {
+    (void)
+        wal_files_.sync_and_close_segment();  // closes the open WAL file in the old data directory
     const Result<void> decided =
         home_.write_file_atomically("next-copy", sql::encode(copy), PostgresHome::Sync::kYes);
     return decided ? swap_in_new_data_dir() : decided;
   }
-  void demote(const sql::WalMetadata& log) override;
+  void try_demote_to_standby(const sql::WalMetadata& log) override;
   void start(sql::LocalCopyMetadata::Kind as) override;
   [[nodiscard]] Result<ReplayProgress> replay_progress(const sql::WalMetadata& log) override;
   void terminate_sessions() override {
@@ -143,7 +146,7 @@ class Server final : public sql::Postgres {
   void stream_wal(std::shared_ptr<sql::WalFeed> feed) override {
     wal_stream_.reset();
     auto connection =
-        Connection::open(home_, {Port::kLocalServer, "postgres", true, kReplyTimeout});
+        Connection::open(home_, {UnixSocketPort::kLocalServer, "postgres", true, kReplyTimeout});
     if (!connection) return stop_with_error(connection.error());
     wal_stream_.emplace(*std::move(connection), std::move(feed));
   }
@@ -151,7 +154,7 @@ class Server final : public sql::Postgres {
   // configuration file may fail on a full disk.
   void set_read_only(bool is_read_only) override {
     if (is_read_only == is_read_only_ || !postgres_process_ ||
-        !write_config_files(config_, home_, "data", minimum_settings_, is_read_only))
+        !write_config_files(config_, home_, "data", replica_minimum_settings_, is_read_only))
       return;
     is_read_only_ = is_read_only;
     postgres_process_->send_signal(SIGHUP);
@@ -182,11 +185,12 @@ class Server final : public sql::Postgres {
   // Stops PostgreSQL, and records `error` as the reason.
   void stop_with_error(const Error& error) {
     stop_immediately();
-    failure_ = error;
+    unreported_failure_ = error;
   }
   [[nodiscard]] Result<Connection::Row> query_row(std::string_view query, std::size_t columns) {
     if (!control_connection_) {
-      auto opened = Connection::open(home_, {Port::kLocalServer, "postgres", false, kReplyTimeout});
+      auto opened =
+          Connection::open(home_, {UnixSocketPort::kLocalServer, "postgres", false, kReplyTimeout});
       if (!opened) return opened.error();
       control_connection_ = *std::move(opened);
     }
@@ -203,7 +207,7 @@ class Server final : public sql::Postgres {
   const std::uint64_t min_free_disk_bytes_;
   // The directory <data_dir>/sql, which holds PostgreSQL's files.
   PostgresHome& home_;
-  const sql::Group& group_;
+  const sql::RaftGroup& group_;
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
   EarlyCommitCounter& early_commit_counter_;
   const Logger logger_;
@@ -212,9 +216,9 @@ class Server final : public sql::Postgres {
   // PostgreSQL's major version in the data directory when this node started. It selects the
   // installation while the Raft log records no version yet, as after a restore.
   const std::uint32_t initial_major_version_ =
-      detail::leading_number(home_.read_file("data/PG_VERSION"));
+      detail::parse_leading_number(home_.read_file_or_empty("data/PG_VERSION"));
   std::uint32_t searched_major_version_ = 0;  // version passed to the last find_installation()
-  std::uint64_t next_installation_search_ms_ = 0;
+  std::uint64_t installation_search_due_at_ms_ = 0;
   // Writes the WAL from the Raft log to PostgreSQL's WAL files.
   WalFiles wal_files_{home_};
 
@@ -223,15 +227,15 @@ class Server final : public sql::Postgres {
   std::uint64_t sigkill_deadline_ms_ = 0;
   bool is_read_only_ = false;
   // Lower bounds for numeric settings in postgresql.conf.
-  MinimumSettings minimum_settings_;
-  std::string last_wal_wait_message_;   // the server's last "waiting for WAL" log line
-  std::atomic<int> wal_wait_count_{0};  // repetitions of `last_wal_wait_message_`
+  MinimumSettings replica_minimum_settings_;
+  std::string last_wal_wait_message_;             // the server's last "waiting for WAL" log line
+  std::atomic<int> wal_wait_message_repeats_{0};  // repetitions of `last_wal_wait_message_`
   // Whether the remaining lines of the current log message are dropped: they may contain a
   // password.
   bool is_redacting_message_ = false;
   std::atomic<FailureCause> failure_cause_{FailureCause::kOther};
   std::future<void> old_data_deletion_;  // background deletion of a replaced data directory
-  std::optional<Error> failure_;
+  std::optional<Error> unreported_failure_;
   std::optional<DataDirectoryBuilder> data_dir_builder_;
   // The `postgres` child process.
   std::optional<Subprocess> postgres_process_;
@@ -248,10 +252,10 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
     const sql::DatabaseIdentity& database) {
   const std::uint32_t major = database.major != 0 ? database.major : initial_major_version_;
   const bool is_new_version = major != 0 && major != searched_major_version_;
-  if (is_new_version || (!installation_ && clock_.now_ms() >= next_installation_search_ms_)) {
+  if (is_new_version || (!installation_ && clock_.now_ms() >= installation_search_due_at_ms_)) {
     installation_ = find_installation(config_.postgres_dir, major);
     searched_major_version_ = major;
-    next_installation_search_ms_ = clock_.now_ms() + kInstallationSearchIntervalMs;
+    installation_search_due_at_ms_ = clock_.now_ms() + kInstallationSearchIntervalMs;
   }
   if (!installation_) return installation_.error();
   if (!home_.try_lock()) {
@@ -262,7 +266,7 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
   ::uname(&system);
   const std::string platform = system.machine;
   if (database.token == 0 || database.platform == platform)
-    return sql::DatabaseIdentity{0, installation_->major, platform};
+    return sql::DatabaseIdentity{0, installation_->major_version, platform};
   return Error{"the database was made on " + database.platform + ", and can't run on " + platform};
 }
 
@@ -272,7 +276,7 @@ inline Server::Status Server::poll() {
   if (const auto made = data_dir_builder_ ? data_dir_builder_->take_result() : std::nullopt) {
     data_dir_builder_.reset();
     if (should_run && *made) copied_to_lsn = **made;
-    if (should_run && !*made) failure_ = made->error();
+    if (should_run && !*made) unreported_failure_ = made->error();
   }
   if (const auto ended = postgres_process_ ? postgres_process_->wait_for_exit({}) : std::nullopt) {
     wal_stream_.reset();
@@ -282,11 +286,11 @@ inline Server::Status Server::poll() {
     checkpoint_connection_.reset();
     const bool is_planned = state_ == LifecycleState::kShuttingDown && *ended;
     if (should_run && !is_planned)
-      failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
+      unreported_failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
   }
   if (!data_dir_builder_ && !postgres_process_) {
     state_ = LifecycleState::kStopped;
-    return {state_, std::exchange(failure_, std::nullopt), copied_to_lsn};
+    return {state_, std::exchange(unreported_failure_, std::nullopt), copied_to_lsn};
   }
   if (state_ == LifecycleState::kStarting) poll_startup();
   if (!should_run && postgres_process_ && clock_.now_ms() >= sigkill_deadline_ms_)
@@ -298,31 +302,33 @@ inline Server::Status Server::poll() {
 // a zombie process, PostgreSQL would think that a server still runs. On a replica it also removes
 // the replication slot, which would retain WAL forever.
 inline void Server::start(sql::LocalCopyMetadata::Kind as) {
-  for (const std::string& file : {std::string("data/postmaster.pid"),
-                                  PostgresHome::socket_file_name(Port::kLocalServer) + ".lock",
-                                  std::string("data/promote")}) {
-    home_.remove(file);
+  for (const std::string& file :
+       {std::string("data/postmaster.pid"),
+        PostgresHome::socket_file_name(UnixSocketPort::kLocalServer) + ".lock",
+        std::string("data/promote")}) {
+    home_.remove_all(file);
   }
   target_state_ = as == sql::LocalCopyMetadata::Kind::kPrimary ? LifecycleState::kPrimary
                                                                : LifecycleState::kReplica;
   is_read_only_ = false;
-  failure_cause_ = home_.contains("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kData;
-  home_.remove("next");
-  minimum_settings_ =
+  failure_cause_ =
+      home_.contains("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kDataCorruption;
+  home_.remove_all("next");
+  replica_minimum_settings_ =
       target_state_ == LifecycleState::kReplica ? replica_minimum_settings() : MinimumSettings{};
-  Result<void> setup_result = write_config_files(config_, home_, "data", minimum_settings_);
+  Result<void> setup_result = write_config_files(config_, home_, "data", replica_minimum_settings_);
   if (setup_result && target_state_ == LifecycleState::kReplica) {
-    home_.remove("data/pg_replslot/seshat");
+    home_.remove_all("data/pg_replslot/seshat");
     if (!home_.contains("data/standby.signal")) {
-      failure_cause_ = FailureCause::kData;
+      failure_cause_ = FailureCause::kDataCorruption;
       setup_result = Error{home_.absolute_path("data/standby.signal") + " is missing"};
     }
   }
   if (!setup_result) return stop_with_error(setup_result.error());
-  wal_wait_count_ = 0;
+  wal_wait_message_repeats_ = 0;
   postgres_process_.emplace(
       home_, Subprocess::Options{
-                 {installation_->bin_dir + "/postgres", "-D", home_.subprocess_path("data")},
+                 {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
                  {},
                  -1,
                  [this](std::string_view line) { handle_log_line(line); }});
@@ -332,12 +338,13 @@ inline void Server::start(sql::LocalCopyMetadata::Kind as) {
 
 inline void Server::handle_log_line(std::string_view line) {
   const LogLine parsed = parse_log_line(line);
-  early_commit_counter_.note_log_line(parsed);
-  if (parsed.reports_corruption()) failure_cause_ = FailureCause::kData;
+  early_commit_counter_.count_if_early_commit(parsed);
+  if (parsed.reports_corruption()) failure_cause_ = FailureCause::kDataCorruption;
   if (parsed.reports_backend_crash() && failure_cause_ == FailureCause::kOther)
-    failure_cause_ = FailureCause::kBackend;
+    failure_cause_ = FailureCause::kBackendCrash;
   if (parsed.backend_type == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
-    wal_wait_count_ = std::exchange(last_wal_wait_message_, line) == line ? wal_wait_count_ + 1 : 0;
+    wal_wait_message_repeats_ =
+        std::exchange(last_wal_wait_message_, line) == line ? wal_wait_message_repeats_ + 1 : 0;
     return;
   }
   if (parsed.pid.empty() && is_redacting_message_) return;
@@ -347,7 +354,7 @@ inline void Server::handle_log_line(std::string_view line) {
   logger_.log(log_level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
-// Replaces the data directory with the new one in sql/next, if install_copy() has marked the new
+// Replaces the data directory with the new one in sql/next, if install_database_copy() has marked the new
 // one as complete. The function can be repeated after a crash at any point.
 inline Result<void> Server::swap_in_new_data_dir() {
   if (old_data_deletion_.valid() && !home_.contains("next-copy")) return {};
@@ -357,13 +364,14 @@ inline Result<void> Server::swap_in_new_data_dir() {
     if (done && home_.contains("next")) done = home_.rename("next", "data");
     if (done) done = home_.rename("next-copy", "copy");
   }
-  if (done) old_data_deletion_ = std::async(std::launch::async, [this] { home_.remove("old"); });
+  if (done)
+    old_data_deletion_ = std::async(std::launch::async, [this] { home_.remove_all("old"); });
   return done;
 }
 
 // Turns a stopped primary into a replica. This requires a clean shutdown, and `log` must contain
 // the primary's last WAL record, the shutdown checkpoint. Otherwise it does nothing.
-inline void Server::demote(const sql::WalMetadata& log) {
+inline void Server::try_demote_to_standby(const sql::WalMetadata& log) {
   auto control = read_control_file();
   const Lsn last = parse_lsn(control["Latest checkpoint location"]);
   if (control["Database cluster state"] != "shut down" || last >= log.end ||
@@ -378,14 +386,18 @@ inline std::map<std::string, std::string> Server::read_control_file() {
   std::map<std::string, std::string> values;
   const auto take = [&](std::string_view line) {
     const auto has = [&](const char* part) { return line.find(part) != std::string_view::npos; };
-    if (has("CRC checksum") || has("global/pg_control")) failure_cause_ = FailureCause::kData;
+    if (has("CRC checksum") || has("global/pg_control"))
+      failure_cause_ = FailureCause::kDataCorruption;
     const std::size_t colon = line.find(':');
     const std::size_t value = line.find_first_not_of(": ", colon);
     if (value != std::string_view::npos) values.emplace(line.substr(0, colon), line.substr(value));
   };
   (void)run_program(
       home_,
-      {{installation_->bin_dir + "/pg_controldata", home_.subprocess_path("data")}, {}, -1, take},
+      {{installation_->bin_dir + "/pg_controldata", home_.path_for_subprocess("data")},
+       {},
+       -1,
+       take},
       false);
   return values;
 }
@@ -403,13 +415,13 @@ inline MinimumSettings Server::replica_minimum_settings() {
 // Checks whether the starting server has reached `target_state_`, and updates `state_`. The
 // last line of postmaster.pid says when the server accepts connections.
 inline void Server::poll_startup() {
-  constexpr int kMaxWalWaits = 500;  // ten seconds, at one retry every 20 ms
-  if (!control_connection_ && wal_wait_count_ > kMaxWalWaits) {
-    failure_cause_ = FailureCause::kData;
+  constexpr int kMaxWalWaitMessageRepeats = 500;  // ten seconds, at one retry every 20 ms
+  if (!control_connection_ && wal_wait_message_repeats_ > kMaxWalWaitMessageRepeats) {
+    failure_cause_ = FailureCause::kDataCorruption;
     return stop_with_error({"the replica lacks WAL that it needs to start"});
   }
   if (!control_connection_ &&
-      home_.read_file("data/postmaster.pid").find("\nready") == std::string::npos)
+      home_.read_file_or_empty("data/postmaster.pid").find("\nready") == std::string::npos)
     return;
   const auto row = query_row("SELECT pg_is_in_recovery()", 1);
   if (!row) return stop_with_error(row.error());
@@ -442,7 +454,7 @@ inline Result<Server::ReplayProgress> Server::replay_progress(const sql::WalMeta
   ReplayProgress replay{parse_lsn((*row)[0]), (*row)[1] == "t"};
   replay.is_complete =
       replay.position >= log.end ||
-      (replay.is_waiting && replay.position > log.current_timeline().begins_at &&
+      (replay.is_waiting_for_wal && replay.position > log.current_timeline().begins_at &&
        wal_files_.is_record_incomplete(log.current_timeline().number, replay.position, log.end));
   return replay;
 }
@@ -458,7 +470,7 @@ inline Result<Server::PrimaryWalState> Server::primary_wal_state() {
   origin.flushed_lsn = parse_lsn((*row)[1]);
   origin.redo_lsn = parse_lsn((*row)[2]);
   origin.timeline_history =
-      home_.read_file(std::string(kWalDirectory) + history_file_name(origin.timeline));
+      home_.read_file_or_empty(std::string(kWalDirectory) + history_file_name(origin.timeline));
   const TimelineSwitchPoints forks = parse_timeline_history(origin.timeline_history);
   if (!forks.empty()) std::tie(origin.parent_timeline, origin.fork_lsn) = *forks.rbegin();
   return origin;

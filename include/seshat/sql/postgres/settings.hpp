@@ -23,18 +23,18 @@ namespace seshat::postgres {
 
 // The PostgreSQL role that clients on the node's own machine use as long as no SQL user has a
 // password.
-inline constexpr std::string_view kLocalUser = "seshat_local";
-// The database that the role kLocalUser owns. `seshat sql user app` renames kLocalUser to "app",
+inline constexpr std::string_view kPasswordlessLocalRole = "seshat_local";
+// The database that the role kPasswordlessLocalRole owns. `seshat sql user app` renames kPasswordlessLocalRole to "app",
 // and gives the role a password.
 inline constexpr std::string_view kDefaultDatabase = "app";
 // The pseudo-database in which SQL clients send Redis commands.
-inline constexpr std::string_view kKeysDatabase = "keys";
+inline constexpr std::string_view kRedisPseudoDatabase = "keys";
 
 // The number of extra connections beyond sql.max_connections. They are reserved for users who have
 // fewer than two connections.
-inline constexpr std::uint64_t kSpareConnections = 8;
+inline constexpr std::uint64_t kFairShareExtraConnections = 8;
 // The number of extra connections beyond sql.max_connections for clients that are logging in.
-inline constexpr std::uint64_t kConnectionsForLogins = 16;
+inline constexpr std::uint64_t kExtraLoginConnections = 16;
 
 using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
 
@@ -48,8 +48,8 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
   // need a second connection, for the outbox worker of its database. The reserved connections are
   // for the node, and for processes that are exiting.
   constexpr std::uint64_t kReservedConnections = 16;
-  const std::uint64_t connections = 2 * (sql.max_connections + kSpareConnections) +
-                                    kConnectionsForLogins + 3 * kReservedConnections;
+  const std::uint64_t connections = 2 * (sql.max_connections + kFairShareExtraConnections) +
+                                    kExtraLoginConnections + 3 * kReservedConnections;
   config::SqlSettings settings = {
       // Without this check, a long query would keep running after its server has died.
       {"client_connection_check_interval", "1s"},
@@ -74,13 +74,13 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"max_connections", std::to_string(connections)},
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
-       {"port", std::to_string(static_cast<int>(Port::kLocalServer))},
+       {"port", std::to_string(static_cast<int>(UnixSocketPort::kLocalServer))},
        // PostgreSQL must not restart itself after a crash. sql::PostgresSupervisor restarts it
        // instead, so that the WAL can be replicated first.
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},
        {"synchronous_standby_names", "seshat"},
-       {"unix_socket_directories", home.subprocess_path()},
+       {"unix_socket_directories", home.path_for_subprocess()},
        {"wal_sender_timeout", "0"}});
   for (const auto& [name, minimum] : minimums) {
     const auto own = std::ranges::find(settings.rbegin(), settings.rend(), name,
@@ -104,7 +104,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
                                                      bool is_read_only = false) {
   const std::string admin(kSuperuserName);
   const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +
-                             std::string(kLocalUser) +
+                             std::string(kPasswordlessLocalRole) +
                              ",+seshat_stand_ins trust\nlocal all all scram-sha-256\n";
   if (Result<void> done =
           home.write_file_atomically(folder + "/pg_hba.conf", access, PostgresHome::Sync::kNo);

@@ -25,10 +25,10 @@ namespace detail {
 
 // Tries the settings on a new database. Returns PostgreSQL's error message, or "" if they work. The
 // first run of `postgres` checks the values and their combination; the second begins a session.
-[[nodiscard]] inline Result<std::string> try_settings(const Config::Sql& config,
-                                                      const PostgresHome& home,
-                                                      const std::string& bin) {
-  const std::string data = home.subprocess_path("data");
+[[nodiscard]] inline Result<std::string> test_settings_on_new_database(const Config::Sql& config,
+                                                                       const PostgresHome& home,
+                                                                       const std::string& bin) {
+  const std::string data = home.path_for_subprocess("data");
   Result<void> done = run_program(home,
                                   {{bin + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
                                     "--username=" + std::string(kSuperuserName), data}},
@@ -50,7 +50,7 @@ namespace detail {
 }  // namespace detail
 
 // Returns what is wrong with sql.settings, or "" if nothing is. Fails if it could not check them.
-[[nodiscard]] inline Result<std::string> check_settings(const Config& config) {
+[[nodiscard]] inline Result<std::string> find_sql_settings_error(const Config& config) {
   if (!config.sql.enabled || config.sql.settings.empty()) return std::string();
   const auto unchecked = [](const Error& why) {
     return Error{"sql.settings was not checked: " + why.text};
@@ -64,8 +64,9 @@ namespace detail {
     return unchecked(error_from_errno(folder + " can't be created (set TMPDIR)"));
   const Result<PostgresHome> home = PostgresHome::open(folder, config.sql.user);
   const Result<std::string> problem =
-      home ? detail::try_settings(config.sql, *home, found->bin_dir) : home.error();
-  if (home) home->remove("data");
+      home ? detail::test_settings_on_new_database(config.sql, *home, found->bin_dir)
+           : home.error();
+  if (home) home->remove_all("data");
   ::rmdir((folder + "/sql").c_str());
   ::rmdir(folder.c_str());
   return problem ? problem : unchecked(problem.error());

@@ -86,7 +86,7 @@ class Subprocess {
 
   // Passes all lines that the program has printed so far to the `on_line` callback. Returns
   // whether the program still runs.
-  [[nodiscard]] bool drain_output() {
+  [[nodiscard]] bool drain_output_and_check_alive() {
     {
       const std::lock_guard lock(output_mutex_);
       int waiting = 0;
@@ -112,7 +112,7 @@ class Subprocess {
     int max_open_files;
   };
 
-  [[nodiscard]] std::string name() const {
+  [[nodiscard]] std::string program_name() const {
     return std::filesystem::path(options_.arguments.front()).filename().string();
   }
 
@@ -127,7 +127,7 @@ class Subprocess {
       ::fcntl(ends[0], F_SETFL, O_NONBLOCK);
     }
     const pid_t pid = has_pipe ? spawn(FileHandle(ends[1])) : -1;
-    if (pid < 0) return set_result(error_from_errno(name() + " can't be started"));
+    if (pid < 0) return set_exit_result(error_from_errno(program_name() + " can't be started"));
     {
       const std::lock_guard lock(mutex_);
       pid_ = pid;
@@ -139,17 +139,17 @@ class Subprocess {
            errno == EINTR) {
     }
     if (exit_info.si_code == CLD_EXITED && exit_info.si_status == 0) {
-      set_result({});
+      set_exit_result({});
     } else {
       const std::string how =
           exit_info.si_code == CLD_EXITED ? " has ended with code " : " was killed by signal ";
-      set_result(Error{name() + how + std::to_string(exit_info.si_status) +
-                       (last_error_line_.empty() ? "" : ": ") + last_error_line_});
+      set_exit_result(Error{program_name() + how + std::to_string(exit_info.si_status) +
+                            (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr,
               0);  // reap last, so that send_signal() can't hit a reused pid
   }
-  void set_result(Result<void> result) {
+  void set_exit_result(Result<void> result) {
     const std::lock_guard lock(mutex_);
     exit_result_ = std::move(result);
     state_changed_.notify_all();
@@ -171,13 +171,13 @@ class Subprocess {
     const ssize_t size = ::read(output_pipe_.fd(), bytes.data(), bytes.size());
     for (const char c : std::string_view(bytes.data(), std::max<ssize_t>(size, 0))) {
       if (c != '\n' && partial_line_.size() < kMaxLineBytes) partial_line_ += c;
-      if (c == '\n' && !partial_line_.empty()) handle_line(std::exchange(partial_line_, {}));
+      if (c == '\n' && !partial_line_.empty()) handle_output_line(std::exchange(partial_line_, {}));
     }
     return static_cast<int>(size);
   }
   // Passes a line of the program's output to `on_line`, and remembers the line if it may explain a
   // failure.
-  void handle_line(const std::string& line) {
+  void handle_output_line(const std::string& line) {
     constexpr std::array kErrorMarkers = {"FATAL: ",       "PANIC: ",
                                           "error: ",       "tar: ",
                                           "cp: ",          "outside the valid range",
@@ -200,7 +200,7 @@ class Subprocess {
 
   [[nodiscard]] pid_t spawn(const FileHandle& output) {
     const std::string input_path =
-        options_.input_file.empty() ? "/dev/null" : home_.access_path(options_.input_file);
+        options_.input_file.empty() ? "/dev/null" : home_.syscall_path(options_.input_file);
     const FileHandle input(
         ::open(input_path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
     if (input.fd() < 0) return -1;
@@ -213,15 +213,15 @@ class Subprocess {
                    {{{options_.input_fd >= 0 ? options_.input_fd : input.fd(), 0},
                      {options_.output_fd >= 0 ? options_.output_fd : output.fd(), 1},
                      {output.fd(), 2},
-                     {home_.lock_fd(), PostgresHome::kLockFd},
-                     {home_.fd(), PostgresHome::kDirectoryFd}}},
+                     {home_.lock_fd(), PostgresHome::kInheritedLockFd},
+                     {home_.fd(), PostgresHome::kInheritedDirectoryFd}}},
                    home_.owner_account(),
                    ::getpid(),
                    static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
     sigset_t all{};
     sigfillset(&all);
     ::pthread_sigmask(SIG_BLOCK, &all, nullptr);
-    return start_child(plan);
+    return fork_and_exec(plan);
   }
   // Returns a null-terminated array of pointers to `texts`, as execve() expects.
   [[nodiscard]] static std::vector<char*> to_c_string_array(std::vector<std::string>& texts) {
@@ -232,7 +232,7 @@ class Subprocess {
 
   // Starts the child process, and returns its pid. On Linux it uses vfork(), because fork() would
   // stop all threads of a large node while it copies the page tables.
-  [[gnu::noinline]] static pid_t start_child(SpawnPlan& plan) {
+  [[gnu::noinline]] static pid_t fork_and_exec(SpawnPlan& plan) {
 #ifdef __linux__
     const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
 #else
@@ -245,10 +245,10 @@ class Subprocess {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
     ::setsid();  // keeps Ctrl-C from reaching the child, which the node stops explicitly
     for (auto& [parent_fd, child_fd] : plan.files)
-      parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kDirectoryFd + 1);
-    for (int fd = 3; fd <= PostgresHome::kDirectoryFd; ++fd) ::close(fd);
+      parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kInheritedDirectoryFd + 1);
+    for (int fd = 3; fd <= PostgresHome::kInheritedDirectoryFd; ++fd) ::close(fd);
     for (const auto& [parent_fd, child_fd] : plan.files) ::dup2(parent_fd, child_fd);
-    close_fds_from(PostgresHome::kDirectoryFd + 1, plan.max_open_files);
+    close_fds_from(PostgresHome::kInheritedDirectoryFd + 1, plan.max_open_files);
     if (::chdir("/") == 0 && drop_privileges(plan)) {
       sigset_t none{};
       sigemptyset(&none);

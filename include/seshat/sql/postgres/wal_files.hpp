@@ -36,7 +36,7 @@ namespace seshat::postgres {
 using sql::kWalSegmentBytes;
 using sql::Lsn;
 
-inline constexpr Lsn kPageBytes = 8192;
+inline constexpr Lsn kWalPageBytes = 8192;
 inline constexpr std::string_view kWalDirectory = "data/pg_wal/";
 
 [[nodiscard]] inline std::string segment_file_name(std::uint32_t timeline, Lsn position) {
@@ -66,14 +66,14 @@ using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
 
 // Returns `position`, moved past the page header if a page begins there.
 [[nodiscard]] constexpr Lsn skip_page_header(Lsn position) {
-  if (position % kPageBytes != 0) return position;
+  if (position % kWalPageBytes != 0) return position;
   return position + (position % kWalSegmentBytes == 0 ? 40 : 24);
 }
 // Returns the end of a record of `length` bytes that begins at `position`, without its padding.
-[[nodiscard]] constexpr Lsn record_end(Lsn position, std::uint64_t length) {
+[[nodiscard]] constexpr Lsn wal_record_end_lsn(Lsn position, std::uint64_t length) {
   while (length > 0) {
     position = skip_page_header(position);
-    const std::uint64_t part = std::min(length, kPageBytes - position % kPageBytes);
+    const std::uint64_t part = std::min(length, kWalPageBytes - position % kWalPageBytes);
     position += part;
     length -= part;
   }
@@ -85,7 +85,7 @@ class WalFiles {
  public:
   // Accesses the WAL files in `folder`, which is relative to `home` and must end with a slash.
   explicit WalFiles(const Directory& home, std::string_view folder = kWalDirectory)
-      : home_(home), folder_(folder) {}
+      : base_directory_(home), wal_subdirectory_(folder) {}
 
   // Writes `piece` into the segment files at its WAL position.
   [[nodiscard]] Result<void> write(const sql::WalPiece& piece) {
@@ -97,11 +97,12 @@ class WalFiles {
       if (Result<void> opened = open_segment(segment_path(piece.timeline, position)); !opened)
         return opened;
       const Lsn offset = position % kWalSegmentBytes;
-      const ssize_t size = ::pwrite(file_.fd(), rest.data(),
+      const ssize_t size = ::pwrite(open_segment_file_.fd(), rest.data(),
                                     std::min<std::size_t>(rest.size(), kWalSegmentBytes - offset),
                                     static_cast<off_t>(offset));
       if (size <= 0)
-        return error_from_errno(home_.absolute_path(open_file_name_) + " can't be written");
+        return error_from_errno(base_directory_.absolute_path(open_segment_path_) +
+                                " can't be written");
       rest.remove_prefix(static_cast<std::size_t>(size));
       position += static_cast<Lsn>(size);
     }
@@ -110,24 +111,25 @@ class WalFiles {
 
   // Syncs the open WAL file. It also closes the file, because PostgreSQL may remove it, or a new
   // clone may replace the data directory.
-  [[nodiscard]] Result<void> sync() {
-    const FileHandle file = std::exchange(file_, FileHandle());
-    const std::string name = std::exchange(open_file_name_, {});
+  [[nodiscard]] Result<void> sync_and_close_segment() {
+    const FileHandle file = std::exchange(open_segment_file_, FileHandle());
+    const std::string name = std::exchange(open_segment_path_, {});
     if (file.fd() < 0 || backup::sync_file(file.fd())) return {};
-    return error_from_errno(home_.absolute_path(name) + " can't be synced");
+    return error_from_errno(base_directory_.absolute_path(name) + " can't be synced");
   }
 
   // Returns whether the WAL record at `position` extends beyond `end`. Returns false if in doubt.
   [[nodiscard]] bool is_record_incomplete(std::uint32_t timeline, Lsn position, Lsn end) const {
     constexpr std::uint64_t kRecordHeaderBytes = 24;
-    if (record_end(position, kRecordHeaderBytes) > end) return true;
+    if (wal_record_end_lsn(position, kRecordHeaderBytes) > end) return true;
     const std::string length = read_file_range(segment_path(timeline, position),
                                                skip_page_header(position) % kWalSegmentBytes, 4);
-    if (length.size() != 4 || record_end(position, read_little_endian(length)) <= end) return false;
+    if (length.size() != 4 || wal_record_end_lsn(position, read_little_endian(length)) <= end)
+      return false;
     // Check that each later page header has the flag for a continued record. The flag is missing if
     // a primary has abandoned the record after a crash, and written new records in its place.
-    for (Lsn page = position - position % kPageBytes + kPageBytes; skip_page_header(page) <= end;
-         page += kPageBytes) {
+    for (Lsn page = position - position % kWalPageBytes + kWalPageBytes;
+         skip_page_header(page) <= end; page += kWalPageBytes) {
       const std::string flags =
           read_file_range(segment_path(timeline, page), page % kWalSegmentBytes + 2, 2);
       if (flags.empty() || (read_little_endian(flags) & 1) == 0) return false;
@@ -138,13 +140,13 @@ class WalFiles {
   // Returns whether all WAL files from `first` up to `end` exist, on `timeline` or its ancestors.
   // If the timeline changes within a segment, only the latest timeline's file must exist.
   [[nodiscard]] bool has_all_segments(std::uint32_t timeline, Lsn first, Lsn end) const {
-    const TimelineSwitchPoints forks =
-        parse_timeline_history(home_.read_file(folder_ + history_file_name(timeline)));
+    const TimelineSwitchPoints forks = parse_timeline_history(
+        base_directory_.read_file_or_empty(wal_subdirectory_ + history_file_name(timeline)));
     for (Lsn position = first - first % kWalSegmentBytes; position < end;
          position += kWalSegmentBytes) {
       const auto ancestor = std::ranges::find_if(
           forks, [&](const auto& fork) { return fork.second >= position + kWalSegmentBytes; });
-      if (!home_.contains(
+      if (!base_directory_.contains(
               segment_path(ancestor == forks.end() ? timeline : ancestor->first, position)))
         return false;
     }
@@ -154,11 +156,11 @@ class WalFiles {
   // Removes the WAL files of timelines without a history file. An interrupted promotion can leave
   // such a file, and another server may reuse its timeline number for a different fork.
   void remove_aborted_timelines() const {
-    for (const std::string& name : home_.list(folder_)) {
+    for (const std::string& name : base_directory_.list(wal_subdirectory_)) {
       const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));
       if (name.size() != 24 || timeline <= 1) continue;
-      if (!home_.contains(folder_ + history_file_name(timeline))) {
-        home_.remove(folder_ + name);
+      if (!base_directory_.contains(wal_subdirectory_ + history_file_name(timeline))) {
+        base_directory_.remove_all(wal_subdirectory_ + name);
       }
     }
   }
@@ -166,12 +168,12 @@ class WalFiles {
  private:
   // Returns the path of the WAL file that contains `position` on `timeline`.
   [[nodiscard]] std::string segment_path(std::uint32_t timeline, Lsn position) const {
-    return folder_ + segment_file_name(timeline, position);
+    return wal_subdirectory_ + segment_file_name(timeline, position);
   }
   // Returns `size_bytes` bytes of the file `name` from `offset`, or "" if they can't be read.
   [[nodiscard]] std::string read_file_range(const std::string& name, Lsn offset,
                                             std::size_t size_bytes) const {
-    const FileHandle file = home_.open_file(name, O_RDONLY);
+    const FileHandle file = base_directory_.open_file(name, O_RDONLY);
     std::string bytes(size_bytes, '\0');
     const ssize_t size = ::pread(file.fd(), bytes.data(), size_bytes, static_cast<off_t>(offset));
     return size == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
@@ -179,17 +181,18 @@ class WalFiles {
 
   // Opens the WAL file `name` for writing, and creates it if needed. Syncs the previous file first.
   [[nodiscard]] Result<void> open_segment(const std::string& name) {
-    if (name == open_file_name_) return {};
-    if (Result<void> synced = sync(); !synced) return synced;
-    if (!home_.contains(name)) {
-      if (Result<void> made =
-              home_.write_file_atomically(name, {}, PostgresHome::Sync::kYes, kWalSegmentBytes);
+    if (name == open_segment_path_) return {};
+    if (Result<void> synced = sync_and_close_segment(); !synced) return synced;
+    if (!base_directory_.contains(name)) {
+      if (Result<void> made = base_directory_.write_file_atomically(
+              name, {}, PostgresHome::Sync::kYes, kWalSegmentBytes);
           !made)
         return made;
     }
-    file_ = home_.open_file(name, O_WRONLY);
-    if (file_.fd() < 0) return error_from_errno(home_.absolute_path(name) + " can't be opened");
-    open_file_name_ = name;
+    open_segment_file_ = base_directory_.open_file(name, O_WRONLY);
+    if (open_segment_file_.fd() < 0)
+      return error_from_errno(base_directory_.absolute_path(name) + " can't be opened");
+    open_segment_path_ = name;
     return {};
   }
 
@@ -199,25 +202,27 @@ class WalFiles {
   // replayed and removed the parent's file.
   [[nodiscard]] Result<void> create_timeline_files(const sql::WalPiece& piece) {
     const std::string name = segment_path(piece.timeline, piece.offset);
-    if (!home_.contains(name)) {
+    if (!base_directory_.contains(name)) {
       const std::string parent = segment_path(piece.beginning->parent, piece.offset);
-      const std::size_t shared_bytes = home_.contains(parent) ? piece.offset % kWalSegmentBytes : 0;
+      const std::size_t shared_bytes =
+          base_directory_.contains(parent) ? piece.offset % kWalSegmentBytes : 0;
       const std::string shared = read_file_range(parent, 0, shared_bytes);
       if (shared.size() != shared_bytes)
-        return error_from_errno(home_.absolute_path(parent) + " can't be read");
-      if (Result<void> made =
-              home_.write_file_atomically(name, shared, PostgresHome::Sync::kYes, kWalSegmentBytes);
+        return error_from_errno(base_directory_.absolute_path(parent) + " can't be read");
+      if (Result<void> made = base_directory_.write_file_atomically(
+              name, shared, PostgresHome::Sync::kYes, kWalSegmentBytes);
           !made)
         return made;
     }
-    return home_.write_file_atomically(folder_ + history_file_name(piece.timeline),
-                                       piece.beginning->history, PostgresHome::Sync::kYes);
+    return base_directory_.write_file_atomically(
+        wal_subdirectory_ + history_file_name(piece.timeline), piece.beginning->history,
+        PostgresHome::Sync::kYes);
   }
 
-  const Directory& home_;
-  const std::string folder_;
-  FileHandle file_;
-  std::string open_file_name_;  // path of `file_`, relative to `home_`
+  const Directory& base_directory_;
+  const std::string wal_subdirectory_;
+  FileHandle open_segment_file_;
+  std::string open_segment_path_;  // path of `open_segment_file_`, relative to `base_directory_`
 };
 
 }  // namespace seshat::postgres

@@ -67,7 +67,7 @@ class WalStream {
     if (!begun) return false;
     feed_->set_acknowledge_callback([this](sql::Lsn safe) {
       connection_->socket().write_or_close(
-          standby_status_message(safe, wants_reply_.exchange(false)));
+          standby_status_message(safe, should_request_reply_.exchange(false)));
     });
     return true;
   }
@@ -81,7 +81,7 @@ class WalStream {
       if (messages.unread_bytes().empty() &&
           !connection_->socket().wait_until_readable(kPingInterval)) {
         ++unanswered_pings;
-        wants_reply_ = true;
+        should_request_reply_ = true;
         feed_->repeat_acknowledgement();
         continue;
       }
@@ -101,7 +101,7 @@ class WalStream {
   // The WAL position of the next byte expected from PostgreSQL.
   sql::Lsn next_lsn_ = 0;
   // Whether the next status update asks PostgreSQL for a reply, as a ping.
-  std::atomic<bool> wants_reply_{false};
+  std::atomic<bool> should_request_reply_{false};
   std::thread thread_;
 };
 

@@ -5,8 +5,8 @@
 // only per process, or not at all. The watchdog keeps its connection open, because PostgreSQL
 // accepts no new connection while the lock table is full.
 //
-// Threads: any thread may call free_locks_for_replay() and is_banned(); one thread calls the rest.
-//          All functions except is_banned() block on PostgreSQL.
+// Threads: any thread may call free_locks_for_replay() and is_role_banned(); one thread calls the rest.
+//          All functions except is_role_banned() block on PostgreSQL.
 #ifndef SESHAT_SQL_POSTGRES_WATCHDOG_HPP
 #define SESHAT_SQL_POSTGRES_WATCHDOG_HPP
 
@@ -49,16 +49,16 @@ class SessionWatchdog {
     end_disk_filling_sessions();
     if (is_lock_table_full)
       end_sessions(kTopLockHolderQuery, "the lock table is full, and it has most locks");
-    if (clock_.now_ms() < next_check_ms_) return false;
+    if (clock_.now_ms() < next_check_at_ms_) return false;
     if (end_sessions(kLoginBlockersQuery, "it waits for a lock that stops all logins")) return true;
-    next_check_ms_ = clock_.now_ms() + 1'000;
+    next_check_at_ms_ = clock_.now_ms() + 1'000;
     end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
     end_sessions(kSuperuserBlockersQuery, "it holds a lock that the node needs");
     end_sessions(
         "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_start < statement_timestamp() - "
         "interval '1 s' AND NOT " +
-            may_stay_connected_sql(),
+            allowed_session_condition_sql(),
         "its user is locked or removed");
     return false;
   }
@@ -66,9 +66,9 @@ class SessionWatchdog {
   // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
   // ROLE would otherwise keep that access. Call it before end_offending_sessions() if PostgreSQL is
   // a replica.
-  void enforce_key_access() {
+  void enforce_redis_key_access() {
     const std::lock_guard lock(mutex_);
-    if (clock_.now_ms() < next_check_ms_) return;
+    if (clock_.now_ms() < next_check_at_ms_) return;
     const auto rows = run_query(
         "SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
         "'seshat_keys', 'MEMBER')");
@@ -100,7 +100,7 @@ class SessionWatchdog {
   }
 
   // Returns whether `role` is banned from this node's PostgreSQL replica. It does not block.
-  [[nodiscard]] bool is_banned(const std::string& role) const {
+  [[nodiscard]] bool is_role_banned(const std::string& role) const {
     const std::lock_guard lock(bans_mutex_);
     const auto found = banned_until_ms_.find(role);
     return found != banned_until_ms_.end() && clock_.now_ms() < found->second;
@@ -161,10 +161,10 @@ WHERE total > 0.75 * size)sql";
 
   // Ends the sessions of `role`, and refuses that role for ten minutes.
   void ban_role(const std::string& oid, const std::string& role) {
-    constexpr std::uint64_t kBanMs = 600'000;
+    constexpr std::uint64_t kBanDurationMs = 600'000;
     {
       const std::lock_guard lock(bans_mutex_);
-      banned_until_ms_[role] = clock_.now_ms() + kBanMs;
+      banned_until_ms_[role] = clock_.now_ms() + kBanDurationMs;
     }
     end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = " + oid,
                  "its user fills the replica's lock table, and is refused for ten minutes");
@@ -174,16 +174,16 @@ WHERE total > 0.75 * size)sql";
   // ended. Read-only mode alone is not enough, because clients may override it in order to delete
   // data.
   void end_disk_filling_sessions() {
-    const std::uint64_t free_bytes = home_.free_bytes();
+    const std::uint64_t free_bytes = home_.free_disk_bytes();
     if (free_bytes < min_free_disk_bytes_ + min_free_disk_bytes_ / 2) {
       end_sessions("SELECT " + pid_with_largest_temp_files(), "its temporary files fill the disk");
     }
     const std::uint64_t step_bytes = min_free_disk_bytes_ / 8;
-    free_watermark_bytes_ = std::min(std::max(free_watermark_bytes_, free_bytes),
-                                     min_free_disk_bytes_ - 2 * step_bytes);
-    if (free_bytes + step_bytes >= free_watermark_bytes_) return;
+    free_disk_baseline_bytes_ = std::min(std::max(free_disk_baseline_bytes_, free_bytes),
+                                         min_free_disk_bytes_ - 2 * step_bytes);
+    if (free_bytes + step_bytes >= free_disk_baseline_bytes_) return;
     if (end_sessions(kWritingSessionsQuery, "it writes although the disk is nearly full"))
-      free_watermark_bytes_ = free_bytes;
+      free_disk_baseline_bytes_ = free_bytes;
   }
   // Returns the pid of the process with the largest temporary files, or "0" if none has over 1 MB.
   // These files and folders are named pgsql_tmp<pid>.<number>.
@@ -235,10 +235,10 @@ WHERE total > 0.75 * size)sql";
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
   std::string roles_with_key_access_ = "{}";  // their oids, as an SQL array
-  std::uint64_t next_check_ms_ = 0;
+  std::uint64_t next_check_at_ms_ = 0;
   // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8`
   // below it, the sessions that write are ended.
-  std::uint64_t free_watermark_bytes_ = 0;
+  std::uint64_t free_disk_baseline_bytes_ = 0;
 };
 
 }  // namespace seshat::postgres

@@ -81,7 +81,7 @@ class AdminCommands {
     const std::lock_guard lock(backups_mutex_);
     std::erase_if(backups_, [this](const auto& each) {
       return each.second.backup.use_count() == 1 &&
-             environment_.clock.now_ms() > each.second.last_used_ms + kBackupIdleTimeoutMs;
+             environment_.clock.now_ms() > each.second.last_used_at_ms + kBackupIdleTimeoutMs;
     });
   }
 
@@ -93,11 +93,11 @@ class AdminCommands {
   // A running SQL backup, and when a client last used it.
   struct RunningBackup {
     std::shared_ptr<postgres::BaseBackup> backup;
-    std::uint64_t last_used_ms = 0;
+    std::uint64_t last_used_at_ms = 0;
   };
 
   [[nodiscard]] Result<std::string> run_subcommand(const std::string& action, Words words,
-                                                   const Status& now) {
+                                                   const ServiceStatus& now) {
     if (!now.is_accepting_clients()) return Error{now.why_not_serving()};
     if (action == "extension" && (words.size() == 2 || words.size() == 3))
       return change_extension(words, now);
@@ -107,34 +107,34 @@ class AdminCommands {
     if (action == "backup" && words.size() == 1 && to_lower(words[0]) == "begin")
       return begin_backup(now);
     if (action == "backup" && words.size() == 2)
-      return continue_backup(to_lower(words[0]), words[1]);
+      return run_backup_step(to_lower(words[0]), words[1]);
     return run_user_subcommand(action, words);
   }
   [[nodiscard]] std::uint32_t postgres_major_version() const {
-    return environment_.status.current()->view.log.database.major;
+    return environment_.status.current()->view.wal_metadata.database.major;
   }
   [[nodiscard]] Result<std::unique_ptr<Connection>> connect_to_primary(
       const std::string& database) const {
-    if (database == postgres::kKeysDatabase) return Error{"keys is not an SQL database"};
+    if (database == postgres::kRedisPseudoDatabase) return Error{"keys is not an SQL database"};
     return Connection::open(
         environment_.home,
-        {postgres::Port::kPrimary, database, false, {}, postgres_major_version()});
+        {postgres::UnixSocketPort::kPrimary, database, false, {}, postgres_major_version()});
   }
 
-  static void write_status_reply(const Status& now, resp::Writer& reply);
+  static void write_status_reply(const ServiceStatus& now, resp::Writer& reply);
   void write_users_reply(resp::Writer& reply) const;
   [[nodiscard]] Result<std::string> run_user_subcommand(const std::string& action,
                                                         Words words) const;
   // Installs, updates or drops a PostgreSQL extension.
-  [[nodiscard]] Result<std::string> change_extension(Words words, const Status& now) const;
+  [[nodiscard]] Result<std::string> change_extension(Words words, const ServiceStatus& now) const;
   [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count,
-                                                     const Status& now) const;
+                                                     const ServiceStatus& now) const;
   // Asks this node to copy the database from the primary again. Fails on the leader.
-  [[nodiscard]] Result<std::string> request_clone(const Status& now) const;
-  [[nodiscard]] Result<std::string> begin_backup(const Status& now);
+  [[nodiscard]] Result<std::string> request_clone(const ServiceStatus& now) const;
+  [[nodiscard]] Result<std::string> begin_backup(const ServiceStatus& now);
   // Executes one step (READ, PAUSE or RESUME) of the backup `id`. READ returns the backup's next
   // bytes.
-  [[nodiscard]] Result<std::string> continue_backup(const std::string& step, const std::string& id);
+  [[nodiscard]] Result<std::string> run_backup_step(const std::string& step, const std::string& id);
 
   const Environment environment_;
   std::mutex backups_mutex_;
@@ -145,16 +145,16 @@ class AdminCommands {
 // Bodies
 // =================================================================================================
 
-inline void AdminCommands::write_status_reply(const Status& now, resp::Writer& reply) {
+inline void AdminCommands::write_status_reply(const ServiceStatus& now, resp::Writer& reply) {
   std::vector<NodeId> members = now.view.members;
   std::ranges::sort(members);
   reply.array(members.size());
   for (const NodeId node : members) {
-    const sql::Report& report = now.report_of(node);
+    const sql::PostgresReport& report = now.report_of(node);
     const bool has_report = now.reports.contains(node);
-    const bool has_position =
-        has_report && report.position != 0 &&
-        (report.state == sql::State::kPrimary || report.state == sql::State::kReplica);
+    const bool has_position = has_report && report.position != 0 &&
+                              (report.state == sql::PostgresState::kPrimary ||
+                               report.state == sql::PostgresState::kReplica);
     reply.map(has_position ? 7 : 4);
     reply.field("node", node.value);
     reply.field("state", has_report ? name_of(report.state) : "silent");
@@ -162,7 +162,7 @@ inline void AdminCommands::write_status_reply(const Status& now, resp::Writer& r
     reply.field("problem", has_report ? report.problem
                                       : "it is down or cut off, or it lacks sql.enabled = true");
     if (!has_position) continue;
-    reply.field("timeline", now.view.log.current_timeline().number);
+    reply.field("timeline", now.view.wal_metadata.current_timeline().number);
     reply.field("wal", postgres::format_lsn(report.position));
     reply.field("lag-bytes", report.lag_bytes);
   }
@@ -171,7 +171,8 @@ inline void AdminCommands::write_status_reply(const Status& now, resp::Writer& r
 inline void AdminCommands::write_users_reply(resp::Writer& reply) const {
   const auto primary = connect_to_primary("postgres");
   const auto rows =
-      primary ? Users(**primary, {}, postgres_major_version()).list() : primary.error();
+      primary ? UserAdministration(**primary, {}, postgres_major_version()).list_users_and_groups()
+              : primary.error();
   if (!rows) return reply.error("ERR " + rows.error().text);
   reply.array(rows->size());
   for (const Connection::Row& row : *rows) {
@@ -190,24 +191,25 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
                                                               Words words) const {
   const auto primary = connect_to_primary("postgres");
   if (!primary) return primary.error();
-  Users users(
+  UserAdministration users(
       **primary, [this](const std::string& database) { return connect_to_primary(database); },
       postgres_major_version());
   const std::string how = words.size() == 2 ? to_lower(words[1]) : "";
   if (action == "user" && words.size() == 2) return users.upsert_database_owner(words[0], words[1]);
   if (action == "reader" && words.size() == 3)
-    return users.upsert_reader(words[0], words[1], words[2]);
-  if (action == "operator" && words.size() == 2) return users.upsert_operator(words[0], words[1]);
+    return users.upsert_read_only_user(words[0], words[1], words[2]);
+  if (action == "operator" && words.size() == 2)
+    return users.upsert_operator_user(words[0], words[1]);
   if (action == "keys" && (how == "on" || how == "off"))
-    return users.set_key_access(words[0], how == "on");
+    return users.set_redis_key_access(words[0], how == "on");
   if (action == "group" && words.size() == 1) return users.add_group(words[0]);
   if (const std::string is = words.size() == 3 ? to_lower(words[2]) : "";
       action == "member" && (is == "on" || is == "off"))
     return users.set_membership(words[0], words[1], is == "on");
   if ((action == "lock" || action == "unlock") && words.size() == 1)
-    return users.set_locked(words[0], action == "lock");
+    return users.set_user_locked(words[0], action == "lock");
   if (action == "remove" && (words.size() == 1 || how == "force"))
-    return users.remove(words[0], how == "force");
+    return users.remove_user(words[0], how == "force");
   return Error{
       "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
       "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
@@ -219,7 +221,8 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
 
 // Installs, updates or drops an extension. To install or update it, every node must have its files;
 // otherwise the extension would stop working after a failover.
-inline Result<std::string> AdminCommands::change_extension(Words words, const Status& now) const {
+inline Result<std::string> AdminCommands::change_extension(Words words,
+                                                           const ServiceStatus& now) const {
   const std::string& name = words[0];
   const std::string& database = words[1];
   const std::string how = words.size() == 3 ? to_lower(words[2]) : "";
@@ -242,7 +245,8 @@ inline Result<std::string> AdminCommands::change_extension(Words words, const St
     if (!dropped) return dropped.error();
     return "dropped the extension " + name + " from the database " + database;
   }
-  Result<std::string> version = postgres::install_extension(**primary, name, how == "update");
+  Result<std::string> version =
+      postgres::install_or_update_extension(**primary, name, how == "update");
   if (!version) return version;
   return "the database " + database + " has the extension " + name + ", version " + *version;
 }
@@ -252,14 +256,14 @@ inline Result<std::string> AdminCommands::change_extension(Words words, const St
 // incomplete. The WAL files are named explicitly; otherwise pg_waldump first opens an arbitrary
 // file, and fails if that file is empty.
 inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count,
-                                                           const Status& now) const {
-  constexpr sql::Lsn kLookBackBytes = 1 << 20;
+                                                           const ServiceStatus& now) const {
+  constexpr sql::Lsn kWalLookBackBytes = 1 << 20;
   const auto wanted = parse_number<std::size_t>(count);
   if (!wanted || *wanted == 0 || *wanted > 10'000)
     return Error{"the count must be from 1 to 10000"};
   if (now.own_report().database == 0 || now.postgres_bin_dir.empty())
     return Error{"this node has no copy of the database: ask another one"};
-  const sql::WalMetadata& log = now.view.log;
+  const sql::WalMetadata& log = now.view.wal_metadata;
   const postgres::WalFiles files(environment_.home);
   // Start reading at the beginning of a WAL file, because the end of a file may hold no records
   // after a segment switch.
@@ -268,8 +272,8 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
     return std::max(log.current_timeline().begins_at, position - position % sql::kWalSegmentBytes);
   };
   const sql::Lsn first = file_before(
-      files.has_all_segments(log.current_timeline().number, file_before(kLookBackBytes), log.end)
-          ? kLookBackBytes
+      files.has_all_segments(log.current_timeline().number, file_before(kWalLookBackBytes), log.end)
+          ? kWalLookBackBytes
           : 1);
   std::deque<std::string> lines;
   const auto keep = [&](std::string_view line) {
@@ -279,7 +283,7 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
   const Result<void> done = postgres::run_program(
       environment_.home,
       {{now.postgres_bin_dir + "/pg_waldump",
-        "--path=" + environment_.home.subprocess_path("data/pg_wal"),
+        "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
         "--timeline=" + std::to_string(log.current_timeline().number),
         "--start=" + postgres::format_lsn(first), "--end=" + postgres::format_lsn(log.end),
         postgres::segment_file_name(log.current_timeline().number, first),
@@ -296,7 +300,7 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
   return text;
 }
 
-inline Result<std::string> AdminCommands::request_clone(const Status& now) const {
+inline Result<std::string> AdminCommands::request_clone(const ServiceStatus& now) const {
   if (now.view.leader == now.view.self) {
     return Error{
         "this node has the primary: name another node with --addr, or use seshat transfer-leader "
@@ -308,24 +312,25 @@ inline Result<std::string> AdminCommands::request_clone(const Status& now) const
       "again");
 }
 
-inline Result<std::string> AdminCommands::begin_backup(const Status& now) {
+inline Result<std::string> AdminCommands::begin_backup(const ServiceStatus& now) {
   // The limit for concurrent SQL backups on this node.
-  constexpr std::size_t kMaxBackups = 4;
+  constexpr std::size_t kMaxConcurrentBackups = 4;
   if (now.postgres_bin_dir.empty()) return Error{now.own_report().problem};
   {
     const std::lock_guard lock(backups_mutex_);
-    if (backups_.size() >= kMaxBackups) return Error{"too many backups are under way on this node"};
+    if (backups_.size() >= kMaxConcurrentBackups)
+      return Error{"too many backups are under way on this node"};
   }
   const std::string id = random_hex(16);
   auto backup = postgres::BaseBackup::begin(environment_.home, now.postgres_bin_dir, id,
-                                            now.view.history_name());
+                                            now.view.database_history_id());
   if (!backup) return backup.error();
   const std::lock_guard lock(backups_mutex_);
   backups_[id] = {*std::move(backup), environment_.clock.now_ms()};
   return id;
 }
 
-inline Result<std::string> AdminCommands::continue_backup(const std::string& step,
+inline Result<std::string> AdminCommands::run_backup_step(const std::string& step,
                                                           const std::string& id) {
   std::unique_lock lock(backups_mutex_);
   const auto found = backups_.find(id);
@@ -335,12 +340,12 @@ inline Result<std::string> AdminCommands::continue_backup(const std::string& ste
   lock.unlock();
   Result<std::string> bytes = std::string();
   Result<void> done = Error{"a step of a backup is BEGIN, READ, PAUSE or RESUME"};
-  if (step == "pause") done = backup->pause_outbox(environment_.home);
+  if (step == "pause") done = backup->pause_outbox_and_mark_end(environment_.home);
   if (step == "resume") done = backup->resume_outbox();
   if (step == "read") bytes = backup->read_next_chunk();
   if (step != "read" && !done) bytes = done.error();
   lock.lock();
-  backups_[id].last_used_ms = environment_.clock.now_ms();
+  backups_[id].last_used_at_ms = environment_.clock.now_ms();
   if (!bytes || (step == "read" && bytes->empty() && backup->is_complete())) backups_.erase(id);
   return bytes;
 }

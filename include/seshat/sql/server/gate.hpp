@@ -28,7 +28,7 @@ namespace seshat::sql_server {
 // Holds back the replies of the PostgreSQL primary until they are safe to send to clients.
 class ReplyGate {
  public:
-  ReplyGate(sql::Group& group, const postgres::PostgresHome& home,
+  ReplyGate(sql::RaftGroup& group, const postgres::PostgresHome& home,
             postgres::EarlyCommitCounter& early_commits)
       : group_(group), home_(home), early_commit_counter_(early_commits) {}
 
@@ -40,8 +40,8 @@ class ReplyGate {
 
   // Returns true if a reply is safe to send without waiting. Otherwise, call await_safe_to_reply().
   [[nodiscard]] bool is_safe_to_reply(sql::Term term) {
-    const std::optional<std::uint64_t> count = early_commit_counter_.count();
-    return count && *count <= early_commits_in_log_ && group_.has_lease(term);
+    const std::optional<std::uint64_t> count = early_commit_counter_.drain_log_and_count();
+    return count && *count <= logged_early_commit_count_ && group_.has_lease(term);
   }
 
   // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
@@ -64,24 +64,24 @@ class ReplyGate {
   // Waits until the Raft log has every commit that PostgreSQL has made visible without waiting for
   // replication. Returns false on failure.
   [[nodiscard]] bool await_early_commits_in_log() {
-    const std::optional<std::uint64_t> count = early_commit_counter_.count();
-    if (!count || *count <= early_commits_in_log_) return count.has_value();
+    const std::optional<std::uint64_t> count = early_commit_counter_.drain_log_and_count();
+    if (!count || *count <= logged_early_commit_count_) return count.has_value();
     const std::lock_guard lock(wal_wait_mutex_);
-    if (*count <= early_commits_in_log_) return true;
+    if (*count <= logged_early_commit_count_) return true;
     const auto connection = postgres::Connection::open(home_, {});
     if (!connection || !(*connection)->await_wal_in_raft_log()) return false;
-    early_commits_in_log_ = *count;
+    logged_early_commit_count_ = *count;
     return true;
   }
 
-  sql::Group& group_;
+  sql::RaftGroup& group_;
   const postgres::PostgresHome& home_;
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
   postgres::EarlyCommitCounter& early_commit_counter_;
   std::mutex wal_wait_mutex_;
   // How many early commits are known to be in the Raft log. An early commit is one that PostgreSQL
   // has made visible without waiting for replication.
-  std::atomic<std::uint64_t> early_commits_in_log_{0};
+  std::atomic<std::uint64_t> logged_early_commit_count_{0};
 };
 
 }  // namespace seshat::sql_server

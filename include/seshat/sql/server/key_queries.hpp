@@ -50,7 +50,7 @@ namespace seshat::sql_server {
 }
 
 // Returns `bytes` in PostgreSQL's hex format for a bytea.
-[[nodiscard]] inline std::string as_bytea(std::string_view bytes) {
+[[nodiscard]] inline std::string to_bytea_hex(std::string_view bytes) {
   std::string text = "\\x";
   for (const char c : bytes) append_hex(text, static_cast<unsigned char>(c), 2);
   return text;
@@ -62,13 +62,14 @@ class RedisQueryHandler {
   using RegisterAtCommit = std::function<Result<void>(const postgres::Outbox::AtCommitCall&)>;
 
   struct Environment {
-    sql::RedisBridge& keys;
+    sql::RedisBridge& redis_bridge;
     std::size_t max_query_bytes;
-    const std::atomic<bool>& is_ended;
+    const std::atomic<bool>& has_session_ended;
     // Registers an at_commit call. It is set if the client is an SQL function of
     // sql/postgres/schema.hpp, and null for a user who is connected to the database `keys`.
     RegisterAtCommit register_at_commit;
-    std::function<bool()> may_use_keys = {};  // returns whether the user may still use Redis keys
+    std::function<bool()> may_use_redis_keys =
+        {};  // returns whether the user may still use Redis keys
   };
 
   explicit RedisQueryHandler(Environment environment) : environment_(std::move(environment)) {}
@@ -87,7 +88,7 @@ class RedisQueryHandler {
   void serve_client(postgres::Pipe& client, std::string received) {
     postgres::PgMessageReader messages(client, environment_.max_query_bytes, std::move(received));
     while (messages.read_next() && messages.type() != 'X') {
-      if (environment_.may_use_keys && !environment_.may_use_keys()) {
+      if (environment_.may_use_redis_keys && !environment_.may_use_redis_keys()) {
         return (void)client.write(pgwire::encode_error_or_notice(
             "FATAL", "57P01",
             "the primary or the rights of this user have changed: connect again"));
@@ -114,7 +115,7 @@ class RedisQueryHandler {
   [[nodiscard]] static std::string command_complete_message(std::string_view tag) {
     return pgwire::MessageBuilder().add_cstring(tag).to_message('C');
   }
-  [[nodiscard]] static std::string error_response(std::string_view error) {
+  [[nodiscard]] static std::string encode_error_response(std::string_view error) {
     const std::string_view code = error.substr(0, error.find(' '));
     const bool is_transient = code == "CLUSTERDOWN" || code == "NOQUORUM" || code == "LOADING";
     if (code == "ERR") error.remove_prefix(std::min(error.size(), code.size() + 1));
@@ -123,19 +124,19 @@ class RedisQueryHandler {
         is_transient          ? "57P03"
         : code == "WRONGTYPE" ? "42809"
                               : "22023",
-        is_valid_postgres_text(error) ? std::string(error) : as_bytea(error));
+        is_valid_postgres_text(error) ? std::string(error) : to_bytea_hex(error));
   }
 
   // Executes a query from one of Seshat's SQL functions or from a user, and returns the encoded
   // reply.
   [[nodiscard]] std::string answer_query(std::string_view query) {
-    return environment_.register_at_commit ? answer_function_query(query)
+    return environment_.register_at_commit ? answer_sql_function_query(query)
                                            : answer_user_query(query);
   }
 
   // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Any other query is
   // acknowledged as an SQL SET statement, which dblink sends if the database is not in UTF-8.
-  [[nodiscard]] std::string answer_function_query(std::string_view query) {
+  [[nodiscard]] std::string answer_sql_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";
     const std::size_t head = is_read ? 2 : 6;
@@ -144,10 +145,10 @@ class RedisQueryHandler {
     sql::RedisCommand command{parse_number<std::uint32_t>(words[head - 1]).value_or(~0U),
                               postgres::decode_hex_words(std::span(words).subspan(head))};
     if (is_read) return run_redis_command(std::move(command), false);
-    const Result<raft::GroupId> shard = environment_.keys.validate_outbox_command(command);
-    if (!shard) return error_response(shard.error().text);
-    if (environment_.keys.lacks_lua_for(command))
-      return error_response("scripts need Lua on every node");
+    const Result<raft::GroupId> shard = environment_.redis_bridge.validate_outbox_command(command);
+    if (!shard) return encode_error_response(shard.error().text);
+    if (environment_.redis_bridge.needs_unavailable_lua(command))
+      return encode_error_response("scripts need Lua on every node");
     using postgres::parse_uint_or_zero;
     const Result<void> announced =
         environment_.register_at_commit({parse_uint_or_zero(words[1]), parse_uint_or_zero(words[2]),
@@ -156,7 +157,8 @@ class RedisQueryHandler {
       return pgwire::encode_error_or_notice(
           "ERROR", "57P03", "at_commit has done nothing: " + announced.error().text);
     }
-    return result_set_of({.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
+    return encode_result_set(
+        {.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});
   }
 
   // Runs the text of a query as an inline Redis command, and returns the reply in PostgreSQL's
@@ -167,14 +169,15 @@ class RedisQueryHandler {
     line += "\r\n";
     resp::RequestParser parser;
     const resp::Status status = parser.parse(line);
-    if (status == resp::Status::kError) return error_response(parser.error());
+    if (status == resp::Status::kError) return encode_error_response(parser.error());
     if (status != resp::Status::kComplete) return pgwire::MessageBuilder().to_message('I');
     const auto args = parser.args();
     if (args.size() != 2 || !equals_ignoring_case(args[0], "select")) {
       return run_redis_command({selected_database_, {args.begin(), args.end()}}, true);
     }
     const auto database = parse_number<std::uint32_t>(args[1]);
-    if (!database) return error_response("SELECT takes the number of a database; this is not SQL");
+    if (!database)
+      return encode_error_response("SELECT takes the number of a database; this is not SQL");
     selected_database_ = *database;
     return command_complete_message("OK");
   }
@@ -184,21 +187,23 @@ class RedisQueryHandler {
   [[nodiscard]] std::string run_redis_command(sql::RedisCommand command, bool may_write) {
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> future = promise->get_future();
-    environment_.keys.run_command(std::move(command), may_write, [promise](std::string reply) {
-      promise->set_value(std::move(reply));
-    });
+    environment_.redis_bridge.run_command(
+        std::move(command), may_write,
+        [promise](std::string reply) { promise->set_value(std::move(reply)); });
     while (future.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
-      if (environment_.is_ended) return error_response("CLUSTERDOWN this connection has ended");
+      if (environment_.has_session_ended)
+        return encode_error_response("CLUSTERDOWN this connection has ended");
     }
     resp::ReplyParser parser(resp::Limits::none());
     if (parser.parse(future.get()) != resp::Status::kComplete)
-      return error_response("there was no reply");
+      return encode_error_response("there was no reply");
     const resp::Value& reply = parser.value();
-    return reply.kind == resp::Kind::kError ? error_response(reply.text) : result_set_of(reply);
+    return reply.kind == resp::Kind::kError ? encode_error_response(reply.text)
+                                            : encode_result_set(reply);
   }
 
   // Encodes a Redis reply as a PostgreSQL result set with one text column, "value".
-  [[nodiscard]] std::string result_set_of(const resp::Value& reply) const {
+  [[nodiscard]] std::string encode_result_set(const resp::Value& reply) const {
     constexpr std::uint32_t kTextTypeOid = 25;
     pgwire::MessageBuilder column;
     column.add_integer(1, 2)
@@ -220,10 +225,10 @@ class RedisQueryHandler {
     }
     std::string text =
         value.kind == resp::Kind::kInteger ? std::to_string(value.integer) : value.text;
-    if (!is_valid_postgres_text(text)) text = as_bytea(text);
+    if (!is_valid_postgres_text(text)) text = to_bytea_hex(text);
     // If the caller is one of Seshat's SQL functions, send a bytea. The function converts the bytea
     // to the encoding of its database.
-    if (environment_.register_at_commit) text = as_bytea(text);
+    if (environment_.register_at_commit) text = to_bytea_hex(text);
     const bool is_null = value.kind == resp::Kind::kNull || value.kind == resp::Kind::kNullArray;
     pgwire::MessageBuilder row;
     is_null ? row.add_integer(1, 2).add_integer(~0ULL, 4)

@@ -38,7 +38,7 @@ class LoginAuthorizer {
   struct SessionRights {
     std::uint64_t database_oid = 0;
     bool may_connect = false;
-    bool may_use_keys = false;
+    bool may_use_redis_keys = false;
     // Whether the role may stay connected: neither the role nor its creator is locked out.
     bool may_stay_connected = false;
     bool is_managed_role = false;  // the role was created by `seshat sql`
@@ -54,18 +54,18 @@ class LoginAuthorizer {
   // Returns whether any SQL user has a password. A user who has deleted its own password still
   // counts as having one.
   [[nodiscard]] Result<bool> any_user_has_password(sql::Term term) {
-    if (term_with_passwords_ == term.value) return true;
+    if (passwords_seen_in_term_ == term.value) return true;
     Result<bool> has = any_row_exists(
         "pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
         std::string(postgres::kManagedRolesQuery));
-    if (has && *has) term_with_passwords_ = term.value;
+    if (has && *has) passwords_seen_in_term_ = term.value;
     return has;
   }
   [[nodiscard]] Result<bool> has_database(const std::string& name) {
     return any_row_exists("pg_database WHERE datname = " + postgres::quote_sql(name));
   }
   // Returns the rights of the session whose backend process is `pid`.
-  [[nodiscard]] Result<SessionRights> rights_of(std::uint64_t pid) {
+  [[nodiscard]] Result<SessionRights> query_session_rights(std::uint64_t pid) {
     const auto row = query_row(
         R"sql(
       SELECT datid, datname = 'postgres' OR pg_get_userbyid(usesysid) = 'seshat_local' AND datdba = 10
@@ -73,7 +73,7 @@ class LoginAuthorizer {
         OR EXISTS (SELECT FROM aclexplode(datacl)
                    WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE')),
         pg_has_role(usesysid, 'seshat_keys', 'USAGE'), )sql" +
-        postgres::may_stay_connected_sql() + ", usesysid IN " +
+        postgres::allowed_session_condition_sql() + ", usesysid IN " +
         std::string(postgres::kManagedRolesQuery) +
         R"sql(,
         CASE WHEN datdba <> 10 AND pg_has_role(usesysid, to_regrole('seshat_operator'), 'MEMBER')
@@ -94,7 +94,7 @@ class LoginAuthorizer {
   // Creates it on the primary if needed, and waits until this node's PostgreSQL sees it.
   [[nodiscard]] Result<void> ensure_stand_in_role(const SessionRights& rights) {
     if (rights.database_owner.starts_with("seshat_") &&
-        rights.database_owner != postgres::kLocalUser)
+        rights.database_owner != postgres::kPasswordlessLocalRole)
       return Error{"the database belongs to " + rights.database_owner +
                    ": give it to a user first"};
     const std::string rows = std::string(postgres::kStandInRolesQuery) +
@@ -117,7 +117,7 @@ class LoginAuthorizer {
   [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =
-        is_managed && connected_users_.count(user) < 2 ? postgres::kSpareConnections : 0;
+        is_managed && connected_users_.count(user) < 2 ? postgres::kFairShareExtraConnections : 0;
     if (connected_users_.size() >= max_connections_ + spare) return false;
     connected_users_.insert(user);
     return true;
@@ -134,7 +134,7 @@ class LoginAuthorizer {
   // role first.
   [[nodiscard]] Result<void> create_stand_in_role(const SessionRights& rights) const {
     const auto primary = postgres::Connection::open(
-        home_, {.port = postgres::Port::kPrimary, .timeout = std::chrono::seconds(15)});
+        home_, {.port = postgres::UnixSocketPort::kPrimary, .timeout = std::chrono::seconds(15)});
     if (!primary) return primary.error();
     const std::string& name = rights.stand_in_role;
     return (*primary)->execute(
@@ -167,7 +167,7 @@ class LoginAuthorizer {
   const postgres::PostgresHome& home_;
   const std::uint64_t max_connections_;
   // The last Raft term in which any_user_has_password() returned true.
-  std::atomic<std::uint64_t> term_with_passwords_{0};
+  std::atomic<std::uint64_t> passwords_seen_in_term_{0};
   std::mutex connection_mutex_;
   std::unique_ptr<postgres::Connection> connection_;
   std::mutex users_mutex_;

@@ -27,8 +27,8 @@ class PrimaryServices {
       const postgres::Outbox::Environment& environment, const Clock& clock) {
     const auto control = postgres::open_control_connection(environment.home);
     if (!control) return control.error();
-    const Result<void> upgraded = postgres::upgrade_roles_and_template(environment.home, **control,
-                                                                       environment.database.major);
+    const Result<void> upgraded = postgres::upgrade_roles_and_template0(environment.home, **control,
+                                                                        environment.database.major);
     if (!upgraded) return upgraded.error();
     const auto rows =
         (*control)->query("SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
@@ -40,7 +40,7 @@ class PrimaryServices {
   PrimaryServices(const postgres::Outbox::Environment& environment, const Clock& clock,
                   const std::set<postgres::Oid>& databases)
       : outbox(environment, databases),
-        probe(environment.home, clock),
+        health_probe(environment.home, clock),
         home_(environment.home),
         accepted_databases_(databases) {}
 
@@ -48,7 +48,7 @@ class PrimaryServices {
   using LocaleCheck = std::function<std::string(const std::string&)>;
 
   // Returns whether clients may connect to the database `oid`. A new database must first pass the
-  // locale check of accept_new_databases().
+  // locale check of accept_or_drop_new_databases().
   [[nodiscard]] bool is_database_accepted(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
     return accepted_databases_.contains(oid);
@@ -57,8 +57,8 @@ class PrimaryServices {
   // them to clients. If a node lacks a database's locale, the function drops that database and
   // fails. The check runs only after CREATE DATABASE, because PostgreSQL can't be made to refuse a
   // locale.
-  [[nodiscard]] Result<void> accept_new_databases(const std::string& condition,
-                                                  const LocaleCheck& why_locale_unusable) {
+  [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition,
+                                                          const LocaleCheck& why_locale_unusable) {
     const auto control = postgres::open_control_connection(home_);
     if (!control) return control.error();
     const auto rows = (*control)->query(
@@ -84,14 +84,14 @@ class PrimaryServices {
   // Delivers the Redis commands of committed SQL transactions to their shards.
   postgres::Outbox outbox;
   // A health check that connects to the primary and commits, as a client would.
-  postgres::HealthProbe probe;
+  postgres::HealthProbe health_probe;
 
  private:
   const postgres::PostgresHome& home_;
   std::mutex mutex_;  // guards the members below
   // The databases to which clients may connect; see is_database_accepted().
   std::set<postgres::Oid> accepted_databases_;
-  // The databases that have failed the locale check of accept_new_databases().
+  // The databases that have failed the locale check of accept_or_drop_new_databases().
   std::set<postgres::Oid> refused_databases_;
 };
 

@@ -40,7 +40,7 @@ namespace seshat::sql_server {
 
 // The event loops that all relays share: one for every four cores, and at most four. This object
 // must outlive the relays.
-class RelayLoops {
+class RelayEventLoopPool {
  public:
   // Returns one of the event loops, in round-robin order.
   [[nodiscard]] asio::io_context& next_loop() {
@@ -130,7 +130,7 @@ class Relay {
     void start(std::string_view bytes) { bytes.empty() ? read() : check_and_forward(bytes); }
     void run_slow_check() {
       polls_on_session_thread_ = unsent_bytes_.size() >= kLargeReadBytes;
-      checks_.slow_check(unsent_bytes_) ? write() : relay_.end_direction(*this);
+      checks_.slow_check(unsent_bytes_) ? write() : relay_.mark_direction_ended(*this);
     }
 
    private:
@@ -139,14 +139,14 @@ class Relay {
       polls_on_session_thread_ = false;
       const std::optional<std::string_view> bytes = from_.try_read();
       if (!bytes) return from_.notify_when_ready(PipeEvent::kReadable, *this);
-      bytes->empty() ? relay_.end_direction(*this) : check_and_forward(*bytes);
+      bytes->empty() ? relay_.mark_direction_ended(*this) : check_and_forward(*bytes);
     }
     void check_and_forward(std::string_view bytes) {
       unsent_bytes_ = bytes;
       checks_.quick_check(bytes) ? write() : relay_.queue_slow_check(*this);
     }
     void write() {
-      if (!to_.try_write(unsent_bytes_)) return relay_.end_direction(*this);
+      if (!to_.try_write(unsent_bytes_)) return relay_.mark_direction_ended(*this);
       unsent_bytes_.empty() ? from_.notify_when_ready(PipeEvent::kReadable, *this)
                             : to_.notify_when_ready(PipeEvent::kWritable, *this);
     }
@@ -167,7 +167,7 @@ class Relay {
         place->second.async_wait(
             what == PipeEvent::kReadable ? Descriptor::wait_read : Descriptor::wait_write,
             [this](const asio::error_code& error) {
-              error ? relay_.end_direction(*this) : resume();
+              error ? relay_.mark_direction_ended(*this) : resume();
             });
       });
     }
@@ -189,7 +189,7 @@ class Relay {
   }
   // Marks one direction of the relay as ended. If the client's requests have ended, also closes the
   // server's pipe for writing.
-  void end_direction(const Direction& direction) {
+  void mark_direction_ended(const Direction& direction) {
     if (&direction == &client_to_server_) server_pipe_.half_close();
     const std::lock_guard lock(mutex_);
     (&direction == &client_to_server_ ? have_requests_ended_ : have_replies_ended_) = true;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/service.hpp - the implementation of sql.hpp.
 //
-//   sql::Group ── view, reports ──> supervisor thread ──> postgres::Server, PrimaryServices
+//   sql::RaftGroup ── view, reports ──> supervisor thread ──> postgres::Server, PrimaryServices
 //                                         │ SharedStatus
 //   ports, tunnels ─────────────────> Sessions            SESHAT.SQL ──> AdminCommands
 //
@@ -52,7 +52,7 @@
 namespace seshat::sql_server {
 
 // A node's SQL service: it manages the local PostgreSQL server and serves SQL clients.
-class Service final : public SqlServer, private sql::Group::Listener {
+class Service final : public SqlServer, private sql::RaftGroup::Listener {
  public:
   Service(Environment environment, postgres::PostgresHome home, const Logger& logger)
       : environment_(std::move(environment)),
@@ -63,7 +63,7 @@ class Service final : public SqlServer, private sql::Group::Listener {
   Service& operator=(const Service&) = delete;
 
   [[nodiscard]] Result<void> start() {
-    if (Result<void> listening = sessions_.listen(); !listening) return listening;
+    if (Result<void> listening = session_registry_.listen(); !listening) return listening;
     environment_.group.set_listener(this);
     admin_thread_pool_.start(2, "seshat-sql-ask");
     supervisor_thread_ = std::thread([this] { run_supervisor_loop(); });
@@ -79,58 +79,58 @@ class Service final : public SqlServer, private sql::Group::Listener {
     });
   }
   [[nodiscard]] sql::Metrics metrics() const override;
-  [[nodiscard]] bool prepare_stop() override;
+  [[nodiscard]] bool try_prepare_shutdown() override;
   void set_tls(std::shared_ptr<const tls::Context> tls) override {
-    sessions_.set_tls_context(std::move(tls));
+    session_registry_.set_tls_context(std::move(tls));
   }
 
  private:
   // The pause between two calls of sql::PostgresSupervisor::step() while the supervisor is busy.
-  static constexpr std::chrono::milliseconds kBusyStepInterval{4};
+  static constexpr std::chrono::milliseconds kBusySupervisorStepInterval{4};
   // The pause between two calls of sql::PostgresSupervisor::step(), so that WAL is written in
   // batches.
-  static constexpr std::chrono::milliseconds kStepInterval{10};
+  static constexpr std::chrono::milliseconds kSupervisorStepInterval{10};
   // The longest wait for a wake-up before sql::PostgresSupervisor::step() runs anyway.
-  static constexpr std::chrono::milliseconds kMaxStepInterval{100};
+  static constexpr std::chrono::milliseconds kMaxSupervisorStepInterval{100};
 
-  // ---- sql::Group::Listener
+  // ---- sql::RaftGroup::Listener
   void on_view_changed() override {
     const std::lock_guard lock(supervisor_mutex_);
     if (!std::exchange(needs_supervisor_step_, true)) supervisor_wakeup_.notify_one();
   }
   // Handles a message from the SQL service of another node.
   void on_message(NodeId from, const EncodedMessage& encoded) override {
-    if (sql::Report report; encoded.kind == MessageKind::kSqlReport) {
+    if (sql::PostgresReport report; encoded.kind == EncodedMessageKind::kSqlReport) {
       if (protobuf::decode<proto::SqlReport>(encoded.bytes, report))
         update_peer_report(from, report);
       return;
     }
     TunnelMessage message;
     if (!protobuf::decode<proto::SqlTunnel>(encoded.bytes, message)) return;
-    if (auto tunnel = tunnels_.receive(from, message)) {
+    if (auto tunnel = tunnel_registry_.receive(from, message)) {
       const std::string host =
-          message.caller == ClientKind::kNode ? "" : "via a node: " + message.bytes;
-      sessions_.start_session({std::move(tunnel),
-                               Session::EndpointKind::kTunnel,
-                               message.caller,
-                               message.term,
-                               {},
-                               host});
+          message.caller == ClientKind::kInternalClient ? "" : "via a node: " + message.bytes;
+      session_registry_.start_session({std::move(tunnel),
+                                       Session::EndpointKind::kTunnel,
+                                       message.caller,
+                                       message.term,
+                                       {},
+                                       host});
     }
   }
   // Tries to handle an SQL tunnel message without the event loop. Returns whether it was handled.
   bool try_receive_early(NodeId from, const EncodedMessage& encoded) override {
     TunnelMessage message;
-    return encoded.kind == MessageKind::kSqlTunnel &&
+    return encoded.kind == EncodedMessageKind::kSqlTunnel &&
            protobuf::decode<proto::SqlTunnel>(encoded.bytes, message) &&
-           tunnels_.try_receive_early(from, message);
+           tunnel_registry_.try_receive_on_this_thread(from, message);
   }
   // Handles a lost connection to `node`: ends its tunnels and discards its status report.
   void on_peer_disconnected(NodeId node) override {
-    tunnels_.on_node_disconnected(node);
+    tunnel_registry_.on_node_disconnected(node);
     update_peer_report(node, std::nullopt);
   }
-  void update_peer_report(NodeId node, const std::optional<sql::Report>& report) {
+  void update_peer_report(NodeId node, const std::optional<sql::PostgresReport>& report) {
     const std::lock_guard lock(supervisor_mutex_);
     report ? peer_reports_.record_report(node, *report, clock_.now_ms())
            : peer_reports_.on_node_disconnected(node);
@@ -147,24 +147,27 @@ class Service final : public SqlServer, private sql::Group::Listener {
   // Runs one sql::PostgresSupervisor::step(), and publishes the new SQL status.
   void step_supervisor(sql::PostgresSupervisor& supervisor, const postgres::Server& server);
   // Fills `report` with PostgreSQL's version and the installed extensions and locales.
-  void describe_installation(sql::Report& report, const postgres::Installation& installation);
+  void add_installation_to_report(sql::PostgresReport& report,
+                                  const postgres::Installation& installation);
 
   // ---- The supervisor thread or the watchdog thread
   void start_periodic_threads();
   // Shares the current status with the SQL sessions, and sends this node's report to its peers.
   void publish_status();
-  void replace_hung_server(const Status& now, const sql::Reports& reports, sql::Report& own);
+  void fail_over_if_postgres_hangs(const ServiceStatus& now,
+                                   const sql::PostgresReportTable& reports,
+                                   sql::PostgresReport& own);
   // Logs a new SQL problem, a new state of PostgreSQL, and the first time that SQL is ready for
   // clients.
-  void log_status_changes(const sql::Report& report, const Status& now);
+  void log_status_changes(const sql::PostgresReport& report, const ServiceStatus& now);
 
   const Environment environment_;
   postgres::PostgresHome home_;
   const Logger logger_;
   const BootClock clock_{};
-  postgres::Outbox::CommandCounts outbox_counts_;
-  SharedStatus status_;
-  Tunnels tunnels_{environment_.group, clock_};
+  postgres::Outbox::CommandCounts outbox_command_counts_;
+  SharedStatus shared_status_;
+  TunnelRegistry tunnel_registry_{environment_.group, clock_};
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
   postgres::EarlyCommitCounter early_commit_counter_;
   ReplyGate reply_gate_{environment_.group, home_, early_commit_counter_};
@@ -176,39 +179,41 @@ class Service final : public SqlServer, private sql::Group::Listener {
   // Whether an operator has asked to clone this node's PostgreSQL replica again.
   std::atomic<bool> is_clone_requested_{false};
   // Whether a restart of the PostgreSQL primary was requested.
-  std::atomic<bool> is_restart_requested_{false};
-  std::atomic<bool> is_preparing_stop_{false};
-  std::uint64_t stop_deadline_ms_ = 0;  // deadline of prepare_stop(); used only by the event loop
-  RelayLoops relay_loops_;
+  std::atomic<bool> should_restart_primary_{false};
+  std::atomic<bool> is_preparing_to_stop_{false};
+  std::uint64_t stop_deadline_ms_ =
+      0;  // deadline of try_prepare_shutdown(); used only by the event loop
+  RelayEventLoopPool relay_loop_pool_;
   const Session::Environment session_environment_{
-      environment_.config, home_,       status_,           tunnels_,          reply_gate_,
-      environment_.keys,   clock_,      login_authorizer_, session_watchdog_, logger_,
-      is_preparing_stop_,  relay_loops_};
-  Sessions sessions_{session_environment_, environment_.tls};
-  AdminCommands admin_commands_{{home_, status_, clock_, [this] { is_clone_requested_ = true; }}};
+      environment_.config,       home_,           shared_status_,    tunnel_registry_,  reply_gate_,
+      environment_.redis_bridge, clock_,          login_authorizer_, session_watchdog_, logger_,
+      is_preparing_to_stop_,     relay_loop_pool_};
+  SessionRegistry session_registry_{session_environment_, environment_.tls};
+  AdminCommands admin_commands_{
+      {home_, shared_status_, clock_, [this] { is_clone_requested_ = true; }}};
   ThreadPool admin_thread_pool_;
 
   // Only the supervisor thread uses the members from here to the next blank line.
   std::shared_ptr<PrimaryServices> primary_services_;
-  bool needs_restore_file_cleanup_ = true;  // `seshat restore` may have left its file
+  bool should_remove_restored_file_ = true;  // `seshat restore` may have left its file
   // The names of the installed PostgreSQL extensions, separated by spaces.
   std::string installed_extensions_;
-  std::uint64_t next_extensions_scan_ms_ = 0;
+  std::uint64_t next_extension_scan_at_ms_ = 0;
   // The names of the locales installed on this machine, separated by spaces.
   std::string installed_locales_;
-  std::uint64_t next_locales_scan_ms_ = 0;
+  std::uint64_t next_locale_scan_at_ms_ = 0;
 
   std::mutex publish_mutex_;  // guards the members of this block
   // The status after the last sql::PostgresSupervisor::step(). It contains only this node's report.
-  Status last_step_status_;
-  std::atomic<std::uint64_t> last_step_ms_{0};
-  sql::Report last_sent_report_;
-  std::uint64_t next_report_ms_ = 0;
+  ServiceStatus last_supervisor_status_;
+  std::atomic<std::uint64_t> last_supervisor_step_at_ms_{0};
+  sql::PostgresReport last_sent_report_;
+  std::uint64_t next_report_at_ms_ = 0;
   std::string last_logged_problem_;
   bool has_logged_readiness_ = false;
 
-  std::mutex supervisor_mutex_;  // guards the next four members
-  sql::Reports peer_reports_;    // latest reports of the other nodes
+  std::mutex supervisor_mutex_;            // guards the next four members
+  sql::PostgresReportTable peer_reports_;  // latest reports of the other nodes
   bool has_new_reports_ = false;
   // Whether the supervisor thread should wake up and call sql::PostgresSupervisor::step().
   bool needs_supervisor_step_ = false;
@@ -226,27 +231,28 @@ class Service final : public SqlServer, private sql::Group::Listener {
 // that wait for it.
 inline Service::~Service() {
   environment_.group.set_listener(nullptr);
-  is_preparing_stop_ = true;
-  status_.close();
+  is_preparing_to_stop_ = true;
+  shared_status_.close();
   {
     const std::lock_guard lock(supervisor_mutex_);
     is_stopping_ = true;
   }
   supervisor_wakeup_.notify_one();
   if (supervisor_thread_.joinable()) supervisor_thread_.join();
-  sessions_.close();
+  session_registry_.close();
   periodic_threads_.clear();
   admin_thread_pool_.stop();
 }
 
-inline bool Service::prepare_stop() {
+inline bool Service::try_prepare_shutdown() {
   constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
-  if (!is_preparing_stop_.exchange(true)) {
-    const SharedStatus::Snapshot now = status_.current();
+  if (!is_preparing_to_stop_.exchange(true)) {
+    const SharedStatus::Snapshot now = shared_status_.current();
     const auto can_take_over = [&](NodeId voter) {
       return voter != now->view.self && now->report_of(voter).can_lead;
     };
-    if (!now->view.log.is_established || std::ranges::none_of(now->view.voters, can_take_over))
+    if (!now->view.wal_metadata.is_established ||
+        std::ranges::none_of(now->view.voters, can_take_over))
       return true;
     stop_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
     environment_.group.request_transfer(NodeId{});
@@ -256,27 +262,32 @@ inline bool Service::prepare_stop() {
 }
 
 inline void Service::start_periodic_threads() {
-  periodic_threads_.emplace_back().start("seshat-watchdog", kMaxStepInterval, [this] {
-    if (last_step_ms_ != 0 && clock_.now_ms() > last_step_ms_ + 2 * kMaxStepInterval.count())
+  periodic_threads_.emplace_back().start("seshat-watchdog", kMaxSupervisorStepInterval, [this] {
+    if (last_supervisor_step_at_ms_ != 0 &&
+        clock_.now_ms() > last_supervisor_step_at_ms_ + 2 * kMaxSupervisorStepInterval.count())
       publish_status();
   });
-  periodic_threads_.emplace_back().start("seshat-probe", postgres::HealthProbe::kInterval, [this] {
-    if (const auto primary = status_.current()->primary_services) primary->probe.run();
-  });
+  periodic_threads_.emplace_back().start(
+      "seshat-probe", postgres::HealthProbe::kProbeInterval, [this] {
+        if (const auto primary = shared_status_.current()->primary_services)
+          primary->health_probe.run();
+      });
   periodic_threads_.emplace_back().start(
       "seshat-guard", postgres::SessionWatchdog::kCheckInterval, [this] {
-        const SharedStatus::Snapshot now = status_.current();
-        if (now->own_report().state == sql::State::kReplica) {
-          if (has_replica_port()) session_watchdog_.enforce_key_access();
-          if (sessions_.has_replica_clients()) session_watchdog_.free_locks_for_replay();
+        const SharedStatus::Snapshot now = shared_status_.current();
+        if (now->own_report().state == sql::PostgresState::kReplica) {
+          if (has_replica_port()) session_watchdog_.enforce_redis_key_access();
+          if (session_registry_.has_replica_port_clients())
+            session_watchdog_.free_locks_for_replay();
           session_watchdog_.end_offending_sessions(false);
         }
-        if (now->primary_services && session_watchdog_.end_offending_sessions(
-                                         now->primary_services->probe.take_lock_table_full()))
-          now->primary_services->probe.restart_timers();
+        if (now->primary_services &&
+            session_watchdog_.end_offending_sessions(
+                now->primary_services->health_probe.take_lock_table_full_flag()))
+          now->primary_services->health_probe.restart_hang_timers();
       });
   if (environment_.config.sql.archive_dir.empty()) return;
-  periodic_threads_.emplace_back().start("seshat-archive", postgres::WalArchiver::kInterval,
+  periodic_threads_.emplace_back().start("seshat-archive", postgres::WalArchiver::kArchiveInterval,
                                          [this] { wal_archiver_.archive_new_wal(); });
 }
 
@@ -290,16 +301,16 @@ inline void Service::run_supervisor_loop() {
     needs_supervisor_step_ = false;
     if (std::exchange(has_new_reports_, false)) {
       supervisor.node_reports() = peer_reports_;
-      supervisor.node_reports().record_report(supervisor.view().self, supervisor.own_report(),
+      supervisor.node_reports().record_report(supervisor.group_view().self, supervisor.own_report(),
                                               clock_.now_ms());
     }
     lock.unlock();
     step_supervisor(supervisor, server);
-    std::this_thread::sleep_for(supervisor.needs_frequent_steps() ? kBusyStepInterval
-                                                                  : kStepInterval);
+    std::this_thread::sleep_for(supervisor.needs_frequent_steps() ? kBusySupervisorStepInterval
+                                                                  : kSupervisorStepInterval);
     lock.lock();
     if (!supervisor.needs_frequent_steps())
-      supervisor_wakeup_.wait_for(lock, kMaxStepInterval,
+      supervisor_wakeup_.wait_for(lock, kMaxSupervisorStepInterval,
                                   [this] { return needs_supervisor_step_ || is_stopping_; });
   }
   lock.unlock();
@@ -312,51 +323,54 @@ inline void Service::run_supervisor_loop() {
 inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
                                      const postgres::Server& server) {
   if (is_clone_requested_.exchange(false)) supervisor.request_clone();
-  if (is_restart_requested_.exchange(false) && primary_services_)
-    supervisor.restart_postgres({"the primary has stopped serving"});
+  if (should_restart_primary_.exchange(false) && primary_services_)
+    supervisor.stop_postgres_for_restart({"the primary has stopped serving"});
   supervisor.set_first_unarchived_piece(wal_archiver_.next_piece_to_archive());
-  if (supervisor.own_report().state == sql::State::kReplica && sessions_.has_replica_clients())
+  if (supervisor.own_report().state == sql::PostgresState::kReplica &&
+      session_registry_.has_replica_port_clients())
     session_watchdog_.free_locks_for_replay();
   supervisor.step(clock_.now_ms());
-  const sql::GroupView& view = supervisor.view();
+  const sql::RaftGroupView& view = supervisor.group_view();
   if (supervisor.own_report().primary_in != Term{} && !primary_services_) {
     const std::size_t workers =
-        environment_.config.sql.max_connections + postgres::kSpareConnections;
-    auto started = PrimaryServices::start({home_, environment_.keys, outbox_counts_, logger_,
-                                           view.log.database, view.history_name(), workers},
-                                          clock_);
-    if (!started) supervisor.restart_postgres({"the outbox can't start: " + started.error().text});
+        environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
+    auto started =
+        PrimaryServices::start({home_, environment_.redis_bridge, outbox_command_counts_, logger_,
+                                view.wal_metadata.database, view.database_history_id(), workers},
+                               clock_);
+    if (!started)
+      supervisor.stop_postgres_for_restart({"the outbox can't start: " + started.error().text});
     if (started) primary_services_ = *std::move(started);
   }
-  sql::Report report = supervisor.own_report();
+  sql::PostgresReport report = supervisor.own_report();
   const auto ended =
       report.primary_in == Term{} ? std::exchange(primary_services_, nullptr) : nullptr;
-  if (server.installation()) describe_installation(report, *server.installation());
+  if (server.installation()) add_installation_to_report(report, *server.installation());
   {
     const std::lock_guard lock(publish_mutex_);
-    last_step_status_ = {view,
-                         {{view.self, report}},
-                         server.installation() ? server.installation()->bin_dir : "",
-                         supervisor.total_failures(),
-                         supervisor.are_commits_blocked(),
-                         primary_services_};
-    last_step_ms_ = clock_.now_ms();
+    last_supervisor_status_ = {view,
+                               {{view.self, report}},
+                               server.installation() ? server.installation()->bin_dir : "",
+                               supervisor.total_failures(),
+                               supervisor.are_commits_blocked(),
+                               primary_services_};
+    last_supervisor_step_at_ms_ = clock_.now_ms();
   }
   publish_status();
   if (ended) ended->outbox.stop();
   admin_commands_.drop_idle_backups();
-  if (report.admits_clients && std::exchange(needs_restore_file_cleanup_, false))
-    home_.remove(backup::kRestoredSqlFile);
+  if (report.admits_clients && std::exchange(should_remove_restored_file_, false))
+    home_.remove_all(backup::kRestoredSqlFileName);
 }
 
-inline void Service::describe_installation(sql::Report& report,
-                                           const postgres::Installation& installation) {
-  if (clock_.now_ms() >= next_extensions_scan_ms_) {
-    next_extensions_scan_ms_ = clock_.now_ms() + 4 * sql::Reports::kReportIntervalMs;
+inline void Service::add_installation_to_report(sql::PostgresReport& report,
+                                                const postgres::Installation& installation) {
+  if (clock_.now_ms() >= next_extension_scan_at_ms_) {
+    next_extension_scan_at_ms_ = clock_.now_ms() + 4 * sql::PostgresReportTable::kReportIntervalMs;
     installed_extensions_ = postgres::available_extensions(installation);
   }
-  if (clock_.now_ms() >= next_locales_scan_ms_) {
-    next_locales_scan_ms_ = clock_.now_ms() + 10'000;
+  if (clock_.now_ms() >= next_locale_scan_at_ms_) {
+    next_locale_scan_at_ms_ = clock_.now_ms() + 10'000;
     installed_locales_.clear();
     const auto add = [this](std::string_view name) {
       installed_locales_ += postgres::normalize_locale(name) + " ";
@@ -374,79 +388,81 @@ inline void Service::describe_installation(sql::Report& report,
 inline void Service::publish_status() {
   const std::lock_guard lock(publish_mutex_);
   const std::uint64_t now_ms = clock_.now_ms();
-  const sql::Reports reports = [this] {
+  const sql::PostgresReportTable reports = [this] {
     const std::lock_guard reading(supervisor_mutex_);
     return peer_reports_;
   }();
-  Status now = last_step_status_;
+  ServiceStatus now = last_supervisor_status_;
   now.view = environment_.group.view();
-  sql::Report& own = now.reports[now.view.self];
+  sql::PostgresReport& own = now.reports[now.view.self];
   if (!now.view.is_ready_leader || own.primary_in != now.view.term) own.primary_in = {};
-  replace_hung_server(now, reports, own);
-  own.can_lead = own.can_lead && !is_preparing_stop_;
-  if (own.problem.empty()) own.problem = wal_archiver_.problem();
+  fail_over_if_postgres_hangs(now, reports, own);
+  own.can_lead = own.can_lead && !is_preparing_to_stop_;
+  if (own.problem.empty()) own.problem = wal_archiver_.unhealthy_reason();
   if (own.problem.empty() && now.primary_services)
-    own.problem = now.primary_services->outbox.problem();
+    own.problem = now.primary_services->outbox.any_worker_error();
   std::vector<NodeId> candidates;
   for (const NodeId node : now.view.members) {
-    if (const sql::Report* report = reports.fresh_report_of(node, now_ms))
+    if (const sql::PostgresReport* report = reports.fresh_report_of(node, now_ms))
       now.reports[node] = *report;
     if (now.report_of(node).can_lead && now.report_of(node).is_current) candidates.push_back(node);
   }
   environment_.group.set_transfer_candidates(std::move(candidates));
-  sessions_.close_stale_sessions(now);
+  session_registry_.close_stale_sessions(now);
   log_status_changes(own, now);
-  status_.publish(now);
-  const auto urgent_fields = [](const sql::Report& report) {
+  shared_status_.publish(now);
+  const auto urgent_fields = [](const sql::PostgresReport& report) {
     return std::tie(report.state, report.problem, report.database, report.can_lead,
                     report.primary_in, report.admits_clients, report.replica_in, report.source_in,
                     report.is_current);
   };
-  if (now_ms < next_report_ms_ && urgent_fields(own) == urgent_fields(last_sent_report_)) return;
-  next_report_ms_ = now_ms + sql::Reports::kReportIntervalMs;
+  if (now_ms < next_report_at_ms_ && urgent_fields(own) == urgent_fields(last_sent_report_)) return;
+  next_report_at_ms_ = now_ms + sql::PostgresReportTable::kReportIntervalMs;
   last_sent_report_ = own;
   for (const NodeId node : now.view.members) {
     if (node != now.view.self)
-      environment_.group.send(node,
-                              {MessageKind::kSqlReport, protobuf::encode<proto::SqlReport>(own)});
+      environment_.group.send(
+          node, {EncodedMessageKind::kSqlReport, protobuf::encode<proto::SqlReport>(own)});
   }
-  tunnels_.tick();
+  tunnel_registry_.tick();
 }
 
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
 // probe keeps failing. Any other server counts as hung if it blocks
 // sql::PostgresSupervisor::step(). A hung primary is also restarted: at once if another node can
 // take over, otherwise after kRestartAfterHangMs.
-inline void Service::replace_hung_server(const Status& now, const sql::Reports& reports,
-                                         sql::Report& own) {
+inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& now,
+                                                 const sql::PostgresReportTable& reports,
+                                                 sql::PostgresReport& own) {
   constexpr std::uint64_t kRestartAfterHangMs = 20'000;
   const std::uint64_t now_ms = clock_.now_ms();
   const bool is_primary = own.primary_in != Term{};
-  const postgres::HealthProbe::Failure failure =
-      is_primary ? now.primary_services->probe.poll_failure(now.view.log.end)
-                 : postgres::HealthProbe::Failure{now_ms - last_step_ms_,
-                                                  "it or its disk does not answer"};
+  const postgres::HealthProbe::FailureStatus failure =
+      is_primary ? now.primary_services->health_probe.poll_failure_status(now.view.wal_metadata.end)
+                 : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,
+                                                        "it or its disk does not answer"};
   if (failure.duration_ms < postgres::HealthProbe::kHangTimeoutMs) return;
   own.problem = "PostgreSQL does not serve: " + failure.reason;
   own.admits_clients = own.can_lead = own.is_current = false;
   const NodeId to = reports.best_next_leader(now.view, false, now_ms);
   const bool is_replaced =
-      to != NodeId{} && (!is_primary || reports.majority_has_copy(now.view, 0, now_ms));
+      to != NodeId{} && (!is_primary || reports.majority_has_database_copy(now.view, 0, now_ms));
   if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
   // Let Raft check for a stalled disk, which a restart of PostgreSQL would not cure.
   if (!is_replaced) environment_.group.probe_disk();
   if (is_primary && (is_replaced || failure.duration_ms > kRestartAfterHangMs))
-    is_restart_requested_ = true;
+    should_restart_primary_ = true;
 }
 
-inline void Service::log_status_changes(const sql::Report& report, const Status& now) {
+inline void Service::log_status_changes(const sql::PostgresReport& report,
+                                        const ServiceStatus& now) {
   if (report.problem != last_logged_problem_ && !report.problem.empty()) {
     logger_.warn("SQL has a problem on this node", {{"reason", report.problem}});
   }
   last_logged_problem_ = report.problem;
-  const bool is_transient = report.state == sql::State::kWaiting ||
-                            report.state == sql::State::kStarting ||
-                            report.state == sql::State::kUnusable;
+  const bool is_transient = report.state == sql::PostgresState::kWaiting ||
+                            report.state == sql::PostgresState::kStarting ||
+                            report.state == sql::PostgresState::kUnusable;
   if (report.state != last_sent_report_.state) {
     logger_.log(is_transient ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
                 {{"state", name_of(report.state)}});
@@ -457,14 +473,14 @@ inline void Service::log_status_changes(const sql::Report& report, const Status&
 }
 
 inline sql::Metrics Service::metrics() const {
-  const SharedStatus::Snapshot now = status_.current();
-  const sql::WalMetadata& log = now->view.log;
-  const auto has_copy = [&](const sql::Report& report) {
+  const SharedStatus::Snapshot now = shared_status_.current();
+  const sql::WalMetadata& log = now->view.wal_metadata;
+  const auto has_copy = [&](const sql::PostgresReport& report) {
     return report.database != 0 && report.database == log.database.token;
   };
   sql::Metrics metrics;
   metrics.not_serving_reason = now->why_not_serving();
-  metrics.is_primary = now->own_report().state == sql::State::kPrimary;
+  metrics.is_primary = now->own_report().state == sql::PostgresState::kPrimary;
   metrics.primary_node_id = now->is_accepting_clients() ? now->view.leader.value : 0;
   // Report a missing or stale copy of the SQL database, except in term 0 of the SQL group. That
   // term means that SQL is still being enabled node by node.
@@ -473,10 +489,10 @@ inline sql::Metrics Service::metrics() const {
         "this node has no current copy of the SQL database; see seshat sql status";
   }
   metrics.are_commits_blocked = now->are_commits_blocked;
-  metrics.is_archiving_failing = !wal_archiver_.problem().empty();
+  metrics.is_archiving_failing = !wal_archiver_.unhealthy_reason().empty();
   metrics.archive_lag_secs = wal_archiver_.lag_secs();
   metrics.archive_gaps = wal_archiver_.wal_gap_count();
-  metrics.outbox_waiting =
+  metrics.pending_outbox_transactions =
       now->primary_services ? now->primary_services->outbox.pending_transaction_count() : 0;
   metrics.has_copy = has_copy(now->own_report());
   for (const auto& [node, report] : now->reports)
@@ -484,10 +500,10 @@ inline sql::Metrics Service::metrics() const {
   metrics.wal_end_bytes = log.end;
   metrics.kept_wal_bytes = log.retained_bytes();
   metrics.replay_lag_bytes = now->own_report().lag_bytes;
-  metrics.connections = sessions_.client_session_count();
+  metrics.connections = session_registry_.client_session_count();
   metrics.failures = now->postgres_failure_count;
-  metrics.outbox_executed = outbox_counts_.executed_commands;
-  metrics.outbox_failed = outbox_counts_.failed_commands;
+  metrics.outbox_executed = outbox_command_counts_.executed_commands;
+  metrics.outbox_failed = outbox_command_counts_.failed_commands;
   return metrics;
 }
 

@@ -56,17 +56,17 @@ class Session {
  public:
   using Pipe = postgres::Pipe;
   enum class EndpointKind : std::uint8_t {
-    kPrimaryPort,    // the TCP port sql.addr
-    kReplicaPort,    // the TCP port sql.replica_addr
-    kTunnel,         // a connection that another node forwards to this node, the leader
-    kPrimarySocket,  // the Unix socket by which Seshat's own programs reach the primary
-    kKeysSocket,     // the Unix socket by which SQL functions reach the Redis keys
+    kPrimaryPort,      // the TCP port sql.addr
+    kReplicaPort,      // the TCP port sql.replica_addr
+    kTunnel,           // a connection that another node forwards to this node, the leader
+    kPrimarySocket,    // the Unix socket by which Seshat's own programs reach the primary
+    kRedisKeysSocket,  // the Unix socket by which SQL functions reach the Redis keys
   };
   // A newly accepted connection, from which a Session is created.
   struct NewConnection {
     std::shared_ptr<Pipe> client;
     EndpointKind endpoint_kind = EndpointKind::kPrimaryPort;
-    ClientKind client_kind = ClientKind::kClient;
+    ClientKind client_kind = ClientKind::kRegularClient;
     Term term = {};                                // for a forwarded connection: its Raft term
     std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
     std::string host = {};                         // the client's host; empty for Seshat itself
@@ -77,15 +77,15 @@ class Session {
     const Config& config;
     const postgres::PostgresHome& home;
     const SharedStatus& status;
-    Tunnels& tunnels;
+    TunnelRegistry& tunnel_registry;
     ReplyGate& reply_gate;
-    sql::RedisBridge& keys;
+    sql::RedisBridge& redis_bridge;
     const Clock& clock;
     LoginAuthorizer& login_authorizer;
     const postgres::SessionWatchdog& session_watchdog;
     const Logger& logger;
     const std::atomic<bool>& is_stopping;
-    RelayLoops& relay_loops;
+    RelayEventLoopPool& relay_loop_pool;
   };
 
   Session(const Environment& environment, NewConnection connection)
@@ -106,26 +106,27 @@ class Session {
   }
   // Stops counting this session towards sql.max_connections. Call it after run().
   void release_client_slot() {
-    if (user_holding_slot_) environment_.login_authorizer.release_client_slot(*user_holding_slot_);
+    if (user_holding_client_slot_)
+      environment_.login_authorizer.release_client_slot(*user_holding_client_slot_);
   }
 
   // Ends the session if its PostgreSQL server is no longer the primary (or replica) that the
   // session connected to, or if the client's login has timed out.
-  void close_if_stale(const Status& now) {
+  void close_if_stale(const ServiceStatus& now) {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
-        (route_ == Route::kPrimary &&
+        (server_route_ == ServerRoute::kPrimary &&
          (now.primary_services != primary_services_ || now.own_report().primary_in != term_)) ||
-        (route_ == Route::kCloneSource && now.own_report().source_in != term_) ||
-        (route_ == Route::kTunnel && now.view.term > term_) ||
-        (route_ == Route::kReplica &&
-         (now.view.is_ready_leader || now.own_report().state != sql::State::kReplica));
+        (server_route_ == ServerRoute::kCloneSource && now.own_report().source_in != term_) ||
+        (server_route_ == ServerRoute::kTunnel && now.view.term > term_) ||
+        (server_route_ == ServerRoute::kReplica &&
+         (now.view.is_ready_leader || now.own_report().state != sql::PostgresState::kReplica));
     const bool has_lost_access =
         is_passwordless_login_ &&
-        environment_.keys.access_mode() == sql::RedisBridge::AccessMode::kRestricted;
+        environment_.redis_bridge.access_mode() == sql::RedisBridge::AccessMode::kRestricted;
     const bool must_stop = now.view.is_stopping && server_pipe_ != nullptr;
-    if ((has_lost_role || has_lost_access || must_stop) && !is_ended_.exchange(true)) {
-      disconnect_deadline_ms_ = environment_.clock.now_ms() + kFinalErrorTimeoutMs;
+    if ((has_lost_role || has_lost_access || must_stop) && !has_ended_.exchange(true)) {
+      disconnect_deadline_ms_ = environment_.clock.now_ms() + kFatalErrorSendTimeoutMs;
       server_pipe_->close();
     }
     if (disconnect_deadline_ms_ != 0 && environment_.clock.now_ms() > disconnect_deadline_ms_)
@@ -133,14 +134,14 @@ class Session {
   }
   void abort() {
     const std::lock_guard lock(mutex_);
-    is_ended_ = true;
+    has_ended_ = true;
     if (server_pipe_) server_pipe_->close();
     connection_.client->close();
   }
 
   [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
   // Returns whether the client has logged in through the replica port.
-  [[nodiscard]] bool is_replica_client() const {
+  [[nodiscard]] bool is_replica_port_client() const {
     return connection_.endpoint_kind == EndpointKind::kReplicaPort && has_logged_in_;
   }
 
@@ -148,13 +149,13 @@ class Session {
   // The PostgreSQL server to which the session connects. kTunnel means the server of the leader,
   // which is another node. kCloneSource means this leader's own server while it is still a replica;
   // other nodes clone that server before it is promoted.
-  enum class Route : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
+  enum class ServerRoute : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
   enum class ReplyKind : std::uint8_t {
     kOther,
     kReadOnlyError,
-    kNewDatabase,
-    kCommit,
+    kDatabaseCreated,
+    kPossibleCommit,
     kPreparedCommit
   };
   // A FATAL error for the client: an SQLSTATE code and a message.
@@ -163,11 +164,11 @@ class Session {
     std::string text;
   };
   using MaybeError = std::optional<FatalError>;  // the fatal error to send to the client, if any
-  using Kind = pgwire::FirstPacket::Kind;
+  using FirstPacketKind = pgwire::FirstPacket::Kind;
 
   static constexpr std::uint64_t kFirstPacketTimeoutMs = 10'000;
   // The time limit for sending a fatal error to the client before the session closes.
-  static constexpr std::uint64_t kFinalErrorTimeoutMs = 1'000;
+  static constexpr std::uint64_t kFatalErrorSendTimeoutMs = 1'000;
   static constexpr std::uint64_t kLoginTimeoutMs = 60'000;
   static constexpr std::size_t kMaxLoginMessageBytes = 64 << 10;
 
@@ -175,13 +176,13 @@ class Session {
   static constexpr std::chrono::milliseconds kServerWaitTimeout{3'000};
 
   // Returns the error for a client whose connection to the primary was lost.
-  [[nodiscard]] static FatalError lost_server_error() {
+  [[nodiscard]] static FatalError primary_lost_error() {
     return {"57P01",
             "the primary has changed or can't be reached: connect again. A COMMIT that was "
             "under way may have succeeded"};
   }
   // Builds PostgreSQL's error cannot_connect_now (57P03) with the message `why`.
-  [[nodiscard]] static FatalError cannot_connect_error(const std::string& why) {
+  [[nodiscard]] static FatalError make_cannot_connect_error(const std::string& why) {
     return {"57P03", why + "; see `seshat sql status`"};
   }
   // Creates the handler for the Redis commands that this session sends as SQL queries.
@@ -189,8 +190,8 @@ class Session {
       RedisQueryHandler::RegisterAtCommit register_call,
       std::function<bool()> is_allowed = {}) const {
     const std::size_t max_bytes = 3 * environment_.config.limits.max_request_size_bytes;
-    return RedisQueryHandler(
-        {environment_.keys, max_bytes, is_ended_, std::move(register_call), std::move(is_allowed)});
+    return RedisQueryHandler({environment_.redis_bridge, max_bytes, has_ended_,
+                              std::move(register_call), std::move(is_allowed)});
   }
   [[nodiscard]] bool is_tcp_client() const {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
@@ -198,12 +199,12 @@ class Session {
   }
   void set_disconnect_deadline(std::uint64_t at_ms) {
     const std::lock_guard lock(mutex_);
-    if (!is_ended_) disconnect_deadline_ms_ = at_ms;
+    if (!has_ended_) disconnect_deadline_ms_ = at_ms;
   }
   // Checks the locales of the new databases that match the SQL `condition`, and lets clients
-  // connect to those databases. See PrimaryServices::accept_new_databases().
-  [[nodiscard]] Result<void> accept_new_databases(const std::string& condition) const {
-    return primary_services_->accept_new_databases(
+  // connect to those databases. See PrimaryServices::accept_or_drop_new_databases().
+  [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition) const {
+    return primary_services_->accept_or_drop_new_databases(
         condition, [now = environment_.status.current()](const std::string& locale) {
           return now->why_locale_unusable(locale);
         });
@@ -221,7 +222,7 @@ class Session {
   // Serves a connection that Seshat itself has opened, for example to make a backup.
   [[nodiscard]] MaybeError serve_internal_client();
   [[nodiscard]] MaybeError serve_client();
-  [[nodiscard]] MaybeError pause_outbox();
+  [[nodiscard]] MaybeError pause_outbox_for_backup();
   [[nodiscard]] MaybeError log_in();
   // Checks that the logged-in user may connect, and reserves a connection slot for the user.
   [[nodiscard]] MaybeError authorize();
@@ -240,10 +241,10 @@ class Session {
   // Does the work that must precede forwarding PostgreSQL's latest message. Returns a notice for
   // the client ("" for none), or nullopt if the message must not be sent.
   [[nodiscard]] std::optional<std::string> prepare_to_forward_reply();
-  // Updates can_send_error_ after replies were forwarded. Seshat may send its own error only
+  // Updates can_inject_error_ after replies were forwarded. Seshat may send its own error only
   // between messages, and not directly after an error from PostgreSQL.
-  void update_can_send_error() {
-    can_send_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
+  void update_can_inject_error() {
+    can_inject_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
   }
 
   const Environment& environment_;
@@ -252,18 +253,18 @@ class Session {
   // The kind of client: an ordinary one, a local one, or Seshat itself.
   ClientKind client_kind_;
   pgwire::FirstPacket first_packet_;
-  bool uses_keys_database_ = false;  // the client has connected to the database `keys`
-  postgres::Pid backend_pid_ = 0;    // process id of the session's PostgreSQL backend
+  bool is_keys_database_client_ = false;  // the client has connected to the database `keys`
+  postgres::Pid backend_pid_ = 0;         // process id of the session's PostgreSQL backend
   // The oid of the client's database. It is set only after a login at this node's primary.
   postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
   LoginAuthorizer::SessionRights rights_;
   // The user for whom LoginAuthorizer counts this connection towards the connection limits, if any.
-  std::optional<std::string> user_holding_slot_;
+  std::optional<std::string> user_holding_client_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
-  // If set, the client gets this error instead of lost_server_error() when the session ends.
-  std::optional<FatalError> final_error_;
+  // If set, the client gets this error instead of primary_lost_error() when the session ends.
+  std::optional<FatalError> error_to_send_on_close_;
   // Whether the client has logged in at a TCP port without a password.
   std::atomic<bool> is_passwordless_login_{false};
   std::string unprocessed_input_;  // bytes read from the client, but not processed yet
@@ -272,14 +273,14 @@ class Session {
   std::string replies_with_notices_;
   // Whether Seshat may send an error of its own: the client has received only complete messages,
   // and the last one was not an error.
-  bool can_send_error_ = true;
+  bool can_inject_error_ = true;
   std::atomic<bool> has_logged_in_{false};
-  std::atomic<bool> has_sent_terminate_{false};
+  std::atomic<bool> has_client_sent_terminate_{false};
 
   std::mutex mutex_;  // guards writes to the members below
-  std::atomic<bool> is_ended_{false};
+  std::atomic<bool> has_ended_{false};
   // Where the session's traffic goes, such as the local primary or a tunnel to another node.
-  Route route_ = Route::kNone;
+  ServerRoute server_route_ = ServerRoute::kNone;
   Term term_;
   std::shared_ptr<PrimaryServices> primary_services_;  // set only for Route::kPrimary
   std::shared_ptr<Pipe> server_pipe_;
@@ -292,18 +293,19 @@ class Session {
 
 inline Session::MaybeError Session::serve_connection() {
   if (MaybeError fatal_error = read_first_packet();
-      fatal_error || first_packet_.kind == Kind::kIncomplete)
+      fatal_error || first_packet_.kind == FirstPacketKind::kIncomplete)
     return fatal_error;
-  set_disconnect_deadline(
-      client_kind_ == ClientKind::kNode ? 0 : environment_.clock.now_ms() + kLoginTimeoutMs);
-  if (connection_.endpoint_kind == EndpointKind::kKeysSocket) return serve_sql_functions();
+  set_disconnect_deadline(client_kind_ == ClientKind::kInternalClient
+                              ? 0
+                              : environment_.clock.now_ms() + kLoginTimeoutMs);
+  if (connection_.endpoint_kind == EndpointKind::kRedisKeysSocket) return serve_sql_functions();
   if (MaybeError fatal_error = connect_to_server()) return fatal_error;
-  if (first_packet_.kind == Kind::kCancel) return forward_cancel_request();
+  if (first_packet_.kind == FirstPacketKind::kCancel) return forward_cancel_request();
   pgwire::Parameters& parameters = first_packet_.parameters;
   if (parameters["database"].empty()) parameters["database"] = parameters["user"];
-  uses_keys_database_ =
-      route_ != Route::kTunnel && parameters["database"] == postgres::kKeysDatabase;
-  return client_kind_ == ClientKind::kNode ? serve_internal_client() : serve_client();
+  is_keys_database_client_ = server_route_ != ServerRoute::kTunnel &&
+                             parameters["database"] == postgres::kRedisPseudoDatabase;
+  return client_kind_ == ClientKind::kInternalClient ? serve_internal_client() : serve_client();
 }
 
 inline Session::MaybeError Session::serve_sql_functions() {
@@ -318,26 +320,27 @@ inline Session::MaybeError Session::serve_sql_functions() {
 }
 
 inline Session::MaybeError Session::serve_internal_client() {
-  if (uses_keys_database_ && primary_services_) return pause_outbox();
+  if (is_keys_database_client_ && primary_services_) return pause_outbox_for_backup();
   if (!server_pipe_->write(
           pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version)))
-    return lost_server_error();
+    return primary_lost_error();
   return relay_until_closed();
 }
 
 // Pauses the delivery of the Redis commands that SQL transactions have queued with
 // seshat.at_commit(). A backup requests the pause by connecting to the database `keys`, and ends it
 // by sending its first query.
-inline Session::MaybeError Session::pause_outbox() {
-  const bool is_paused = primary_services_->outbox.pause();
+inline Session::MaybeError Session::pause_outbox_for_backup() {
+  const bool is_paused = primary_services_->outbox.pause_and_await_batches();
   if (is_paused && client_pipe_->write(RedisQueryHandler::login_accepted_messages()) &&
       !client_pipe_->read().empty() &&
-      environment_.reply_gate.await_safe_to_reply(term_, is_ended_)) {
+      environment_.reply_gate.await_safe_to_reply(term_, has_ended_)) {
     (void)client_pipe_->write(pgwire::MessageBuilder().add_bytes("I").to_message('Z'));
   }
   primary_services_->outbox.resume();
-  return is_paused ? MaybeError()
-                   : cannot_connect_error("commands of at_commit are waiting for their shards");
+  return is_paused
+             ? MaybeError()
+             : make_cannot_connect_error("commands of at_commit are waiting for their shards");
 }
 
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
@@ -345,7 +348,8 @@ inline Session::MaybeError Session::pause_outbox() {
 inline Session::MaybeError Session::serve_client() {
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const std::string database = first_packet_.parameters["database"].substr(0, 63);
-  MaybeError fatal_error = route_ == Route::kTunnel ? std::nullopt : prepare_startup_parameters();
+  MaybeError fatal_error =
+      server_route_ == ServerRoute::kTunnel ? std::nullopt : prepare_startup_parameters();
   if (!fatal_error) fatal_error = log_in();
   if (fatal_error) login_error_ = fatal_error->text;
   const std::string address = connection_.host + ":" + std::to_string(connection_.port);
@@ -360,11 +364,11 @@ inline Session::MaybeError Session::serve_client() {
         {{"address", address}, {"user", user}, {"database", database}, {"pid", backend_pid_}});
   }
   set_disconnect_deadline(0);
-  if (!uses_keys_database_) return relay_until_closed();
+  if (!is_keys_database_client_) return relay_until_closed();
   const auto is_allowed = [this] {
     const Result<LoginAuthorizer::SessionRights> rights =
-        environment_.login_authorizer.rights_of(backend_pid_);
-    return !is_ended_ && rights && rights->may_use_keys;
+        environment_.login_authorizer.query_session_rights(backend_pid_);
+    return !has_ended_ && rights && rights->may_use_redis_keys;
   };
   make_redis_query_handler(nullptr, is_allowed).serve_client(*client_pipe_, unprocessed_input_);
   return std::nullopt;
@@ -388,83 +392,85 @@ inline Session::MaybeError Session::read_first_packet() {
       has_tls = true;
     }
     first_packet_ = pgwire::parse_first_packet(unprocessed_input_);
-    if (first_packet_.kind == Kind::kInvalid) return invalid_packet_error;
-    if (first_packet_.kind == Kind::kIncomplete) {
+    if (first_packet_.kind == FirstPacketKind::kInvalid) return invalid_packet_error;
+    if (first_packet_.kind == FirstPacketKind::kIncomplete) {
       const std::string_view bytes = client_pipe_->read();
       if (bytes.empty()) return std::nullopt;
       unprocessed_input_ += bytes;
       continue;
     }
     unprocessed_input_.erase(0, first_packet_.size_bytes);
-    if (first_packet_.kind != Kind::kTls && first_packet_.kind != Kind::kGss) break;
+    if (first_packet_.kind != FirstPacketKind::kTls && first_packet_.kind != FirstPacketKind::kGss)
+      break;
     if (!unprocessed_input_.empty() || has_tls || ++requests > 2) return invalid_packet_error;
-    has_tls = first_packet_.kind == Kind::kTls && connection_.tls != nullptr;
+    has_tls = first_packet_.kind == FirstPacketKind::kTls && connection_.tls != nullptr;
     (void)client_pipe_->write(has_tls ? "S" : "N");
     if (has_tls) client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls);
   }
   const bool needs_tls =
-      is_tcp_client() && environment_.config.sql.tls == Config::SqlTls::kRequired;
-  if (!needs_tls || has_tls || first_packet_.kind == Kind::kCancel) return std::nullopt;
+      is_tcp_client() && environment_.config.sql.tls == Config::SqlTlsMode::kRequired;
+  if (!needs_tls || has_tls || first_packet_.kind == FirstPacketKind::kCancel) return std::nullopt;
   return FatalError{"28000",
                     "this node takes only connections with TLS (sql.tls): use sslmode=require"};
 }
 
 inline Session::MaybeError Session::connect_to_server() {
   const bool is_replica_port = connection_.endpoint_kind == EndpointKind::kReplicaPort;
-  const auto choose_route = [&](const Status& now) {
-    const bool is_open = client_kind_ == ClientKind::kNode
-                             ? now.has_primary() || now.has_clone_source()
+  const auto choose_route = [&](const ServiceStatus& now) {
+    const bool is_open = client_kind_ == ClientKind::kInternalClient
+                             ? now.has_primary() || now.is_leader_clone_source()
                              : now.is_accepting_clients();
     const bool is_old =
         connection_.endpoint_kind == EndpointKind::kTunnel && now.view.term != connection_.term;
-    if (is_old || (is_tcp_client() &&
-                   environment_.keys.access_mode() == sql::RedisBridge::AccessMode::kUnknown))
-      return Route::kNone;
+    if (is_old || (is_tcp_client() && environment_.redis_bridge.access_mode() ==
+                                          sql::RedisBridge::AccessMode::kUnknown))
+      return ServerRoute::kNone;
     if (is_open && now.view.leader == now.view.self)
-      return now.has_primary() ? Route::kPrimary : Route::kCloneSource;
+      return now.has_primary() ? ServerRoute::kPrimary : ServerRoute::kCloneSource;
     if (is_replica_port) {
-      const bool has_replica =
-          now.own_report().state == sql::State::kReplica && now.view.log.is_established;
-      return has_replica && !now.view.is_ready_leader ? Route::kReplica : Route::kNone;
+      const bool has_replica = now.own_report().state == sql::PostgresState::kReplica &&
+                               now.view.wal_metadata.is_established;
+      return has_replica && !now.view.is_ready_leader ? ServerRoute::kReplica : ServerRoute::kNone;
     }
-    return is_open && connection_.endpoint_kind != EndpointKind::kTunnel ? Route::kTunnel
-                                                                         : Route::kNone;
+    return is_open && connection_.endpoint_kind != EndpointKind::kTunnel ? ServerRoute::kTunnel
+                                                                         : ServerRoute::kNone;
   };
   const auto is_stopping = [this] { return is_tcp_client() && environment_.is_stopping; };
   const SharedStatus::Snapshot now =
-      environment_.status.wait_until(kServerWaitTimeout, [&](const Status& status) {
+      environment_.status.wait_until(kServerWaitTimeout, [&](const ServiceStatus& status) {
         const bool is_old = connection_.endpoint_kind == EndpointKind::kTunnel &&
                             status.view.term > connection_.term;
-        return choose_route(status) != Route::kNone || is_old || is_stopping();
+        return choose_route(status) != ServerRoute::kNone || is_old || is_stopping();
       });
   if (is_stopping()) return FatalError{"57P03", "this node is stopping: connect to another one"};
-  const Route route = choose_route(*now);
-  if (route == Route::kNone) {
+  const ServerRoute route = choose_route(*now);
+  if (route == ServerRoute::kNone) {
     const std::string why =
         is_replica_port ? "this node's server is " + std::string(name_of(now->own_report().state))
                         : now->why_not_serving();
-    return cannot_connect_error(
+    return make_cannot_connect_error(
         why.empty() ? "this node is starting, or the primary has just changed" : why);
   }
-  if (is_tcp_client() && environment_.keys.access_mode() != sql::RedisBridge::AccessMode::kOpen)
-    client_kind_ = ClientKind::kClient;
+  if (is_tcp_client() &&
+      environment_.redis_bridge.access_mode() != sql::RedisBridge::AccessMode::kOpen)
+    client_kind_ = ClientKind::kRegularClient;
   std::shared_ptr<Pipe> server;
-  if (route == Route::kTunnel) {
-    server =
-        environment_.tunnels.open(now->view.leader, now->view.term, client_kind_, connection_.host);
+  if (route == ServerRoute::kTunnel) {
+    server = environment_.tunnel_registry.open(now->view.leader, now->view.term, client_kind_,
+                                               connection_.host);
   } else {
-    auto socket = environment_.home.connect(postgres::Port::kLocalServer);
+    auto socket = environment_.home.connect(postgres::UnixSocketPort::kLocalServer);
     if (!socket) return FatalError{"57P03", socket.error().text};
     server = *std::move(socket);
   }
   const std::lock_guard lock(mutex_);
-  route_ = route;
+  server_route_ = route;
   term_ = now->view.term;
   server_pipe_ = std::move(server);
-  if (route == Route::kPrimary) primary_services_ = now->primary_services;
-  return is_ended_ ? MaybeError(
-                         cannot_connect_error("this node is stopping, or has too many connections"))
-                   : std::nullopt;
+  if (route == ServerRoute::kPrimary) primary_services_ = now->primary_services;
+  return has_ended_ ? MaybeError(make_cannot_connect_error(
+                          "this node is stopping, or has too many connections"))
+                    : std::nullopt;
 }
 
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
@@ -473,7 +479,7 @@ inline Session::MaybeError Session::connect_to_server() {
 inline Session::MaybeError Session::prepare_startup_parameters() {
   pgwire::Parameters& parameters = first_packet_.parameters;
   const std::string user = parameters["user"];
-  if (user == postgres::kSuperuserName || user == postgres::kLocalUser) {
+  if (user == postgres::kSuperuserName || user == postgres::kPasswordlessLocalRole) {
     return FatalError{
         "28000", "the user " + user + " is for Seshat itself; `seshat sql user NAME` makes others"};
   }
@@ -486,12 +492,13 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
   // client has left. The client may have set it too, with upper-case letters. Those sort first, so
   // this lower-case name is sent last and wins.
   parameters["post_auth_delay"] = "0";
-  if (uses_keys_database_) parameters["database"] = "postgres";
-  if (connection_.endpoint_kind == EndpointKind::kReplicaPort && route_ == Route::kPrimary) {
+  if (is_keys_database_client_) parameters["database"] = "postgres";
+  if (connection_.endpoint_kind == EndpointKind::kReplicaPort &&
+      server_route_ == ServerRoute::kPrimary) {
     parameters["default_transaction_read_only"] = "on";
   }
   const Result<bool> has_passwords = environment_.login_authorizer.any_user_has_password(term_);
-  if (!has_passwords) return cannot_connect_error(has_passwords.error().text);
+  if (!has_passwords) return make_cannot_connect_error(has_passwords.error().text);
   if (*has_passwords) return std::nullopt;
   if (client_kind_ != ClientKind::kLocalClient) {
     return FatalError{"28000",
@@ -502,7 +509,7 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
     const Result<bool> exists = environment_.login_authorizer.has_database(user);
     if (exists && !*exists) parameters["database"] = postgres::kDefaultDatabase;
   }
-  parameters["user"] = postgres::kLocalUser;
+  parameters["user"] = postgres::kPasswordlessLocalRole;
   return std::nullopt;
 }
 
@@ -520,8 +527,8 @@ inline Session::MaybeError Session::log_in() {
   postgres::PgMessageReader server_messages(*first_server, kMaxLoginMessageBytes);
   postgres::PgMessageReader client_messages(*client_pipe_, kMaxLoginMessageBytes,
                                             std::exchange(unprocessed_input_, {}));
-  const bool needs_password =
-      route_ != Route::kTunnel && first_packet_.parameters["user"] != postgres::kLocalUser;
+  const bool needs_password = server_route_ != ServerRoute::kTunnel &&
+                              first_packet_.parameters["user"] != postgres::kPasswordlessLocalRole;
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent;
@@ -529,14 +536,14 @@ inline Session::MaybeError Session::log_in() {
 
   bool has_password = false;
   while (server_messages.type() != 'Z') {
-    if (!server_messages.read_next()) return cannot_connect_error("the primary is changing");
+    if (!server_messages.read_next()) return make_cannot_connect_error("the primary is changing");
     const std::uint64_t number = pgwire::Reader(server_messages.body()).read_integer(4);
     if (server_messages.type() == 'K') backend_pid_ = number;
     unsent += server_messages.encoded_message();
     if (server_messages.type() == 'E') {
       login_error_ = pgwire::find_error_field(server_messages.body(), 'M');
       if (pgwire::find_error_field(server_messages.body(), 'C') == "57P01")
-        return cannot_connect_error("the primary is changing");
+        return make_cannot_connect_error("the primary is changing");
       (void)client_pipe_->write(unsent);
       return std::nullopt;
     }
@@ -573,12 +580,12 @@ inline Session::MaybeError Session::log_in() {
 // `greeting`.
 inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& greeting) {
   const Result<void> prepared = environment_.login_authorizer.ensure_stand_in_role(rights_);
-  const auto socket =
-      prepared ? environment_.home.connect(postgres::Port::kLocalServer) : prepared.error();
+  const auto socket = prepared ? environment_.home.connect(postgres::UnixSocketPort::kLocalServer)
+                               : prepared.error();
   if (!socket) return FatalError{"57P03", socket.error().text};
   {
     const std::lock_guard lock(mutex_);
-    if (is_ended_) return cannot_connect_error("the primary is changing");
+    if (has_ended_) return make_cannot_connect_error("the primary is changing");
     server_pipe_ = *socket;
   }
   pgwire::Parameters parameters = first_packet_.parameters;
@@ -597,28 +604,30 @@ inline Session::MaybeError Session::reconnect_as_stand_in_role(std::string& gree
     if (type != 'R' && type != 'v') greeting += server_messages.encoded_message();
     if (type == 'Z') return std::nullopt;
   }
-  return cannot_connect_error("the primary is changing");
+  return make_cannot_connect_error("the primary is changing");
 }
 
 inline Session::MaybeError Session::authorize() {
   // PostgreSQL truncates names to 63 bytes.
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const Result<LoginAuthorizer::SessionRights> rights =
-      route_ == Route::kTunnel ? LoginAuthorizer::SessionRights{.is_managed_role = true}
-                               : environment_.login_authorizer.rights_of(backend_pid_);
-  if (!rights) return cannot_connect_error(rights.error().text);
+      server_route_ == ServerRoute::kTunnel
+          ? LoginAuthorizer::SessionRights{.is_managed_role = true}
+          : environment_.login_authorizer.query_session_rights(backend_pid_);
+  if (!rights) return make_cannot_connect_error(rights.error().text);
   if (!environment_.login_authorizer.try_acquire_client_slot(user, rights->is_managed_role))
     return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
-  user_holding_slot_ = user;
+  user_holding_client_slot_ = user;
   rights_ = *rights;
-  if (route_ == Route::kTunnel) return std::nullopt;  // the leader has done the checks below
+  if (server_route_ == ServerRoute::kTunnel)
+    return std::nullopt;  // the leader has done the checks below
   if (!rights->may_stay_connected)
     return FatalError{"28000", "the maker of the role " + user + " is locked or gone"};
-  if (route_ == Route::kReplica && environment_.session_watchdog.is_banned(user))
+  if (server_route_ == ServerRoute::kReplica && environment_.session_watchdog.is_role_banned(user))
     return FatalError{
         "53200", "this replica refuses " + user +
                      " for ten minutes, because its advisory locks have filled the lock table"};
-  if (uses_keys_database_ && !rights->may_use_keys)
+  if (is_keys_database_client_ && !rights->may_use_redis_keys)
     return FatalError{"42501", "permission denied for the keys: see `seshat sql keys`"};
   if (!rights->may_connect) {
     return FatalError{
@@ -629,8 +638,8 @@ inline Session::MaybeError Session::authorize() {
   database_oid_ = rights->database_oid;
   Result<void> ready = primary_services_->outbox.scan_for_pending_commands(database_oid_);
   if (ready && !primary_services_->is_database_accepted(database_oid_))
-    ready = accept_new_databases("oid = " + std::to_string(database_oid_));
-  return ready ? MaybeError() : cannot_connect_error(ready.error().text);
+    ready = accept_or_drop_new_databases("oid = " + std::to_string(database_oid_));
+  return ready ? MaybeError() : make_cannot_connect_error(ready.error().text);
 }
 
 // Returns whether request bytes may be forwarded at once. Requests with the word "database" must
@@ -638,7 +647,7 @@ inline Session::MaybeError Session::authorize() {
 // before that. Searching the text suffices, because DROP and CREATE DATABASE can't run inside a
 // function.
 inline bool Session::can_forward_request_now(std::string_view bytes) {
-  has_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
+  has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";
   if (!primary_services_ || primary_services_->outbox.is_initial_scan_done()) return true;
   const std::string text = previous_request_tail_ + to_lower(bytes);
@@ -649,14 +658,14 @@ inline bool Session::can_forward_request_now(std::string_view bytes) {
 
 inline Session::MaybeError Session::relay_until_closed() {
   Relay relay(
-      environment_.relay_loops.next_loop(), *client_pipe_, *server_pipe_,
+      environment_.relay_loop_pool.next_loop(), *client_pipe_, *server_pipe_,
       {std::bind_front(&Session::can_forward_request_now, this),
        [this](std::string_view&) { return primary_services_->outbox.await_initial_scan(); }},
       {std::bind_front(&Session::try_approve_replies, this),
        std::bind_front(&Session::await_replies_approved, this)});
   relay.run(unprocessed_input_, [this] {
-    if (can_send_error_ && (is_ended_ || !has_sent_terminate_)) {
-      const FatalError last = final_error_.value_or(lost_server_error());
+    if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
+      const FatalError last = error_to_send_on_close_.value_or(primary_lost_error());
       (void)client_pipe_->write(pgwire::encode_error_or_notice("FATAL", last.code, last.text));
     }
     client_pipe_->half_close();
@@ -665,17 +674,18 @@ inline Session::MaybeError Session::relay_until_closed() {
   return std::nullopt;
 }
 
-// Classifies a message from PostgreSQL. Returns ReplyKind::kCommit for any message after which a
+// Classifies a message from PostgreSQL. Returns ReplyKind::kPossibleCommit for any message after which a
 // transaction may have committed.
 inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& reply) {
   const char type = reply.type();
   if (type == 'E' && pgwire::find_error_field(reply.body(), 'C') == "25006")
     return ReplyKind::kReadOnlyError;
   const std::string_view tag = type == 'C' ? pgwire::Reader(reply.body()).read_cstring() : "";
-  if (tag == "CREATE DATABASE") return ReplyKind::kNewDatabase;
+  if (tag == "CREATE DATABASE") return ReplyKind::kDatabaseCreated;
   if (tag == "COMMIT PREPARED") return ReplyKind::kPreparedCommit;
-  return (type == 'Z' && reply.body() == "I") || tag.starts_with("COMMIT") ? ReplyKind::kCommit
-                                                                           : ReplyKind::kOther;
+  return (type == 'Z' && reply.body() == "I") || tag.starts_with("COMMIT")
+             ? ReplyKind::kPossibleCommit
+             : ReplyKind::kOther;
 }
 
 // Returns whether reply bytes may be forwarded without waiting. Returns false if `bytes` is
@@ -684,18 +694,18 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
   if (bytes.size() >= Relay::kLargeReadBytes) return false;
   pgwire::MessageScanner replies = reply_scanner_;
   while (!bytes.empty()) {
-    const ReplyKind kind = replies.read_next_message(bytes) && database_oid_ != 0
+    const ReplyKind kind = replies.try_read_next_message(bytes) && database_oid_ != 0
                                ? classify_reply(replies)
                                : ReplyKind::kOther;
     if (kind == ReplyKind::kOther) continue;
-    if (kind != ReplyKind::kCommit ||
-        !primary_services_->outbox.has_nothing_to_await(database_oid_, backend_pid_))
+    if (kind != ReplyKind::kPossibleCommit ||
+        !primary_services_->outbox.are_session_commands_done(database_oid_, backend_pid_))
       return false;
   }
-  if (primary_services_ && (is_ended_ || !environment_.reply_gate.is_safe_to_reply(term_)))
+  if (primary_services_ && (has_ended_ || !environment_.reply_gate.is_safe_to_reply(term_)))
     return false;
   reply_scanner_ = std::move(replies);
-  update_can_send_error();
+  update_can_inject_error();
   return true;
 }
 
@@ -711,12 +721,12 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
     const std::string why = environment_.status.current()->own_report().problem;
     return notice("53100", why.starts_with("transactions are read-only") ? why : "");
   }
-  if (kind == ReplyKind::kNewDatabase) {
+  if (kind == ReplyKind::kDatabaseCreated) {
     const Result<void> accepted =
-        accept_new_databases("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
-                             std::to_string(backend_pid_) + ")), datdba, 'MEMBER')");
+        accept_or_drop_new_databases("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
+                                     std::to_string(backend_pid_) + ")), datdba, 'MEMBER')");
     if (accepted) return "";
-    final_error_ = {"22023", accepted.error().text};
+    error_to_send_on_close_ = {"22023", accepted.error().text};
     return std::nullopt;
   }
   if (kind == ReplyKind::kOther) return "";
@@ -734,10 +744,10 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
   for (std::string_view rest = bytes; !rest.empty();) {
     const bool begins_here = reply_scanner_.is_between_messages();
     const std::size_t begin = bytes.size() - rest.size();
-    if (!reply_scanner_.read_next_message(rest) || database_oid_ == 0) continue;
+    if (!reply_scanner_.try_read_next_message(rest) || database_oid_ == 0) continue;
     const std::optional<std::string> notice = prepare_to_forward_reply();
     if (!notice) {
-      is_ended_ = true;
+      has_ended_ = true;
       return false;
     }
     if (notice->empty()) continue;
@@ -747,13 +757,14 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
   }
   ReplyGate& gate = environment_.reply_gate;
   if (primary_services_ && !bytes.empty() &&
-      !(client_kind_ == ClientKind::kNode ? gate.confirm_leadership(term_, is_ended_)
-                                          : gate.await_safe_to_reply(term_, is_ended_))) {
-    is_ended_ = true;
+      !(client_kind_ == ClientKind::kInternalClient
+            ? gate.confirm_leadership(term_, has_ended_)
+            : gate.await_safe_to_reply(term_, has_ended_))) {
+    has_ended_ = true;
     return false;
   }
   if (!replies_with_notices_.empty()) bytes = replies_with_notices_.append(bytes.substr(copied));
-  update_can_send_error();
+  update_can_inject_error();
   return true;
 }
 

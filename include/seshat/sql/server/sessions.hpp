@@ -39,24 +39,24 @@
 namespace seshat::sql_server {
 
 // Accepts SQL connections, and owns the Session of each.
-class Sessions {
+class SessionRegistry {
  public:
   using EndpointKind = Session::EndpointKind;
 
-  Sessions(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
+  SessionRegistry(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
       : environment_(environment), tls_context_(std::move(tls)) {
     const std::size_t files = open_file_budget(environment.config).sql;
-    max_client_sessions_ =
-        std::min<std::size_t>(environment.config.sql.max_connections + postgres::kSpareConnections +
-                                  postgres::kConnectionsForLogins,
-                              std::max<std::size_t>(files * 2 / 5, 4));
+    max_client_sessions_ = std::min<std::size_t>(environment.config.sql.max_connections +
+                                                     postgres::kFairShareExtraConnections +
+                                                     postgres::kExtraLoginConnections,
+                                                 std::max<std::size_t>(files * 2 / 5, 4));
   }
-  ~Sessions() {
+  ~SessionRegistry() {
     close();
     for (auto& [id, running] : running_sessions_) running.thread.join();
   }
-  Sessions(const Sessions&) = delete;
-  Sessions& operator=(const Sessions&) = delete;
+  SessionRegistry(const SessionRegistry&) = delete;
+  SessionRegistry& operator=(const SessionRegistry&) = delete;
 
   [[nodiscard]] Result<void> listen();
   // Ends all sessions, and stops accepting connections.
@@ -72,7 +72,7 @@ class Sessions {
   void start_session(Session::NewConnection connection);
   // Removes ended sessions, and calls Session::close_if_stale() on the others. Call it for each new
   // status.
-  void close_stale_sessions(const Status& now) {
+  void close_stale_sessions(const ServiceStatus& now) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();
     for (const auto& [id, running] : running_sessions_) running.session->close_if_stale(now);
@@ -85,17 +85,17 @@ class Sessions {
   [[nodiscard]] std::size_t client_session_count() const { return client_session_count_; }
 
   // Returns whether any client is connected to this node's PostgreSQL replica.
-  [[nodiscard]] bool has_replica_clients() {
+  [[nodiscard]] bool has_replica_port_clients() {
     const std::lock_guard lock(mutex_);
     return std::ranges::any_of(running_sessions_, [](const auto& each) {
-      return each.second.session->is_replica_client();
+      return each.second.session->is_replica_port_client();
     });
   }
 
  private:
   struct RunningSession {
     std::unique_ptr<Session> session;
-    bool is_external = false;  // a client's connection, not one of Seshat's own
+    bool is_external_client = false;  // a client's connection, not one of Seshat's own
     std::atomic<bool> has_ended{false};
     std::thread thread;
   };
@@ -107,14 +107,14 @@ class Sessions {
   void enable_tcp_keepalive(Acceptors::Socket& socket) const;
   // The next two functions require that `mutex_` is held.
   void remove_ended_sessions();
-  [[nodiscard]] bool make_room_for_client();
+  [[nodiscard]] bool try_make_room_for_client();
 
   [[nodiscard]] static std::string host_of(const Acceptors::Protocol::endpoint& address) {
     const std::string host = Acceptors::to_tcp_endpoint(address).address().to_string();
     return host.starts_with("::ffff:") ? host.substr(7) : host;
   }
   // Moves the file descriptor of an accepted socket into a new postgres::Socket.
-  [[nodiscard]] static std::shared_ptr<postgres::Socket> release_to_pipe(
+  [[nodiscard]] static std::shared_ptr<postgres::Socket> move_socket_into_pipe(
       Acceptors::Socket& socket) {
     asio::error_code ignored;
     return std::make_shared<postgres::Socket>(postgres::FileHandle(socket.release(ignored)));
@@ -128,7 +128,7 @@ class Sessions {
   std::mutex mutex_;  // guards writes to the members below
   std::shared_ptr<const tls::Context> tls_context_;
   std::map<std::uint64_t, RunningSession> running_sessions_;
-  std::uint64_t next_id_ = 0;
+  std::uint64_t next_session_id_ = 0;
   std::atomic<std::size_t> client_session_count_{0};
   UnauthenticatedConnections unauthenticated_connections_;
 };
@@ -137,8 +137,8 @@ class Sessions {
 // Bodies
 // =================================================================================================
 
-inline Result<void> Sessions::listen() {
-  using postgres::Port;
+inline Result<void> SessionRegistry::listen() {
+  using postgres::UnixSocketPort;
   const Config::Sql& config = environment_.config.sql;
   Result<void> listen_result = listen_on_tcp(config.addr, "sql.addr", EndpointKind::kPrimaryPort);
   if (listen_result && !config.replica_addr.empty()) {
@@ -146,16 +146,16 @@ inline Result<void> Sessions::listen() {
         listen_on_tcp(config.replica_addr, "sql.replica_addr", EndpointKind::kReplicaPort);
   }
   if (!listen_result) return listen_result;
-  for (const Port port : {Port::kPrimary, Port::kRedisKeys}) {
+  for (const UnixSocketPort port : {UnixSocketPort::kPrimary, UnixSocketPort::kRedisKeys}) {
     const std::string name = postgres::PostgresHome::socket_file_name(port);
-    const std::string path = environment_.home.access_path(name);
-    const auto endpoint_kind =
-        port == Port::kRedisKeys ? EndpointKind::kKeysSocket : EndpointKind::kPrimarySocket;
+    const std::string path = environment_.home.syscall_path(name);
+    const auto endpoint_kind = port == UnixSocketPort::kRedisKeys ? EndpointKind::kRedisKeysSocket
+                                                                  : EndpointKind::kPrimarySocket;
     const postgres::ScopedFilesystemUser owner = environment_.home.impersonate_owner();
-    listen_result =
-        acceptors_.listen_unix(path, [this, endpoint_kind](int, Acceptors::Socket& socket) {
-          start_session({release_to_pipe(socket), endpoint_kind, ClientKind::kNode});
-        });
+    listen_result = acceptors_.listen_unix(path, [this, endpoint_kind](int,
+                                                                       Acceptors::Socket& socket) {
+      start_session({move_socket_into_pipe(socket), endpoint_kind, ClientKind::kInternalClient});
+    });
     if (!listen_result) {
       return Error{"can't listen on " + path + " in node.data_dir: " + listen_result.error().text};
     }
@@ -164,9 +164,9 @@ inline Result<void> Sessions::listen() {
   return {};
 }
 
-inline Result<void> Sessions::listen_on_tcp(const std::string& addr, const std::string& key,
-                                            EndpointKind endpoint_kind) {
-  const HostPort address = split_address(addr).value_or(HostPort{});
+inline Result<void> SessionRegistry::listen_on_tcp(const std::string& addr, const std::string& key,
+                                                   EndpointKind endpoint_kind) {
+  const HostPort address = split_host_port(addr).value_or(HostPort{});
   const Result<std::uint16_t> port =
       acceptors_.listen_tcp(address.host, std::to_string(address.port),
                             [this, endpoint_kind](int, Acceptors::Socket& socket) {
@@ -178,7 +178,7 @@ inline Result<void> Sessions::listen_on_tcp(const std::string& addr, const std::
       "; choose another address, or stop the program that uses it, such as another PostgreSQL"};
 }
 
-inline void Sessions::accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind) {
+inline void SessionRegistry::accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind) {
   asio::error_code error;
   const std::string host = host_of(socket.remote_endpoint(error));
   if (error) return;  // the client has disconnected
@@ -187,9 +187,9 @@ inline void Sessions::accept_client(Acceptors::Socket& socket, EndpointKind endp
   enable_tcp_keepalive(socket);
   const std::uint16_t port = Acceptors::to_tcp_endpoint(socket.remote_endpoint(error)).port();
   const bool is_local = host == own || (is_loopback_host(host) && is_loopback_host(own));
-  start_session({release_to_pipe(socket),
+  start_session({move_socket_into_pipe(socket),
                  endpoint_kind,
-                 is_local ? ClientKind::kLocalClient : ClientKind::kClient,
+                 is_local ? ClientKind::kLocalClient : ClientKind::kRegularClient,
                  {},
                  {},
                  host,
@@ -198,7 +198,7 @@ inline void Sessions::accept_client(Acceptors::Socket& socket, EndpointKind endp
 
 // Enables TCP keepalive as sql.settings specifies. By default, a client whose machine has vanished
 // is disconnected after two minutes, which releases its locks.
-inline void Sessions::enable_tcp_keepalive(Acceptors::Socket& socket) const {
+inline void SessionRegistry::enable_tcp_keepalive(Acceptors::Socket& socket) const {
   asio::error_code ignored;
   socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
   const auto given = config::parse_sql_settings(environment_.config.sql.settings);
@@ -223,7 +223,7 @@ inline void Sessions::enable_tcp_keepalive(Acceptors::Socket& socket) const {
 
 // Starts a session and its thread for a new connection, or refuses the connection. Refusing does
 // not block, because the error message fits in a new socket's send buffer.
-inline void Sessions::start_session(Session::NewConnection connection) {
+inline void SessionRegistry::start_session(Session::NewConnection connection) {
   const std::string host = connection.host;
   const std::shared_ptr<postgres::Pipe> client = connection.client;
   const auto refuse = [&] {
@@ -236,11 +236,11 @@ inline void Sessions::start_session(Session::NewConnection connection) {
   };
   const std::lock_guard lock(mutex_);
   const bool is_external = !host.empty();
-  if (is_closed_ || (is_external && !make_room_for_client())) return refuse();
+  if (is_closed_ || (is_external && !try_make_room_for_client())) return refuse();
   if (environment_.config.has_sql_tls() && is_external &&
       connection.endpoint_kind != EndpointKind::kTunnel)
     connection.tls = tls_context_;
-  const std::uint64_t id = next_id_++;
+  const std::uint64_t id = next_session_id_++;
   RunningSession& running = running_sessions_[id];
   running.session = std::make_unique<Session>(environment_, std::move(connection));
   try {
@@ -254,26 +254,26 @@ inline void Sessions::start_session(Session::NewConnection connection) {
     running_sessions_.erase(id);
     return refuse();
   }
-  running.is_external = is_external;
+  running.is_external_client = is_external;
   if (is_external) ++client_session_count_;
   if (is_external) unauthenticated_connections_.add(id, host);
 }
 
-inline void Sessions::remove_ended_sessions() {
+inline void SessionRegistry::remove_ended_sessions() {
   for (auto at = running_sessions_.begin(); at != running_sessions_.end();) {
     RunningSession& running = at->second;
     const bool has_ended = running.has_ended;
     if (has_ended || running.session->has_logged_in())
       unauthenticated_connections_.remove(at->first);
     if (has_ended) running.thread.join();
-    if (has_ended && running.is_external) --client_session_count_;
+    if (has_ended && running.is_external_client) --client_session_count_;
     at = has_ended ? running_sessions_.erase(at) : std::next(at);
   }
 }
 
 // Returns whether another client may connect. At the limit, it aborts a session that has not logged
 // in. An aborted session may take a moment to end, so the limit can be exceeded by up to 64.
-inline bool Sessions::make_room_for_client() {
+inline bool SessionRegistry::try_make_room_for_client() {
   if (client_session_count_ >= max_client_sessions_) remove_ended_sessions();
   if (client_session_count_ < max_client_sessions_) return true;
   const std::optional<UnauthenticatedConnections::Id> oldest =

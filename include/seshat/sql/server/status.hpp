@@ -28,20 +28,20 @@ using sql::Term;
 class PrimaryServices;
 
 // A snapshot of what this node knows about the SQL group and the PostgreSQL servers of all nodes.
-struct Status {
-  sql::GroupView view;
-  std::map<NodeId, sql::Report> reports;     // recent reports by node, including this node's
+struct ServiceStatus {
+  sql::RaftGroupView view;
+  std::map<NodeId, sql::PostgresReport> reports;  // recent reports by node, including this node's
   std::string postgres_bin_dir;              // directory of PostgreSQL's programs; empty: not found
   std::uint64_t postgres_failure_count = 0;  // how often this node's PostgreSQL has failed
   bool are_commits_blocked = false;  // commits are blocked until a majority has the database
   std::shared_ptr<PrimaryServices> primary_services = {};  // null unless this node runs the primary
 
-  [[nodiscard]] const sql::Report& report_of(NodeId node) const {
-    static const sql::Report kNoReport;
+  [[nodiscard]] const sql::PostgresReport& report_of(NodeId node) const {
+    static const sql::PostgresReport kNoReport;
     const auto found = reports.find(node);
     return found == reports.end() ? kNoReport : found->second;
   }
-  [[nodiscard]] const sql::Report& own_report() const { return report_of(view.self); }
+  [[nodiscard]] const sql::PostgresReport& own_report() const { return report_of(view.self); }
   [[nodiscard]] bool has_primary() const {
     return view.term != Term{} && report_of(view.leader).primary_in == view.term;
   }
@@ -51,7 +51,7 @@ struct Status {
   }
 
   // Returns whether the Raft leader runs a PostgreSQL replica that other nodes may clone.
-  [[nodiscard]] bool has_clone_source() const {
+  [[nodiscard]] bool is_leader_clone_source() const {
     return view.term != Term{} && report_of(view.leader).source_in == view.term;
   }
 
@@ -76,12 +76,12 @@ struct Status {
     if (view.term == Term{}) return "SQL begins when all nodes run with sql.enabled = true";
     if (view.leader == NodeId{})
       return "no leader: an election is under way, or no majority can be reached";
-    const sql::Report& leader = report_of(view.leader);
+    const sql::PostgresReport& leader = report_of(view.leader);
     const std::string name = "node " + std::to_string(view.leader.value);
     if (!leader.problem.empty()) return name + " leads, but: " + leader.problem;
     if (has_primary())
       return "the database is new, and a majority of the nodes has no copy of it yet";
-    if (leader.state == sql::State::kCreating) return name + " is creating the database";
+    if (leader.state == sql::PostgresState::kCreating) return name + " is creating the database";
     return "the server of " + name + ", the leader, is starting";
   }
 };
@@ -89,10 +89,10 @@ struct Status {
 // Holds the latest Status of the SQL service, for the threads of clients and operators to read.
 class SharedStatus {
  public:
-  using Snapshot = std::shared_ptr<const Status>;
+  using Snapshot = std::shared_ptr<const ServiceStatus>;
 
-  void publish(Status status) {
-    auto next = std::make_shared<const Status>(std::move(status));
+  void publish(ServiceStatus status) {
+    auto next = std::make_shared<const ServiceStatus>(std::move(status));
     const std::lock_guard lock(mutex_);
     latest_status_ = std::move(next);
     status_changed_.notify_all();
@@ -119,7 +119,7 @@ class SharedStatus {
  private:
   mutable std::mutex mutex_;
   mutable std::condition_variable status_changed_;
-  Snapshot latest_status_ = std::make_shared<const Status>();
+  Snapshot latest_status_ = std::make_shared<const ServiceStatus>();
   bool is_closed_ = false;
 };
 

@@ -25,20 +25,20 @@ class TlsPipe final : public postgres::Pipe {
   TlsPipe(std::shared_ptr<Pipe> transport, std::shared_ptr<const tls::Context> context,
           std::string received = {})
       : transport_(std::move(transport)),
-        context_(std::move(context)),
-        session_(*context_),
+        tls_context_(std::move(context)),
+        tls_session_(*tls_context_),
         initial_input_(std::move(received)) {}
 
   [[nodiscard]] std::string_view read() override {
     std::size_t end = 0;
-    while (end == 0 && !session_.has_ended()) {
+    while (end == 0 && !tls_session_.has_ended()) {
       const std::string first = std::exchange(initial_input_, {});
       const std::string_view bytes = first.empty() ? transport_->read() : first;
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
-      const bool was_established = session_.is_established();
-      (void)session_.decrypt(bytes, plaintext_, end);
-      if (!was_established && !transport_->write(std::exchange(session_.pending_output(), {})))
+      const bool was_established = tls_session_.is_established();
+      (void)tls_session_.decrypt(bytes, plaintext_, end);
+      if (!was_established && !transport_->write(std::exchange(tls_session_.pending_output(), {})))
         break;
     }
     return {plaintext_.data(), end};
@@ -46,7 +46,7 @@ class TlsPipe final : public postgres::Pipe {
   [[nodiscard]] bool write(std::string_view bytes) override {
     std::string encrypted(bytes);
     std::unique_lock lock(mutex_);
-    if (!session_.is_established() || !session_.encrypt(encrypted)) return false;
+    if (!tls_session_.is_established() || !tls_session_.encrypt(encrypted)) return false;
     lock.unlock();
     return transport_->write(encrypted);
   }
@@ -54,20 +54,20 @@ class TlsPipe final : public postgres::Pipe {
   // connection.
   void half_close() override {
     std::unique_lock lock(mutex_);
-    session_.close();
-    const std::string last = std::exchange(session_.pending_output(), {});
+    tls_session_.close();
+    const std::string last = std::exchange(tls_session_.pending_output(), {});
     lock.unlock();
     if (transport_->write(last)) transport_->half_close();
   }
   void close() override { transport_->close(); }
 
   [[nodiscard]] std::optional<std::string_view> try_read() override {
-    if (has_ended()) return "";
+    if (has_tls_session_ended()) return "";
     const std::optional<std::string_view> bytes = transport_->try_read();
     if (!bytes || bytes->empty()) return bytes;
     std::size_t end = 0;
     const std::lock_guard lock(mutex_);
-    (void)session_.decrypt(*bytes, plaintext_, end);
+    (void)tls_session_.decrypt(*bytes, plaintext_, end);
     if (end == 0) return std::nullopt;
     return std::string_view(plaintext_.data(), end);
   }
@@ -76,7 +76,7 @@ class TlsPipe final : public postgres::Pipe {
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     if (unsent_records_.empty()) {
       const std::lock_guard lock(mutex_);
-      if (!session_.encrypt(encrypted_records_.assign(bytes))) return false;
+      if (!tls_session_.encrypt(encrypted_records_.assign(bytes))) return false;
       unsent_records_ = encrypted_records_;
     }
     if (!transport_->try_write(unsent_records_)) return false;
@@ -84,20 +84,21 @@ class TlsPipe final : public postgres::Pipe {
     return true;
   }
   void notify_when_ready(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
-    if (what == postgres::PipeEvent::kReadable && has_ended()) return watcher.on_pipe_ready(false);
+    if (what == postgres::PipeEvent::kReadable && has_tls_session_ended())
+      return watcher.on_pipe_ready(false);
     transport_->notify_when_ready(what, watcher);
   }
 
  private:
-  [[nodiscard]] bool has_ended() {
+  [[nodiscard]] bool has_tls_session_ended() {
     const std::lock_guard lock(mutex_);
-    return session_.has_ended();
+    return tls_session_.has_ended();
   }
 
   const std::shared_ptr<Pipe> transport_;
-  const std::shared_ptr<const tls::Context> context_;
-  std::mutex mutex_;  // guards session_
-  tls::Session session_;
+  const std::shared_ptr<const tls::Context> tls_context_;
+  std::mutex mutex_;  // guards tls_session_
+  tls::Session tls_session_;
   // The bytes that were received before this pipe was created.
   std::string initial_input_;
   std::string plaintext_;

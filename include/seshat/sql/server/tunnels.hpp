@@ -5,7 +5,7 @@
 // its own, and shares their authentication and TLS. These connections may lose messages. Each
 // message therefore has a sequence number, and a gap in the numbers closes the tunnel.
 //
-// Bounds:  a writer waits while kWindowBytes are unread at the other end.
+// Bounds:  a writer waits while kFlowControlWindowBytes are unread at the other end.
 // Threads: any. The event loop calls receive() and on_node_disconnected().
 #ifndef SESHAT_SQL_SERVER_TUNNELS_HPP
 #define SESHAT_SQL_SERVER_TUNNELS_HPP
@@ -34,9 +34,9 @@ using sql::Term;
 
 // The kind of client on a connection. Nodes send each other these numbers: never change them.
 enum class ClientKind : std::uint8_t {
-  kClient = 0,
-  kLocalClient = 1,  // a client on this machine; used only if Redis needs no password
-  kNode = 2,         // Seshat itself, or a program that it runs
+  kRegularClient = 0,
+  kLocalClient = 1,     // a client on this machine; used only if Redis needs no password
+  kInternalClient = 2,  // Seshat itself, or a program that it runs
 };
 
 // A message between the two ends of a tunnel. The values of Kind are part of the wire format: never
@@ -53,19 +53,19 @@ struct TunnelMessage {
   std::string bytes = {};
   Term term = {};  // in a kOpen message, the term in which the receiver leads
   // In a kOpen message, the kind of client that opens the tunnel.
-  ClientKind caller = ClientKind::kClient;
+  ClientKind caller = ClientKind::kRegularClient;
 };
 
 // One end of an SQL connection that is forwarded to the leader over the peer network.
 class Tunnel final : public postgres::Pipe {
  public:
   // The flow control window: at most this many sent bytes may be unread at the other end.
-  static constexpr std::size_t kWindowBytes = 256 << 10;
+  static constexpr std::size_t kFlowControlWindowBytes = 256 << 10;
   static constexpr std::uint64_t kPingIntervalMs = 1'000;
   static constexpr std::uint64_t kPeerTimeoutMs = 10'000;
 
-  Tunnel(sql::Group& group, NodeId peer, std::uint64_t id, const Clock& clock)
-      : group_(group), peer_(peer), id_(id), clock_(clock), last_receive_ms_(clock.now_ms()) {}
+  Tunnel(sql::RaftGroup& group, NodeId peer, std::uint64_t id, const Clock& clock)
+      : group_(group), peer_(peer), id_(id), clock_(clock), last_received_at_ms_(clock.now_ms()) {}
 
   // Asks the peer, which must lead in `term`, to open its end of the tunnel for a client at `host`.
   void open(Term term, ClientKind caller, const std::string& host) {
@@ -103,7 +103,7 @@ class Tunnel final : public postgres::Pipe {
     if (!is_readable()) return std::nullopt;
     last_read_buffer_ = std::exchange(receive_buffer_, {});
     total_read_bytes_ += last_read_buffer_.size();
-    if (total_read_bytes_ - reported_read_bytes_ >= kMaxPayloadBytes)
+    if (total_read_bytes_ - read_bytes_reported_to_peer_ >= kMaxPayloadBytes)
       send({TunnelMessage::Kind::kData});
     return last_read_buffer_;
   }
@@ -134,8 +134,8 @@ class Tunnel final : public postgres::Pipe {
   // Handles `message` on the calling thread, bypassing the event loop. Returns false, and does
   // nothing, unless the tunnel can accept it as the next data message. For a small payload, this
   // thread also runs the tunnel's reader, which saves a thread wake-up.
-  [[nodiscard]] bool try_receive_early(const TunnelMessage& message) {
-    constexpr std::size_t kMaxInlineBytes = 8 << 10;
+  [[nodiscard]] bool try_receive_on_this_thread(const TunnelMessage& message) {
+    constexpr std::size_t kMaxInlineDeliveryBytes = 8 << 10;
     std::unique_lock lock(mutex_);
     if (!can_accept_message(message) || message.kind != TunnelMessage::Kind::kData ||
         message.bytes.empty())
@@ -143,38 +143,39 @@ class Tunnel final : public postgres::Pipe {
     postgres::PipeWatcher* reader = std::exchange(read_watcher_, nullptr);
     accept_message(message);
     lock.unlock();
-    if (reader != nullptr) reader->on_pipe_ready(message.bytes.size() <= kMaxInlineBytes);
+    if (reader != nullptr) reader->on_pipe_ready(message.bytes.size() <= kMaxInlineDeliveryBytes);
     return true;
   }
   // Closes the tunnel if the peer has timed out. On an idle tunnel it sends a ping, whose sequence
   // number lets the peer detect a lost message. Returns false if the tunnel is closed.
-  [[nodiscard]] bool tick() {
+  [[nodiscard]] bool ping_or_time_out() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
-    if (now_ms - last_receive_ms_ > kPeerTimeoutMs) close_locked();
-    if (now_ms - last_send_ms_ >= kPingIntervalMs) send({TunnelMessage::Kind::kData});
+    if (now_ms - last_received_at_ms_ > kPeerTimeoutMs) close_locked();
+    if (now_ms - last_sent_at_ms_ >= kPingIntervalMs) send({TunnelMessage::Kind::kData});
     return !is_closed_;
   }
 
  private:
-  static constexpr std::size_t kMaxPayloadBytes = kWindowBytes / 4;
+  static constexpr std::size_t kMaxPayloadBytes = kFlowControlWindowBytes / 4;
 
   // The functions below require that `mutex_` is held.
   [[nodiscard]] bool is_readable() const {
     return !receive_buffer_.empty() || has_peer_finished_writing_ || is_closed_;
   }
   [[nodiscard]] bool is_writable() const {
-    return is_closed_ || total_written_bytes_ + kMaxPayloadBytes - peer_read_bytes_ <= kWindowBytes;
+    return is_closed_ ||
+           total_written_bytes_ + kMaxPayloadBytes - bytes_read_by_peer_ <= kFlowControlWindowBytes;
   }
   [[nodiscard]] bool can_accept_message(const TunnelMessage& message) const {
     return !is_closed_ && message.number == next_receive_sequence_ &&
-           receive_buffer_.size() + message.bytes.size() <= kWindowBytes;
+           receive_buffer_.size() + message.bytes.size() <= kFlowControlWindowBytes;
   }
   void accept_message(const TunnelMessage& message) {
     ++next_receive_sequence_;
-    last_receive_ms_ = clock_.now_ms();
+    last_received_at_ms_ = clock_.now_ms();
     if (message.kind == TunnelMessage::Kind::kData) receive_buffer_ += message.bytes;
-    peer_read_bytes_ = message.read_bytes;
+    bytes_read_by_peer_ = message.read_bytes;
     has_peer_finished_writing_ =
         has_peer_finished_writing_ || message.kind == TunnelMessage::Kind::kFinish;
     wake_readers_and_writers();
@@ -191,9 +192,10 @@ class Tunnel final : public postgres::Pipe {
     if (is_closed_) return;
     message.tunnel = id_;
     message.number = next_send_sequence_++;
-    message.read_bytes = reported_read_bytes_ = total_read_bytes_;
-    last_send_ms_ = clock_.now_ms();
-    group_.send(peer_, {MessageKind::kSqlTunnel, protobuf::encode<proto::SqlTunnel>(message)});
+    message.read_bytes = read_bytes_reported_to_peer_ = total_read_bytes_;
+    last_sent_at_ms_ = clock_.now_ms();
+    group_.send(peer_,
+                {EncodedMessageKind::kSqlTunnel, protobuf::encode<proto::SqlTunnel>(message)});
   }
   void close_locked() {
     send({TunnelMessage::Kind::kClose});
@@ -201,7 +203,7 @@ class Tunnel final : public postgres::Pipe {
     wake_readers_and_writers();
   }
 
-  sql::Group& group_;
+  sql::RaftGroup& group_;
   const NodeId peer_;
   const std::uint64_t id_;
   const Clock& clock_;
@@ -217,19 +219,19 @@ class Tunnel final : public postgres::Pipe {
   // The total bytes read from the tunnel. Each message reports this count to the peer.
   std::uint64_t total_read_bytes_ = 0;
   // The value of `total_read_bytes_` that was last sent to the other end, for flow control.
-  std::uint64_t reported_read_bytes_ = 0;
+  std::uint64_t read_bytes_reported_to_peer_ = 0;
   std::uint64_t total_written_bytes_ = 0;
-  std::uint64_t peer_read_bytes_ = 0;
-  std::uint64_t last_receive_ms_;
-  std::uint64_t last_send_ms_ = 0;
+  std::uint64_t bytes_read_by_peer_ = 0;
+  std::uint64_t last_received_at_ms_;
+  std::uint64_t last_sent_at_ms_ = 0;
   bool has_peer_finished_writing_ = false;
   bool is_closed_ = false;
 };
 
 // Manages this node's tunnels, which forward SQL connections to the leader.
-class Tunnels {
+class TunnelRegistry {
  public:
-  Tunnels(sql::Group& group, const Clock& clock) : group_(group), clock_(clock) {}
+  TunnelRegistry(sql::RaftGroup& group, const Clock& clock) : group_(group), clock_(clock) {}
 
   [[nodiscard]] std::shared_ptr<Tunnel> open(NodeId leader, Term term, ClientKind caller,
                                              const std::string& host) {
@@ -260,14 +262,14 @@ class Tunnels {
   }
   // Passes a message to its tunnel before the event loop has validated the sending node. That is
   // safe, because only a validated node knows the id of an open tunnel. Returns whether the message
-  // was handled. See sql::Group::Listener::try_receive_early().
-  [[nodiscard]] bool try_receive_early(NodeId from, const TunnelMessage& message) {
+  // was handled. See sql::RaftGroup::Listener::try_receive_on_this_thread().
+  [[nodiscard]] bool try_receive_on_this_thread(NodeId from, const TunnelMessage& message) {
     std::unique_lock lock(mutex_);
     const auto found = tunnels_.find({from, message.tunnel});
     if (found == tunnels_.end()) return false;
     const std::shared_ptr<Tunnel> tunnel = found->second;
     lock.unlock();
-    return tunnel->try_receive_early(message);
+    return tunnel->try_receive_on_this_thread(message);
   }
   // Closes all tunnels to `node`, because the connection to that node has ended.
   void on_node_disconnected(NodeId node) {
@@ -278,11 +280,11 @@ class Tunnels {
   }
   void tick() {
     const std::lock_guard lock(mutex_);
-    std::erase_if(tunnels_, [](const auto& each) { return !each.second->tick(); });
+    std::erase_if(tunnels_, [](const auto& each) { return !each.second->ping_or_time_out(); });
   }
 
  private:
-  sql::Group& group_;
+  sql::RaftGroup& group_;
   const Clock& clock_;
   std::mutex mutex_;
   std::map<std::pair<NodeId, std::uint64_t>, std::shared_ptr<Tunnel>> tunnels_;

@@ -27,44 +27,46 @@ namespace seshat::sql_server {
 
 // Creates, lists, locks and removes PostgreSQL users for `seshat sql`. Each change returns a
 // message for the operator.
-class Users {
+class UserAdministration {
  public:
   using Connection = postgres::Connection;
-  using OpenDatabase =
+  using DatabaseConnector =
       std::function<Result<std::unique_ptr<Connection>>(const std::string& database)>;
 
   // Manages users through `primary`, a connection to the primary's database `postgres`. `open`
   // connects to other databases. `major` is PostgreSQL's major version.
-  Users(Connection& primary, OpenDatabase open, std::uint32_t major)
-      : primary_connection_(primary), open_database_(std::move(open)), major_version_(major) {}
+  UserAdministration(Connection& primary, DatabaseConnector open, std::uint32_t major)
+      : primary_connection_(primary),
+        connect_to_database_(std::move(open)),
+        postgres_major_version_(major) {}
 
   // Creates a user who owns a database of the same name, or changes that user's password.
   [[nodiscard]] Result<std::string> upsert_database_owner(const std::string& name,
                                                           const std::string& password);
   // Creates or updates a user who may only read `database`.
-  [[nodiscard]] Result<std::string> upsert_reader(const std::string& name,
-                                                  const std::string& database,
-                                                  const std::string& password);
+  [[nodiscard]] Result<std::string> upsert_read_only_user(const std::string& name,
+                                                          const std::string& database,
+                                                          const std::string& password);
   // Creates an operator (a user who may act as the owner of any database), or changes its password.
-  [[nodiscard]] Result<std::string> upsert_operator(const std::string& name,
-                                                    const std::string& password);
+  [[nodiscard]] Result<std::string> upsert_operator_user(const std::string& name,
+                                                         const std::string& password);
   // Grants or revokes the user's access to the Redis keys.
-  [[nodiscard]] Result<std::string> set_key_access(const std::string& name, bool is_allowed);
+  [[nodiscard]] Result<std::string> set_redis_key_access(const std::string& name, bool is_allowed);
   [[nodiscard]] Result<std::string> add_group(const std::string& name);
   // Adds `name` to `group`, or removes it. `group` may also be a user.
   [[nodiscard]] Result<std::string> set_membership(const std::string& name,
                                                    const std::string& group, bool is_member);
   // Forbids or allows logins of the user `name`, and of the roles that this user has created.
-  [[nodiscard]] Result<std::string> set_locked(const std::string& name, bool is_locked);
+  [[nodiscard]] Result<std::string> set_user_locked(const std::string& name, bool is_locked);
   // Removes the user `name`, and the roles that this user has created.
-  [[nodiscard]] Result<std::string> remove(const std::string& name, bool drops_data);
+  [[nodiscard]] Result<std::string> remove_user(const std::string& name, bool drops_data);
   // Returns a row for each user and group, with these columns: name, kind, may use keys, is locked,
   // connections, groups, databases.
-  [[nodiscard]] Result<Connection::Rows> list() {
+  [[nodiscard]] Result<Connection::Rows> list_users_and_groups() {
     return primary_connection_.query("SELECT rolname, " + std::string(kRoleKindSql) + R"sql(,
       pg_has_role(oid, 'seshat_keys', 'USAGE'), NOT rolcanlogin,
       (SELECT count(*) FROM pg_stat_activity WHERE r.oid::int8 = )sql" +
-                                     postgres::login_role_sql() + R"sql(),
+                                     postgres::login_role_oid_sql() + R"sql(),
       (SELECT string_agg(DISTINCT g.rolname, ',') FROM pg_auth_members JOIN pg_authid g ON g.oid = roleid
        WHERE member = r.oid AND NOT admin_option AND g.rolname !~ '^seshat_'),
       (SELECT string_agg(datname, ',' ORDER BY datname) FROM pg_database WHERE datdba = r.oid
@@ -84,7 +86,7 @@ class Users {
     FROM pg_auth_members WHERE member = r.oid AND r.rolname <> 'seshat_operator'), 'other'))sql";
 
   // The FROM and WHERE clauses that select the objects owned by the role seshat_keys.
-  static constexpr std::string_view kOwnedByKeysRoleSql =
+  static constexpr std::string_view kObjectsOwnedByKeysRoleSql =
       "FROM pg_shdepend WHERE deptype = 'o' AND refobjid = 'seshat_keys'::regrole";
 
   // Returns an SQL expression for the oid of `role`.
@@ -94,29 +96,30 @@ class Users {
   [[nodiscard]] static std::string quote_identifier(const std::string& name) {
     return postgres::quote_sql(name, '"');
   }
-  [[nodiscard]] static Result<std::string> text_or_error(const Result<void>& done,
-                                                         std::string text) {
+  [[nodiscard]] static Result<std::string> success_message_or_error(const Result<void>& done,
+                                                                    std::string text) {
     if (!done) return done.error();
     return text;
   }
   // Runs "SELECT `query`", and returns its single value, or "" if there is no row.
-  [[nodiscard]] Result<std::string> select_value(const std::string& query) {
+  [[nodiscard]] Result<std::string> query_single_value(const std::string& query) {
     const auto row = primary_connection_.query_row("SELECT (SELECT " + query + ")");
     if (!row) return row.error();
     return row->front();
   }
   // Returns the kind of the PostgreSQL role `name`, such as "reader".
   [[nodiscard]] Result<std::string> role_kind_of(const std::string& name) {
-    return select_value(std::string(kRoleKindSql) +
-                        " FROM pg_authid r WHERE rolname = " + postgres::quote_sql(name));
+    return query_single_value(std::string(kRoleKindSql) +
+                              " FROM pg_authid r WHERE rolname = " + postgres::quote_sql(name));
   }
   [[nodiscard]] Result<std::string> database_owner_of(const std::string& database) {
-    return select_value("pg_get_userbyid(datdba) FROM pg_database WHERE datname = " +
-                        postgres::quote_sql(database));
+    return query_single_value("pg_get_userbyid(datdba) FROM pg_database WHERE datname = " +
+                              postgres::quote_sql(database));
   }
   // Validates the name and password for a role of this `kind`. Returns whether the role is new.
-  [[nodiscard]] Result<bool> validate_role(const std::string& name, const std::string& password,
-                                           const std::string& kind);
+  [[nodiscard]] Result<bool> validate_and_check_if_new(const std::string& name,
+                                                       const std::string& password,
+                                                       const std::string& kind);
   // Sets a user's password without logging it. `statements` run first, in the same transaction.
   [[nodiscard]] Result<void> set_password(const std::string& statements, const std::string& name,
                                           const std::string& password) {
@@ -131,15 +134,15 @@ class Users {
   // Returns an SQL list of role oids, such as "(1, 2)". It contains the user `name`, the roles
   // that this user has created, and the operators' stand-in roles for them
   // (sql/server/logins.hpp).
-  [[nodiscard]] Result<std::string> dependent_roles_of(const std::string& name);
+  [[nodiscard]] Result<std::string> own_and_dependent_role_oids(const std::string& name);
   // Revokes `role` from the user `name`, and ends that user's sessions.
   [[nodiscard]] Result<void> revoke_role(const std::string& role, const std::string& name);
   // Returns a hint to append to the reply if the user `name` is locked out, otherwise "". An
   // interrupted revoke_role() leaves the user locked out.
   [[nodiscard]] std::string locked_user_hint(const std::string& name) {
-    const auto is_locked =
-        select_value("NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " +
-                     role_oid_sql(name));
+    const auto is_locked = query_single_value(
+        "NOT rolcanlogin AND rolpassword IS NOT NULL FROM pg_authid WHERE oid = " +
+        role_oid_sql(name));
     return is_locked && *is_locked == "t" ? "; it is locked (seshat sql unlock)" : "";
   }
   // Transfers the objects that the role seshat_keys owns to seshat_nobody, in all databases.
@@ -163,19 +166,20 @@ class Users {
   }
 
   Connection& primary_connection_;
-  const OpenDatabase open_database_;
-  const std::uint32_t major_version_;
+  const DatabaseConnector connect_to_database_;
+  const std::uint32_t postgres_major_version_;
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Result<bool> Users::validate_role(const std::string& name, const std::string& password,
-                                         const std::string& kind) {
+inline Result<bool> UserAdministration::validate_and_check_if_new(const std::string& name,
+                                                                  const std::string& password,
+                                                                  const std::string& kind) {
   constexpr std::size_t kMaxNameBytes = 63;
   const bool is_taken = name.starts_with("seshat") || name.starts_with("template") ||
-                        name == "postgres" || name == postgres::kKeysDatabase ||
+                        name == "postgres" || name == postgres::kRedisPseudoDatabase ||
                         (name == postgres::kDefaultDatabase && kind != "user");
   if (is_taken) return Error{"the name " + name + " is reserved: choose another one"};
   if (name.empty() || name.size() > kMaxNameBytes || password.empty() ||
@@ -199,11 +203,11 @@ inline Result<bool> Users::validate_role(const std::string& name, const std::str
 // Creates a user who owns a database of the same name, or changes that user's password. Grants
 // CREATEROLE only in PostgreSQL 16 and later, because in older versions this privilege lets a user
 // become a superuser.
-inline Result<std::string> Users::upsert_database_owner(const std::string& name,
-                                                        const std::string& password) {
-  const Result<bool> is_new = validate_role(name, password, "user");
+inline Result<std::string> UserAdministration::upsert_database_owner(const std::string& name,
+                                                                     const std::string& password) {
+  const Result<bool> is_new = validate_and_check_if_new(name, password, "user");
   if (!is_new) return is_new.error();
-  const std::string local(postgres::kLocalUser);
+  const std::string local(postgres::kPasswordlessLocalRole);
   const Result<std::string> owner = database_owner_of(name);
   const Result<std::string> local_kind = role_kind_of(local);
   if (!owner || !local_kind) return owner ? local_kind : owner;
@@ -216,27 +220,28 @@ inline Result<std::string> Users::upsert_database_owner(const std::string& name,
   const std::string creation =
       (renames ? "ALTER ROLE " + local + " RENAME TO " + role
                : "CREATE ROLE " + role + " IN ROLE seshat_users ADMIN seshat_operator") +
-      "; ALTER ROLE " + role + " LOGIN CREATEDB" + (major_version_ >= 16 ? " CREATEROLE" : "");
+      "; ALTER ROLE " + role + " LOGIN CREATEDB" +
+      (postgres_major_version_ >= 16 ? " CREATEROLE" : "");
   Result<void> done = set_password(*is_new ? creation : "", name, password);
   if (done && owner->empty())
     done = primary_connection_.execute("CREATE DATABASE " + role + " OWNER " + role);
-  return text_or_error(
+  return success_message_or_error(
       done, *is_new ? "created the user " + name + ", who owns the database of the same name"
                     : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
 }
 
 // Creates or updates a user who may only read `database`. The user gets a grant for each object,
 // because the role pg_read_all_data would also expose the password hashes of all users.
-inline Result<std::string> Users::upsert_reader(const std::string& name,
-                                                const std::string& database,
-                                                const std::string& password) {
-  const Result<bool> is_new = validate_role(name, password, "reader");
+inline Result<std::string> UserAdministration::upsert_read_only_user(const std::string& name,
+                                                                     const std::string& database,
+                                                                     const std::string& password) {
+  const Result<bool> is_new = validate_and_check_if_new(name, password, "reader");
   if (!is_new) return is_new.error();
   Result<std::string> owner = database_owner_of(database);
   if (!owner) return owner;
   if (owner->empty() || *owner == postgres::kSuperuserName)
     return Error{"no user has a database " + database + "; see seshat sql users"};
-  const auto connection = open_database_(database);
+  const auto connection = connect_to_database_(database);
   if (!connection) return connection.error();
   const std::string role = quote_identifier(name);
   Result<void> done =
@@ -257,37 +262,39 @@ inline Result<std::string> Users::upsert_reader(const std::string& name,
         WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relpersistence <> 't'
           AND relowner NOT IN (10, 'seshat_owner'::regrole)) AS grants(what))sql");
   if (done) done = (*connection)->execute("COMMIT");
-  return text_or_error(done, name + " may read the database " + database);
+  return success_message_or_error(done, name + " may read the database " + database);
 }
 
 // Creates an operator, who may act as the owner of any database, or changes its password. Its
 // search_path is set to pg_catalog, because nodes of Seshat 1.0 rely on that path to protect
 // operators from users' code. Newer nodes switch roles instead (sql/server/logins.hpp).
-inline Result<std::string> Users::upsert_operator(const std::string& name,
-                                                  const std::string& password) {
-  const Result<bool> is_new = validate_role(name, password, "operator");
+inline Result<std::string> UserAdministration::upsert_operator_user(const std::string& name,
+                                                                    const std::string& password) {
+  const Result<bool> is_new = validate_and_check_if_new(name, password, "operator");
   if (!is_new) return is_new.error();
   const std::string creation = "CREATE ROLE " + quote_identifier(name) +
                                " LOGIN BYPASSRLS IN ROLE seshat_operator; ALTER ROLE " +
                                quote_identifier(name) + " SET search_path = pg_catalog";
-  return text_or_error(set_password(*is_new ? creation : "", name, password),
-                       name + " may act as the owner of any database, and see and end any query");
+  return success_message_or_error(
+      set_password(*is_new ? creation : "", name, password),
+      name + " may act as the owner of any database, and see and end any query");
 }
 
 // Grants or revokes the role seshat_keys. That role gives access to all Redis keys, regardless of
 // the users and passwords of Redis clients.
-inline Result<std::string> Users::set_key_access(const std::string& name, bool is_allowed) {
+inline Result<std::string> UserAdministration::set_redis_key_access(const std::string& name,
+                                                                    bool is_allowed) {
   Result<std::string> kind = role_kind_of(name);
   if (!kind) return kind;
   if (*kind == "operator" || (is_allowed && *kind != "user")) {
     return Error{name + " was not made by `seshat sql user`; see seshat sql users"};
   }
   if (is_allowed)
-    return text_or_error(
+    return success_message_or_error(
         primary_connection_.execute("GRANT seshat_keys TO " + quote_identifier(name)),
         name + " may read and change all keys");
   if (Result<void> revoked = revoke_role("seshat_keys", name); !revoked) return revoked.error();
-  Result<std::string> groups = select_value(
+  Result<std::string> groups = query_single_value(
       "string_agg(roleid::regrole::text, ', ') FROM pg_auth_members WHERE pg_has_role(roleid, "
       "'seshat_keys', 'MEMBER') AND member = " +
       role_oid_sql(name));
@@ -296,17 +303,19 @@ inline Result<std::string> Users::set_key_access(const std::string& name, bool i
   return Error{name + " may still use keys, as a member of " + *groups + ": see seshat sql member"};
 }
 
-inline Result<std::string> Users::add_group(const std::string& name) {
-  const Result<bool> is_new = validate_role(name, "it needs no password", "group");
+inline Result<std::string> UserAdministration::add_group(const std::string& name) {
+  const Result<bool> is_new = validate_and_check_if_new(name, "it needs no password", "group");
   if (!is_new) return is_new.error();
   if (!*is_new) return "the group " + name + " exists already";
-  return text_or_error(primary_connection_.execute("CREATE ROLE " + quote_identifier(name) +
-                                                   " IN ROLE seshat_groups ADMIN seshat_operator"),
-                       "created the group " + name);
+  return success_message_or_error(
+      primary_connection_.execute("CREATE ROLE " + quote_identifier(name) +
+                                  " IN ROLE seshat_groups ADMIN seshat_operator"),
+      "created the group " + name);
 }
 
-inline Result<std::string> Users::set_membership(const std::string& name, const std::string& group,
-                                                 bool is_member) {
+inline Result<std::string> UserAdministration::set_membership(const std::string& name,
+                                                              const std::string& group,
+                                                              bool is_member) {
   const Result<std::string> member_kind = role_kind_of(name);
   const Result<std::string> group_kind = role_kind_of(group);
   if (!member_kind || !group_kind) return member_kind ? group_kind : member_kind;
@@ -318,29 +327,32 @@ inline Result<std::string> Users::set_membership(const std::string& name, const 
                  "the member first"};
   if (!is_member) {
     const Result<void> revoked = revoke_role(group, name);
-    return text_or_error(revoked, name + " is no member of " + group + locked_user_hint(name) +
-                                      (*group_kind == "user" ? "; functions that it has made as " +
-                                                                   group + " keep those rights"
-                                                             : ""));
+    return success_message_or_error(
+        revoked, name + " is no member of " + group + locked_user_hint(name) +
+                     (*group_kind == "user"
+                          ? "; functions that it has made as " + group + " keep those rights"
+                          : ""));
   }
   if (*member_kind == "group" && *group_kind == "user")
     return Error{name + " is a group, and " + group + " is a user: name the member first"};
-  return text_or_error(primary_connection_.execute("GRANT " + quote_identifier(group) + " TO " +
-                                                   quote_identifier(name)),
-                       name + " has the rights of " + group);
+  return success_message_or_error(primary_connection_.execute("GRANT " + quote_identifier(group) +
+                                                              " TO " + quote_identifier(name)),
+                                  name + " has the rights of " + group);
 }
 
 // Revokes `role` from the user `name`. REVOKE alone is not enough: a session keeps a role after
 // SET ROLE, and a function keeps the rights of its owner. So the user's sessions are also ended,
 // and the objects that seshat_keys owns are reassigned. The user is locked out during these steps.
 // Otherwise it could log in between them, and use a remaining function to regain the rights.
-inline Result<void> Users::revoke_role(const std::string& role, const std::string& name) {
-  if (const Result<std::string> role_oids = dependent_roles_of(name); !role_oids)
+inline Result<void> UserAdministration::revoke_role(const std::string& role,
+                                                    const std::string& name) {
+  if (const Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
     return role_oids.error();
   const std::string grants = " FROM pg_auth_members WHERE roleid = " + role_oid_sql(role) +
                              " AND member = " + role_oid_sql(name);
   const auto state = primary_connection_.query_row(
-      "SELECT EXISTS (SELECT" + grants + ") OR EXISTS (SELECT " + std::string(kOwnedByKeysRoleSql) +
+      "SELECT EXISTS (SELECT" + grants + ") OR EXISTS (SELECT " +
+          std::string(kObjectsOwnedByKeysRoleSql) +
           "), rolcanlogin, EXISTS (SELECT FROM pg_prepared_xacts WHERE pg_has_role(r.oid, owner, "
           "'MEMBER')) FROM pg_authid r WHERE oid = " +
           role_oid_sql(name),
@@ -356,7 +368,7 @@ inline Result<void> Users::revoke_role(const std::string& role, const std::strin
   if (done)
     done = run_generated_statements(
         primary_connection_, std::string("SELECT format('REVOKE %s FROM %s") +
-                                 (major_version_ >= 16 ? " GRANTED BY %s" : "") +
+                                 (postgres_major_version_ >= 16 ? " GRANTED BY %s" : "") +
                                  " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" +
                                  grants);
   if (done)
@@ -373,8 +385,8 @@ inline Result<void> Users::revoke_role(const std::string& role, const std::strin
                       name};
 }
 
-inline Result<void> Users::reassign_keys_role_objects() {
-  const std::string oids = "SELECT dbid " + std::string(kOwnedByKeysRoleSql);
+inline Result<void> UserAdministration::reassign_keys_role_objects() {
+  const std::string oids = "SELECT dbid " + std::string(kObjectsOwnedByKeysRoleSql);
   const Result<void> done =
       run_in_databases(oids, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
   const auto left = done ? primary_connection_.query(oids) : done.error();
@@ -383,7 +395,8 @@ inline Result<void> Users::reassign_keys_role_objects() {
                        : Error{"a session keeps giving objects to the role seshat_keys"};
 }
 
-inline Result<void> Users::run_in_databases(const std::string& oids, const std::string& statement) {
+inline Result<void> UserAdministration::run_in_databases(const std::string& oids,
+                                                         const std::string& statement) {
   const auto databases = primary_connection_.query(
       "SELECT datname, datallowconn FROM pg_database WHERE datname = 'postgres' OR oid IN (" +
       oids + ") ORDER BY datname <> 'postgres'");
@@ -396,7 +409,7 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
                                                " ALLOW_CONNECTIONS " + how);
     };
     Result<void> done = allow("true");
-    const auto connection = done ? open_database_(row[0]) : done.error();
+    const auto connection = done ? connect_to_database_(row[0]) : done.error();
     if (done) done = allow("false");
     if (done) done = connection ? (*connection)->execute(statement) : connection.error();
     if (!done) return done;
@@ -407,8 +420,9 @@ inline Result<void> Users::run_in_databases(const std::string& oids, const std::
 // Returns the oids of the user `name` and of the roles that depend on it, as an SQL list. To find
 // who created a role, the query looks for the member to whom the superuser (oid 10) granted the
 // ADMIN option. On a new role, only the creator has that option.
-inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
-  Result<std::string> oids = select_value(
+inline Result<std::string> UserAdministration::own_and_dependent_role_oids(
+    const std::string& name) {
+  Result<std::string> oids = query_single_value(
       "'(' || string_agg(oid::text, ', ') || ')' FROM (WITH RECURSIVE family AS (SELECT oid FROM "
       "pg_authid WHERE rolname = " +
       postgres::quote_sql(name) +
@@ -422,15 +436,17 @@ inline Result<std::string> Users::dependent_roles_of(const std::string& name) {
   return oids;
 }
 
-inline Result<std::string> Users::set_locked(const std::string& name, bool is_locked) {
-  if (Result<std::string> role_oids = dependent_roles_of(name); !role_oids) return role_oids;
+inline Result<std::string> UserAdministration::set_user_locked(const std::string& name,
+                                                               bool is_locked) {
+  if (Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
+    return role_oids;
   Result<std::string> kind = role_kind_of(name);
   if (!kind) return kind;
   if (*kind == "group") return Error{name + " is a group, which can't log in: name its members"};
   if (is_locked)
-    return text_or_error(lock_and_disconnect(name),
-                         name + " can't log in any more, and its sessions have ended");
-  return text_or_error(
+    return success_message_or_error(lock_and_disconnect(name),
+                                    name + " can't log in any more, and its sessions have ended");
+  return success_message_or_error(
       primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN"),
       name + " may log in again");
 }
@@ -438,14 +454,14 @@ inline Result<std::string> Users::set_locked(const std::string& name, bool is_lo
 // Forbids a user to log in, and ends its sessions. The sessions are ended first, because a
 // session could make ALTER ROLE fail by changing the user's password. On PostgreSQL replicas,
 // `SessionWatchdog` ends the sessions.
-inline Result<void> Users::lock_and_disconnect(const std::string& name) {
+inline Result<void> UserAdministration::lock_and_disconnect(const std::string& name) {
   constexpr int kMaxAttempts = 30;
   Result<void> locked = Error{};
   for (int round = 0; round < kMaxAttempts; ++round) {
-    Result<std::string> ended =
-        select_value("count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
-                     postgres::quote_sql(name) + " OR usesysid <> 10 AND NOT " +
-                     postgres::may_stay_connected_sql());
+    Result<std::string> ended = query_single_value(
+        "count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
+        postgres::quote_sql(name) + " OR usesysid <> 10 AND NOT " +
+        postgres::allowed_session_condition_sql());
     if (!ended) return ended.error();
     if (locked && *ended == "0") return {};
     if (!locked)
@@ -460,19 +476,20 @@ inline Result<void> Users::lock_and_disconnect(const std::string& name) {
 
 // Removes a user and the roles that it has created. The user's objects are dropped, not reassigned,
 // because reassigned functions would run with the rights of their new owner.
-inline Result<std::string> Users::remove(const std::string& name, bool drops_data) {
-  Result<std::string> role_oids = dependent_roles_of(name);
+inline Result<std::string> UserAdministration::remove_user(const std::string& name,
+                                                           bool drops_data) {
+  Result<std::string> role_oids = own_and_dependent_role_oids(name);
   if (!role_oids) return role_oids;
-  Result<std::string> owned =
-      select_value("string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *role_oids +
-                   " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " +
-                   *role_oids + ")");
+  Result<std::string> owned = query_single_value(
+      "string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *role_oids +
+      " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " + *role_oids +
+      ")");
   if (!owned) return owned;
   if (!owned->empty() && !drops_data) {
     return Error{name + " owns data in " + *owned +
                  ": `seshat sql lock` keeps it, and --force deletes it; nothing was done"};
   }
-  Result<std::string> members = select_value(
+  Result<std::string> members = query_single_value(
       "string_agg(member::regrole::text, ', ') FROM pg_auth_members WHERE NOT admin_option AND "
       "member <> 'seshat_operator'::regrole AND roleid = " +
       role_oid_sql(name) + " AND member NOT IN " + *role_oids);
@@ -481,14 +498,14 @@ inline Result<std::string> Users::remove(const std::string& name, bool drops_dat
     return Error{name + " has the members " + *members +
                  ": --force takes its rights from them; nothing was done"};
   if (Result<void> locked = lock_and_disconnect(name); !locked) return locked.error();
-  if (role_oids = dependent_roles_of(name); !role_oids) return role_oids;
+  if (role_oids = own_and_dependent_role_oids(name); !role_oids) return role_oids;
   Result<void> done =
       run_generated_statements(primary_connection_,
                                "SELECT format(step, datname) FROM pg_database, unnest(ARRAY['ALTER "
                                "DATABASE %I IS_TEMPLATE false', 'DROP DATABASE %I']) AS step "
                                "WHERE (datistemplate OR step ~ '^DROP') AND datdba IN " +
                                    *role_oids + " ORDER BY step");
-  const auto roles = select_value(
+  const auto roles = query_single_value(
       "string_agg(quote_ident(rolname), ', ') FROM pg_authid WHERE oid IN " + *role_oids);
   if (!roles) return roles.error();
   if (done)
