@@ -63,7 +63,7 @@ class HttpEndpoint {
   // event streams, so that browsers must authenticate again.
   virtual void set_password(std::string password) = 0;
   // Sets the HTTP addresses of all nodes. A web page loaded from one of these addresses may read
-  // this node's events.
+  // this node's event stream.
   virtual void set_member_addresses(std::vector<std::string> addresses) = 0;
   // Switches to new TLS files. Requests in flight are aborted.
   virtual void set_tls_files(HttpsCredentials tls) = 0;

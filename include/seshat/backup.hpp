@@ -53,10 +53,10 @@ class Writer final : public RecordSink {
   using WriteCallback = std::function<Result<void>(std::string_view bytes)>;
 
   Writer(const BackupInfo& info, WriteCallback write);
-  // Appends a chunk of the SQL database. Call it before add().
+  // Appends a chunk of the SQL database. Must be called before add().
   [[nodiscard]] Result<void> add_sql(std::string_view bytes);
   // Replaces the metadata given to the constructor. A backup with SQL needs this, because its
-  // metadata is known only after the SQL data was written. Call it before add().
+  // metadata is known only after the SQL data was written. Must be called before add().
   void set_info(const BackupInfo& info);
   [[nodiscard]] Result<void> add(const Record& record) override;
   // Writes the buffered records and the END block. The backup is complete only after this.
@@ -73,8 +73,8 @@ class Writer final : public RecordSink {
 
   WriteCallback write_callback_;
   std::unique_ptr<ZSTD_CCtx, ContextDeleter> zstd_context_{ZSTD_createCCtx()};
-  std::string unwritten_info_text_;  // contents of the INFO block; empty once it is written
-  std::string unwritten_records_;    // already encoded
+  std::string unwritten_info_text_;  // contents of the INFO block; empty once the block is written
+  std::string unwritten_records_;    // encoded records that don't fill a block yet
   std::string block_buffer_;         // reusable buffer for one compressed block
   std::uint32_t checksum_ = 0;
   std::uint64_t record_count_ = 0;
@@ -88,7 +88,8 @@ class Reader final : public RecordSource {
   using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
   // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql`
-  // receives it in chunks. Error messages say "the file"; the caller adds its name.
+  // receives that database in chunks. Error messages don't name the file, so the caller must add
+  // the file name.
   [[nodiscard]] static Result<std::unique_ptr<Reader>> open(ReadCallback read,
                                                             Writer::WriteCallback on_sql = {}) {
     std::unique_ptr<Reader> reader(new Reader(std::move(read)));
@@ -165,7 +166,7 @@ inline constexpr std::string_view kInfoBlockTag = "INFO";
 inline constexpr std::string_view kDataBlockTag = "DATA";
 inline constexpr std::string_view kEndBlockTag = "END ";
 inline constexpr std::size_t kBlockHeaderBytes = 16;
-// The zstd level. It is a fast one, because compression competes with client writes for the CPU.
+// A fast zstd level, because compression competes with client writes for the CPU.
 inline constexpr int kCompressionLevel = 1;
 
 // Appends a line "name value", the format of INFO and END blocks.

@@ -54,7 +54,7 @@
 namespace seshat::cli {
 
 // Runs the subcommand named by arguments[0], and returns the exit code. `arguments` does not
-// include the program name. Returns nullopt for `join` or if there is no subcommand: the caller
+// include the program name. Returns nullopt for `join` or if there is no subcommand. The caller
 // must then start a node, with `arguments` as its flags.
 [[nodiscard]] std::optional<int> run_subcommand(Arguments& arguments,
                                                 const Environment& environment, std::ostream& out,
@@ -76,8 +76,8 @@ inline std::optional<HostPort> parse_host_port(const std::string& text) {
   return split_host_port("[" + text.substr(0, colon) + "]" + text.substr(colon));
 }
 
-// Returns whether `flag` is one that users may mistake for --addr, because it sets the address in
-// redis-cli or in the Seshat server.
+// Returns whether `flag` is an address flag of redis-cli or of the Seshat server. Users may type
+// such a flag when they mean --addr.
 inline bool resembles_addr_flag(std::string_view flag) {
   return flag == "--port" || flag == "-p" || flag == "--host" || flag == "--client-addr";
 }
@@ -139,8 +139,8 @@ class ArgumentParser {
     }
   }
 
-  // Records a usage error if the positional argument is missing or invalid, or if the flags
-  // conflict.
+  // Checks the positional argument, and checks that the flags don't conflict. Records a usage error
+  // otherwise.
   void validate_options() {
     const Subcommand& subcommand = *options_.subcommand;
     if (subcommand.moves_keys) return record_usage_error(find_reshard_usage_error(options_));
@@ -281,7 +281,8 @@ class ArgumentParser {
     return 0;
   }
 
-  // Converts a duration such as "90m" to seconds. Returns 0 unless it is between 1s and 365d.
+  // Converts a duration such as "90m" to seconds. Returns 0 unless the duration is between 1s and
+  // 365d.
   [[nodiscard]] static std::uint64_t parse_duration_secs(std::string_view time) {
     constexpr std::string_view kUnitLetters = "smhd";
     constexpr std::array<std::int64_t, 4> kSecondsPerUnit = {1, 60, 3600, 86'400};
@@ -303,7 +304,7 @@ class ArgumentParser {
     return options_.target_database ? text.substr(0, slash) : text;
   }
 
-  // Parses the source URL of `seshat import`, and validates the flags that go with it.
+  // Parses the source URL of `seshat import`, and validates the import flags.
   void parse_import_source_url() {
     if ((options_.should_follow_source || options_.should_finish_import || options_.verify) &&
         !options_.targets_running_cluster)
@@ -532,8 +533,8 @@ inline std::string group_column_text(const resp::Value& row) {
 
 namespace detail {
 
-// Returns the message to print after a successful change: the cluster's reply, or the subcommand's
-// own success message if the reply is just OK.
+// Returns the message to print after a successful change. Normally this is the cluster's reply. A
+// plain OK is replaced with the subcommand's own success message.
 inline std::string success_text(const Options& options, const resp::Value& reply) {
   if (reply.text != "OK") return reply.text;
   std::string text(options.subcommand->success_message);

@@ -12,7 +12,8 @@
 //   }
 //
 // Each setting is validated, and so are the rules between settings. All problems are reported
-// together. Each Problem names the setting, where it was set, what is wrong, and what is valid.
+// together. Each ConfigDiagnostic names the setting, where it was set, what is wrong, and what is
+// valid.
 //
 // Threads: none inside; call this before you start threads.
 // Needs:   toml++ 3, with or without exceptions.
@@ -60,9 +61,10 @@ using Environment = std::map<std::string, std::string>;  // name -> value
 struct ConfigDiagnostic {
   std::string source;    // a file, an environment variable or a flag
   std::size_t line = 0;  // line number in the file, from 1; 0: unknown, or not in a file
-  std::string key;       // the setting, as in "raft.lease_ms"; empty: no single setting
-  std::string value;     // the value as the user wrote it; empty: the message omits it
-  std::string what;      // what is wrong, and what is valid
+  // The setting, as in "raft.lease_ms"; empty if the problem is not about one setting.
+  std::string key;
+  std::string value;  // the value as the user wrote it; empty if the message shows no value
+  std::string what;   // what is wrong, and what is valid
 
   // Formats the problem as one line, for example:
   // "seshat.toml:12: raft.lease_ms = 290: must be at most 0.85 of vote_withhold_ms (255 here)"
@@ -149,7 +151,6 @@ inline constexpr std::string_view kPrecedenceHelp =
     "over the file. --flag VALUE and --flag=VALUE are the same. In flags and variables, lists are\n"
     "written as 1=host:port,2=host:port.\n";
 
-// The size limit for a configuration file.
 inline constexpr std::size_t kMaxConfigFileBytes = 1'048'576;
 
 // ---------------------------------------------------------------------------------------------
@@ -183,7 +184,8 @@ using SettingLocation = CommandLine::SettingLocation;
 
 // One "id = address" pair of cluster.initial_members or cluster.dial, before validation.
 struct NodeAddressEntry {
-  std::string key;  // name in messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]"
+  // The entry's name in error messages: "cluster.initial_members[POSITION]", "cluster.dial[ID]".
+  std::string key;
   SettingLocation location;
   std::int64_t id = 0;
   std::string addr;
@@ -197,8 +199,8 @@ struct NodeAddressEntry {
 
 // ---- The file --------------------------------------------------------------------------------
 
-// Parses a TOML document. Errors are returned as a Problem, whether or not toml++ was built with
-// exceptions.
+// Parses a TOML document. Errors are returned as a ConfigDiagnostic, whether or not toml++ was
+// built with exceptions.
 [[nodiscard]] inline std::variant<toml::table, ConfigDiagnostic> parse_toml(
     const std::string& text) {
   const auto problem_of = [](const toml::parse_error& error) {
@@ -244,8 +246,8 @@ struct NodeAddressEntry {
 // ---- The environment -------------------------------------------------------------------------
 
 // Returns whether an environment variable looks like one that Kubernetes sets to describe a
-// service. For a service named seshat-client-tls, it sets
-// SESHAT_CLIENT_TLS_PORT=tcp://10.0.0.1:6379, and further variables that end in _SERVICE_HOST,
+// service. For a service named seshat-client-tls, Kubernetes sets
+// SESHAT_CLIENT_TLS_PORT=tcp://10.0.0.1:6379. It also sets variables that end in _SERVICE_HOST,
 // _SERVICE_PORT, _PORT_6379_TCP and so on.
 [[nodiscard]] inline bool is_kubernetes_variable(std::string_view name, std::string_view value) {
   for (const std::string_view scheme : {"tcp://", "udp://", "sctp://"}) {
@@ -287,8 +289,8 @@ struct NodeAddressEntry {
   return path.substr(0, path.find('['));
 }
 
-// Reads the settings from the file, the environment and the flags. It continues after an error, so
-// that all problems are reported together.
+// Reads the settings from the file, the environment and the flags. Reading continues after an
+// error, so that all problems are reported together.
 class SettingsReader {
  public:
   // Reads the settings from the configuration file, the environment and the flags, in this order.
@@ -484,8 +486,8 @@ class SettingsReader {
     }
   }
 
-  // Warns about an unknown SESHAT_ variable whose name resembles a setting. It is not an error,
-  // because other programs may also use SESHAT_ variables.
+  // Warns about an unknown SESHAT_ variable whose name resembles a setting. Such a variable is not
+  // an error, because other programs may also use SESHAT_ variables.
   void warn_if_env_var_is_misspelled(const std::string& name) {
     std::vector<std::string> names;
     for (const SettingDefinition& key : setting_definitions())
@@ -561,7 +563,8 @@ class SettingsReader {
     assign_address_list(key, location, entries);
   }
 
-  // Reads one {id, addr} table. `key` names it in messages, as in "cluster.initial_members[0]".
+  // Reads one {id, addr} table. `key` is the table's name in error messages, as in
+  // "cluster.initial_members[0]".
   [[nodiscard]] std::optional<NodeAddressEntry> read_initial_member(const std::string& key,
                                                                     const SettingLocation& location,
                                                                     const toml::node& node) {
@@ -660,8 +663,8 @@ class SettingsReader {
     }
   }
 
-  // Returns where the setting `path`, or the list that contains it, was set. Returns an empty
-  // location if the user did not set it.
+  // Returns where the user gave the setting `path`. For a list element, falls back to the location
+  // of the list. Returns an empty location if the setting was not given.
   [[nodiscard]] SettingLocation location_of(std::string path) const {
     while (true) {
       if (const auto found = result_.locations.find(path); found != result_.locations.end())

@@ -10,17 +10,17 @@
 // A successful write is on disk on a majority of the nodes, and every later read sees it. By
 // default there is one node. Three nodes, in three programs, keep working when one of them fails.
 //
-// Each operation has two forms: one waits and returns a Result, the other returns at once and
-// passes the Result to a callback. Operations that run at the same time take effect in any order.
+// Each operation has two forms. The waiting form returns a Result. The callback form returns at
+// once and passes the Result to a callback. Concurrent operations take effect in any order.
 //
 // Threads:   any thread may use a Database, until one thread destroys it.
 // Callbacks: run on threads of the Database, or on the calling thread if the operation fails at
-//            once. They delay other operations, so they should be short. A callback must not
-//            throw or destroy the Database. It may start other operations, but only in their
-//            callback form: the waiting form fails inside a callback.
-// Process:   a program may open several databases. They handle no signals, write nothing to stdout,
-//            and do not end the process, except by abort() when a broken invariant would corrupt
-//            data.
+//            once. Keep callbacks short, because they delay other operations. A callback must not
+//            throw, and must not destroy the Database. A callback may start other operations, but
+//            only in their callback form: the waiting form fails inside a callback.
+// Process:   a program may open several databases. A Database handles no signals and writes nothing
+//            to stdout. It calls abort() if a broken invariant would corrupt data, but never ends
+//            the process otherwise.
 // Link with: the package `seshat` (pkg-config, CMake). This header itself needs only the standard
 //            library.
 #ifndef SESHAT_DATABASE_HPP
@@ -55,8 +55,8 @@ struct DatabaseError {
     kDiskFull,    // a majority of the nodes is low on disk space
     kRefused,     // the operation is not valid, for example because its key is too long
     kStopped,     // this node has stopped: open the database again
-    // After the following errors, the operation may have been executed, or may still be. Read the
-    // key before you repeat the operation.
+    // After the following errors, the operation may have been executed, or may still be executed
+    // later. Read the key before you repeat the operation.
     kTimeout,
     kUnknown,  // this node or its connection to the leader failed during the operation
   };
@@ -75,7 +75,7 @@ class Database {
   struct Options {
     // The data directory, which is created if necessary. Only one Database at a time can open it.
     std::string data_dir;
-    std::uint64_t memory_mb = 256;  // memory target of the whole process; above it, caches shrink
+    std::uint64_t memory_mb = 256;  // caches shrink if the whole process uses more than this
 
     // The address at which to serve Redis clients, such as "127.0.0.1:6379". If empty, no client
     // port is opened.
@@ -83,9 +83,9 @@ class Database {
 
     // The options for a cluster. Each member needs its own `id`, and an `internal_addr` at which
     // the other nodes reach it. To start a cluster, give all nodes the same `members` (ids and
-    // addresses). To join one, set `join_addr` to the address of any member. If other machines can
-    // reach `internal_addr`, `settings` must have cluster.secret, cluster.secret_file, peer_tls.*
-    // or cluster.private_network.
+    // addresses). To join a cluster, set `join_addr` to the address of any member. If other
+    // machines can reach `internal_addr`, `settings` must have cluster.secret, cluster.secret_file,
+    // peer_tls.* or cluster.private_network.
     std::uint64_t id = 1;
     std::string internal_addr = {};
     std::map<std::uint64_t, std::string> members = {};
@@ -127,9 +127,9 @@ class Database {
   using Callback = std::function<void(Result<T>)>;
   using Rows = std::map<std::string, std::string>;
 
-  // Opens or creates the database in `options.data_dir`, and starts its node. A single node can
-  // serve when this returns; a member of a cluster may still have to wait for the others. Returns
-  // an Error if an option is invalid, the directory is in use or damaged, or a port can't be
+  // Opens or creates the database in `options.data_dir`, and starts its node. A single node is
+  // ready when open() returns. A member of a cluster may still have to wait for the others. Returns
+  // an Error for an invalid option, a locked directory, damaged data, or a port that can't be
   // opened.
   [[nodiscard]] static seshat::Result<Database> open(Options options);
 
@@ -144,8 +144,9 @@ class Database {
 
   // ---- Operations that wait
   //
-  // Each operation can fail with any DatabaseError::Reason. Without a leader or a majority, it is
-  // retried until Options::leader_timeout has passed. Inside a callback, it fails with kRefused.
+  // Each operation can fail with any DatabaseError::Reason. While there is no leader or no
+  // majority, the operation is retried until Options::leader_timeout has passed. An operation that
+  // is called from a callback fails with kRefused.
 
   // Returns the value of `key`, or nullopt if the key does not exist (redis.io/commands/get). Fails
   // with kRefused if the key holds a type other than string.
@@ -171,15 +172,15 @@ class Database {
   [[nodiscard]] Result<bool> exists(std::string_view key) const {
     return run_and_wait<bool>([&](auto done) { exists(key, std::move(done)); });
   }
-  // Returns all keys that begin with `prefix` and hold strings, with their values. It reads every
-  // key of the database, page by page (redis.io/commands/scan), and may miss concurrent writes. If
-  // a page fails, it returns only the error.
+  // Returns all keys that begin with `prefix` and hold strings, with their values. The scan reads
+  // every key of the database, page by page (redis.io/commands/scan), and may miss concurrent
+  // writes. If reading a page fails, only the error is returned.
   [[nodiscard]] Result<Rows> scan(std::string_view prefix) const {
     return run_and_wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
   }
   // Executes a Redis command, such as {"INCR", "visits"}, and returns its reply. docs/commands.md
   // lists the commands. An error reply becomes a DatabaseError. Subscriptions fail with kRefused.
-  // Each call has a new session, so SELECT, WATCH and MULTI do not affect the next one.
+  // Each call has a new session, so SELECT, WATCH and MULTI do not affect the next call.
   Result<resp::Value> command(const std::vector<std::string_view>& words) {
     return run_and_wait<resp::Value>([&](auto done) { command(words, std::move(done)); });
   }
@@ -187,20 +188,22 @@ class Database {
   // ---- Operations with a callback
   //
   // Each operation copies its arguments and returns at once. `done` gets the same result or error
-  // as the waiting form returns, but nothing is retried if there is no leader or no majority.
+  // as the waiting form returns. Unlike the waiting form, the operation is not retried if there is
+  // no leader or no majority.
 
-  // Reads `key`, and passes its value to `done`, or nullopt if it does not exist.
+  // Reads `key`, and passes its value to `done`, or nullopt if the key does not exist.
   void get(std::string_view key, Callback<std::optional<std::string>> done) const;
   // Sets `key` to `value`, then calls `done`. The key expires after `expires_after`; 0 means never.
   void set(std::string_view key, std::string_view value, std::chrono::milliseconds expires_after,
            Callback<void> done);
   // Executes the writes of `batch` as one transaction, then calls `done`.
   void write(const Batch& batch, Callback<void> done);
-  // Removes `key`, and passes to `done` whether it existed.
+  // Removes `key`, and tells `done` whether the key existed.
   void remove(std::string_view key, Callback<bool> done);
-  // Passes to `done` whether `key` exists.
+  // Tells `done` whether `key` exists.
   void exists(std::string_view key, Callback<bool> done) const;
-  // Passes to `done` all keys that begin with `prefix` and hold strings, with their values.
+  // Finds all keys that begin with `prefix` and hold strings. Passes these keys and their values to
+  // `done`.
   void scan(std::string_view prefix, Callback<Rows> done) const;
   // Executes a Redis command, and passes its reply to `done`.
   void command(const std::vector<std::string_view>& words, Callback<resp::Value> done);
@@ -317,7 +320,6 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
     });
   }
 
-  // Delivers the rows if the SCAN is complete. Otherwise requests its next page.
   void read_next_page_or_finish() { cursor_ == "0" ? on_done_(std::move(rows_)) : read_page(); }
 
   template <class Then>
@@ -357,8 +359,9 @@ inline Database::Batch& Database::Batch::remove(std::string_view key) {
 
 // ---- With a callback ----------------------------------------------------------------------------
 
-// Executes `requests`, and passes the last reply through `convert` to `done`. If there are errors,
-// `done` gets the first one, because a later EXEC only says that the transaction was aborted.
+// Executes `requests`, converts the last reply with `convert`, and passes the result to `done`. If
+// there are errors, `done` gets the first one, because a later EXEC only says that the transaction
+// was aborted.
 template <class T, class Convert>
 void Database::execute(std::string&& requests, Callback<T> done, Convert convert) const {
   node_->execute(std::move(requests), [done = std::move(done), convert](auto replies) {

@@ -51,29 +51,30 @@ struct Limits {
   std::uint32_t databases = kStandardDatabaseCount;  // number of databases that clients may select
   std::uint64_t max_memory_bytes = 0;   // memory limit of scripts that run as reads; 0: 256 MB
   std::uint64_t max_retry_ms = 30'000;  // how long to retry if keys are locked or moving
-  // The CPU limit of a read or read-only script, in steps: the unit in which work is counted.
+  // The CPU limit of a read or read-only script, in steps. A step is about the work of one Lua
+  // instruction.
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
 };
 
-// Returns the read-only variant of a write command (SORT_RO for SORT) if `args` change nothing, and
-// otherwise nullptr. The variant has the same reply and needs no log entry. SORT, GEORADIUS,
-// GEORADIUSBYMEMBER and BITFIELD have one (redis.io/commands/sort_ro).
+// Returns the read-only variant of a write command (SORT_RO for SORT) if the request in `args` only
+// reads. Otherwise returns nullptr. The variant has the same reply and needs no log entry. SORT,
+// GEORADIUS, GEORADIUSBYMEMBER and BITFIELD have such a variant (redis.io/commands/sort_ro).
 [[nodiscard]] const Command* read_only_variant(const Command& command, Args args);
 // Which limit a request exceeds.
 enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
 // Checks the keys and values in `args` against `limits`, and returns which kind is too large, if
 // any. `args` begins with the command name and must fit the command's arity.
 [[nodiscard]] TooLarge too_large(const Command& command, Args args, const Limits& limits);
-// Returns the error text for a key or value that is too large. It names the setting to raise.
+// Returns the error text for a key or value that is too large. The text names the setting to raise.
 [[nodiscard]] std::string too_large_text(TooLarge what, const Limits& limits);
-// The error reply for a value that grows too large while a write such as APPEND is applied. The
-// text omits the configured limit: replies count towards the size of a transaction, so they must be
-// equal on nodes with different settings.
+// The error reply for a value that grows too large while a write such as APPEND is applied. Replies
+// count towards the size of a transaction, so they must be identical on all nodes. The text
+// therefore omits the configured limit, which may differ between nodes.
 inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\n";
 
-// Writes the encoded reply `resp3` to `reply`, and converts it if the client uses RESP2. `command`
-// produced the reply and decides its shape in RESP2. If `command` is null, only the types are
-// converted. `resp3` must be a complete reply, or the process may abort.
+// Writes the encoded reply `resp3` to `reply`, and converts it if the client uses RESP2. The shape
+// of the RESP2 reply depends on the `command` that produced the reply. If `command` is null, only
+// the types are converted. `resp3` must be a complete reply, or the process may abort.
 void reply_resp3(std::string_view resp3, const Command* command, resp::Writer& reply);
 // Writes the client's reply for the `outcome` of an applied write or transaction. The reply is an
 // error if the write exceeded a limit or must be retried. `command` may be null for a transaction.
@@ -87,8 +88,8 @@ inline constexpr std::string_view kReadTooLarge =
     "limits.max_steps_per_write";
 
 // Checks the arguments of a write before it is proposed, without reading any key. Returns the
-// encoded error reply, or an empty string if they are valid. `database` is the one that the client
-// has selected. If `is_urgent`, slow checks may be left until the entry is applied.
+// encoded error reply, or an empty string if the arguments are valid. `database` is the client's
+// selected database. If `is_urgent` is set, slow checks may be deferred until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool is_urgent = false);
 // The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no
@@ -104,7 +105,8 @@ inline constexpr std::size_t kMaxPlainKeys = 16;
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
 // Returns whether an `outcome` that another node has sent is well formed. `is_transaction` says
 // whether the operation was a transaction or script. `replies` is the expected number of RESP
-// replies: 1 for a single command; for a transaction, the number of its commands that access keys.
+// replies. A single command has one reply. A transaction has one for each command that accesses
+// keys.
 [[nodiscard]] bool is_valid_outcome(const Outcome& outcome, bool is_transaction,
                                     std::size_t replies);
 // =================================================================================================
@@ -311,8 +313,8 @@ inline std::string check_write(const Command& command, Args args, const Limits& 
 
 namespace detail {
 
-// Returns the command that `args` names. Returns nullptr if the command is unknown, has the wrong
-// number of arguments, or has a key or value that exceeds `limits`.
+// Returns the command that `args` names. Returns nullptr for an unknown command, a wrong number of
+// arguments, or an argument that exceeds `limits`.
 inline const Command* find_valid_command(Args args, const Limits& limits) {
   const Command* command = find(args);
   const bool fits = command != nullptr && has_valid_arity(*command, args.size()) &&
@@ -326,8 +328,8 @@ inline bool is_within_transaction_limits(const Operation& operation,
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::command_size_bytes(args);
-    // Do not count MULTI's overhead per argument for a single command: it may come from a
-    // multi-shard request that the client sent without MULTI.
+    // A single command may be part of a multi-shard request that the client sent without MULTI. So
+    // do not charge MULTI's per-argument overhead.
     if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&
@@ -374,8 +376,8 @@ inline bool is_proposable_move_step(const Operation& operation) {
   return true;
 }
 
-// Returns whether `operation` holds valid commands from the outbox, the table in which SQL
-// transactions leave Redis commands to run after their commit.
+// Returns whether `operation` holds valid commands from the outbox. The outbox is a table in which
+// a SQL transaction queues Redis commands that run after the commit.
 inline bool is_proposable_outbox_batch(const Operation& operation, const Limits& limits) {
   const std::optional<outbox::CommandBatch> record =
       outbox::decode_command_batch(operation.arguments);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node.hpp - one node: opens the Raft groups listed in the shard map, and drives them.
 //
-//   server ──> ClientStore ──> Groups ──> Storage, Network      node/client_store.hpp
-//                                ^               │              node/groups.hpp
-//                                └──── Inbox <───┘              node/inbox.hpp
+//   server ──> ClientStore ──> LocalGroups ──> Storage, Network      node/client_store.hpp
+//                                ^                        │          node/groups.hpp
+//                                └──── NodeEventInbox <───┘          node/inbox.hpp
 //
 // The event loop that owns the node calls:
 //
@@ -102,7 +102,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   void set_peer_security(PeerSecurity security) override {
     if (network_) network_->set_security(std::move(security));
   }
-  // Sets the rate limit for moving keys between shards. `latencies` returns the clients' latencies.
+  // Sets the rate limit for moving keys between shards. The callback returns a histogram of client
+  // request latencies.
   void set_move_rate_limit(std::uint64_t mb_per_sec,
                            std::function<Histogram()> latencies) override {
     move_runner_.set_rate_limit(mb_per_sec, std::move(latencies));
@@ -185,10 +186,11 @@ class Node final : public LocalNode, private LeadershipObserver {
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored);
   // Applies leader preferences, and deletes local replicas that were reassigned to other nodes.
   void tick_placement();
-  // Notifies this node's components of the shards whose replica or remote leader has changed.
+  // Finds the shards whose local replica or remote leader has changed, and notifies this node's
+  // components.
   void refresh_placement();
-  // Records the fatal error in `what`, logs it with the message `headline`, and fails all pending
-  // requests.
+  // Records and logs a fatal error, and fails all pending requests. The parameter `what` holds the
+  // cause, and `headline` holds the log message.
   void fail_fatally(std::string what, std::string_view headline);
   void log_status_changes();
   // Sends this node's status to its peers. Stops the node if its data differs from the other
@@ -271,7 +273,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::vector<std::function<void()>> drained_events_;  // reused by process_events()
   std::map<GroupId, NodeId> last_known_leaders_;       // 0: no leader
   std::uint64_t next_status_report_at_ms_ = 0;
-  // The time until which this node reports a stalled disk, so that it is not chosen to lead again.
+  // The time until which this node reports a stalled disk, to avoid being chosen as leader again.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
   bool has_reported_disk_low_ = false;
   bool has_logged_disk_low_ = false;
@@ -503,8 +505,8 @@ inline void Node::log_status_changes() {
 }
 
 // Transfers leadership to the preferred nodes, and deletes local replicas that the shard map has
-// assigned to other nodes. A replica that knows a leader is kept, because it may just have been
-// added back to its group.
+// assigned to other nodes. A replica is kept while its group's leader is known, because the replica
+// may just have been added back to its group.
 inline void Node::tick_placement() {
   Placement& placement = cluster_member_.placement();
   refresh_placement();
@@ -539,7 +541,8 @@ inline void Node::send_status() {
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
   shard_change_notifier_.add_wanted_reports_to(status);
   cluster_member_.placement().on_peer_status(cluster_member_.id(), status);
-  // Stop this node if its data differs from the other replicas: it must not serve reads or lead.
+  // Stop this node if its data differs from the other replicas. A diverged node must not serve
+  // reads or lead.
   const auto why =
       divergence_detector_.find_divergence(status, cluster_member_, groups_.replicas(), now_ms);
   if (why) fail_fatally(storage_->reject_data(*why), ClusterMember::kDataUnsafeMessage);

@@ -24,7 +24,7 @@
 //           One line is logged when a peer comes up, goes down, refuses this node or stays
 //           unreachable.
 // Security: PeerOptions::security can enable mutual TLS and a shared secret (peer/credentials.hpp).
-//           They protect streams, calls and snapshots. Input is untrusted, so a malformed or
+//           Both protect streams, calls and snapshots. Input is untrusted, so a malformed or
 //           oversized frame ends its stream. At most one such fault is logged per second. At most
 //           16 streams may wait for their handshake, and connections are limited (peer/port.hpp).
 // Threads:  the owner thread calls send, send_status, set_peers and flush; other functions may be
@@ -86,7 +86,7 @@ class GrpcNetwork final : public Network {
   static Result<std::unique_ptr<GrpcNetwork>> start(PeerOptions options, PeerEvents& events,
                                                     const Logger& log);
   // Ends all streams and waits until gRPC has released them. That usually takes tens of
-  // milliseconds, or about a second if a peer does not respond. It also waits for running snapshot
+  // milliseconds, or about a second if a peer does not respond. Also waits for running snapshot
   // I/O and PeerEvents callbacks. No callback is made afterwards.
   ~GrpcNetwork() override;
   GrpcNetwork(const GrpcNetwork&) = delete;
@@ -150,7 +150,7 @@ class GrpcNetwork final : public Network {
 
   // ---- For reports
   [[nodiscard]] std::map<NodeId, PeerStats> stats() const;
-  // Returns the listening port, which the system has chosen if listen_addr had port 0.
+  // Returns the listening port. If listen_addr had port 0, this is the port that the system chose.
   [[nodiscard]] int port() const { return listener_->port_number(); }
 
  private:
@@ -183,9 +183,9 @@ class GrpcNetwork final : public Network {
     }
     if (from) from->end(reason, grpc::StatusCode::ABORTED);
   }
-  // Closes the callback queue and joins its thread. Detaches the thread if it does not end in time,
-  // which happens when a connection accepts no data and gRPC can't release its call. Detaching is
-  // safe, because the thread uses only the shared NetworkCore.
+  // Closes the callback queue and joins its thread. Detaches the thread if it does not end in time.
+  // That happens when a connection accepts no data, because gRPC then can't release the call.
+  // Detaching is safe, because the thread uses only the shared NetworkCore.
   void stop_callback_thread() {
     core_->callback_queue->close();
     std::unique_lock lock(core_->mutex);
@@ -268,8 +268,8 @@ inline void dial(NetworkCore& core, const std::shared_ptr<Peer>& peer, const Hel
   return !peer.stream && peer.link.is_dial_due(core.now_ms());
 }
 
-// Dials each peer whose next attempt is due. If a peer's address has changed, its old stream must
-// end first, so that on_peer_down comes before the new stream's on_peer_up.
+// Dials each peer whose next attempt is due. If a peer's address has changed, the old stream must
+// end first. That way, the old stream's on_peer_down comes before the new stream's on_peer_up.
 inline void dial_due_peers(NetworkCore& core) {
   const std::optional<Hello> hello = core.current_hello();
   if (!hello) return;
@@ -297,8 +297,9 @@ inline void tick_all_streams(NetworkCore& core) {
   for (const auto& stream : core.list_streams(core.incoming_snapshots)) stream->tick();
 }
 
-// Returns whether every peer stream is up and no call or snapshot is in progress, so that the timer
-// can tick less often. Always returns false if the timer must repeat heartbeats.
+// Returns whether the timer can tick less often. That requires that every peer stream is up, and
+// that no call or snapshot is in progress. Always returns false if the timer must repeat
+// heartbeats.
 [[nodiscard]] inline bool can_timer_slow_down(NetworkCore& core) {
   if (core.options.repeats_heartbeats) return false;
   {
@@ -330,7 +331,8 @@ inline void run_timer_thread(NetworkCore& core) {
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
     lock.unlock();
-    (void)core.now_ms();  // PauseIgnoringClock loses time unless it is read regularly
+    // Read the clock regularly, or it mistakes the gap for a pause of the process.
+    (void)core.now_ms();
     if (const auto now = SteadyClock::now(); now >= due) {
       ticked = now;
       if (!core.is_stopping()) tick_all_streams(core);

@@ -46,12 +46,12 @@ class MessageBuilder {
     bytes_ += bytes;
     return *this;
   }
-  // Appends `text` and a terminating zero byte. If `text` contains a zero byte, it is cut there.
+  // Appends `text` and a terminating zero byte. `text` is cut off at its first zero byte, if any.
   MessageBuilder& add_cstring(std::string_view text) {
     return add_bytes(text.substr(0, text.find('\0'))).add_integer(0, 1);
   }
 
-  // Returns the body with a length prefix but no type byte, the format of startup packets.
+  // Returns the body with a length prefix but no type byte. Startup packets have this format.
   [[nodiscard]] std::string to_startup_packet() const {
     return MessageBuilder().add_integer(bytes_.size() + 4, 4).bytes_ + bytes_;
   }
@@ -123,8 +123,8 @@ class Reader {
   bool has_failed_ = false;
 };
 
-// Returns a field of an error or a notice, or "" if it is missing. `name` is 'C' for the SQLSTATE,
-// and 'M' for the message.
+// Returns a field of an error or a notice. Returns "" if the field is missing. `name` is 'C' for
+// the SQLSTATE, and 'M' for the message.
 [[nodiscard]] inline std::string_view find_error_field(std::string_view body, char name) {
   Reader in(body);
   for (std::string_view field = in.read_cstring(); !field.empty(); field = in.read_cstring()) {
@@ -146,7 +146,8 @@ struct FirstPacket {
   std::string cancel_key = {};  // the BackendKeyData in a CancelRequest
 };
 
-// Parses the first packet of a connection: a startup message, or a TLS, GSS or cancel request.
+// Parses the first packet of a connection. The result has the kind kIncomplete if more input is
+// needed.
 [[nodiscard]] inline FirstPacket parse_first_packet(std::string_view input) {
   using Kind = FirstPacket::Kind;
   Reader head(input);

@@ -10,8 +10,8 @@
 //          reads       answer them once the state machine has applied their index
 //
 // Guarantees: one leader per term (§5.2); a committed entry never changes (§5.4). A message that
-//             promises something is held back until synced() says that the promise is on disk, so
-//             every message in Ready can be sent at once.
+//             promises something is held back until synced() says that the promise is on disk.
+//             So every message in Ready can be sent at once.
 // Time:       each call takes now_ms, from a clock that never goes back and keeps running while the
 //             machine sleeps. Timeouts count ticks, and a late tick counts as one; leases and the
 //             withholding of votes use now_ms itself.
@@ -35,12 +35,12 @@
 //     }
 //   }
 //
-// Membership (§6): change_members() changes it through joint consensus. A leader that is no longer
-// a voter steps down.
+// Membership (§6): change_members() adds and removes members through joint consensus. A leader that
+// is no longer a voter steps down.
 //
 // Log compaction (§7): the owner may delete the log on disk up to compactable_index() and then
 // calls compacted(). A peer that needs deleted entries is listed in Ready::snapshots. The owner
-// transfers the snapshot itself. It reports the progress with sending_snapshot() and
+// transfers the snapshot itself. The owner reports the progress with sending_snapshot() and
 // snapshot_ended() on the leader, and with begin_install() and installed() on the follower.
 //
 // Old disks (not in the paper): a member that starts from an old copy of its disk has forgotten
@@ -99,7 +99,7 @@ using GroupId = Number<struct GroupTag>;
 
 // ---- What is stored and sent --------------------------------------------------------------------
 
-// The bytes of a log entry, which Raft never reads. The disk, the peers and the state machine share
+// The bytes of a log entry. Raft never reads them. The disk, the peers and the state machine share
 // one copy.
 using Payload = std::shared_ptr<const std::string>;
 
@@ -107,7 +107,8 @@ enum class EntryType : std::uint8_t { kNormal = 0, kConfigChange = 1, kNoOp = 2 
 
 // The members of a group (§6; thesis 4). Voters elect the leader and commit entries; learners only
 // receive the log. While `outgoing` is not empty, the configuration is joint (C_old,new in the
-// paper): every decision needs a majority of `voters` (C_new) and a majority of `outgoing` (C_old).
+// paper). Every decision then needs a majority of `voters` (C_new) and a majority of `outgoing`
+// (C_old).
 struct Configuration {
   std::vector<NodeId> voters;
   std::vector<NodeId> outgoing;  // the old voters during a membership change; otherwise empty
@@ -139,7 +140,8 @@ struct Entry {
   // The new members, if `type` is kConfigChange.
   std::shared_ptr<const Configuration> configuration = nullptr;
 
-  // Returns the entry's approximate size in memory and on the wire. The limits in Config use it.
+  // Returns the entry's approximate size in memory and on the wire. The limits in Config refer to
+  // this size.
   [[nodiscard]] std::size_t size_bytes() const { return 64 + (data ? data->size() : 0); }
 };
 
@@ -163,14 +165,15 @@ struct Position {
   friend constexpr auto operator<=>(const Position&, const Position&) = default;
 };
 
-// The persistent state of Figure 2, without the log. It must be on disk before any message that
-// depends on it is sent. The commit index may be lost; it only makes a restart faster.
+// The persistent state of Figure 2, without the log. A message that depends on this state may be
+// sent only after the state is on disk. The commit index may be lost; it only makes a restart
+// faster.
 struct HardState {
   Term term;
   NodeId vote;
   Index commit;
-  // If this node has lost acknowledged entries, the position that its log must reach before the
-  // node votes again. Otherwise zero. See Raft::has_forgotten().
+  // Zero, unless this node has lost acknowledged entries. The node then votes again only when its
+  // log has reached this position. See Raft::has_forgotten().
   Position catch_up_to = {};
 
   friend bool operator==(const HardState&, const HardState&) = default;
@@ -200,7 +203,8 @@ struct AppendEntries {
   // The index up to which followers may delete their log. No reachable member needs these entries.
   Index compactable_index;
   std::vector<Entry> entries;
-  bool asks_for_times = false;  // requests FollowerTimes in the reply; Raft itself ignores it
+  // Requests FollowerTimes in the reply; Raft itself ignores this flag.
+  bool asks_for_times = false;
   // If not 0, the receiver has lost entries, and must not vote until its log reaches this index.
   Index catch_up_index = {};
 };
@@ -217,16 +221,18 @@ struct AppendEntriesReply {
   std::uint64_t round = 0;        // the latest heartbeat round received in this term
   std::uint32_t withhold_ms = 0;  // how long the follower refuses to vote after receiving `round`
   Index rejected_index;           // on refusal: the prev_log_index that did not match
-  Index conflict_index;           // on refusal: the first index of conflict_term, or last index + 1
-  Term conflict_term;             // on refusal: the term at rejected_index; 0: the log is too short
-  FollowerTimes times = {};       // the follower's timings, if the request had `asks_for_times`
-  bool is_empty = false;          // on refusal: the follower has no data and needs a snapshot
+  // On refusal: the first index of conflict_term; if the follower's log is too short, its last
+  // index + 1.
+  Index conflict_index;
+  Term conflict_term;        // on refusal: the term at rejected_index; 0: the log is too short
+  FollowerTimes times = {};  // the follower's timings, if the request had `asks_for_times`
+  bool is_empty = false;     // on refusal: the follower has no data and needs a snapshot
 };
 
 // Leadership transfer (thesis 3.10): the receiver starts an election at once.
 struct TimeoutNow {};
 
-// InstallSnapshot (Figure 13), without the data, which the owner transfers separately.
+// InstallSnapshot (Figure 13), without the data. The owner transfers the data separately.
 struct InstallSnapshot {
   Snapshot snapshot;
 };
@@ -253,7 +259,8 @@ struct Config {
   std::uint64_t tick_interval_ms = 25;
   std::uint64_t heartbeat_interval_ms = 100;
   // Whether to send heartbeats less often after a second without writes, so that an idle machine
-  // can sleep. If true, all groups of a node also align their heartbeats; see heartbeat_due_at_ms().
+  // can sleep. If true, all groups of a node also align their heartbeats; see
+  // heartbeat_due_at_ms().
   bool slow_idle_heartbeats = false;
   // Whether one of two simultaneous pre-candidates yields to the other. If false, only random
   // timeouts avoid split votes, as in the paper (§5.2).
@@ -266,13 +273,14 @@ struct Config {
   // clock drift.
   std::uint64_t lease_ms = 250;
 
-  std::size_t max_append_size_bytes = 512 * 1024;      // size limit for one AppendEntries
-  std::size_t max_inflight_size_bytes = 4 << 20;       // limit for unacknowledged entries per peer
-  std::size_t max_apply_size_bytes = 4 << 20;          // limit for one batch of committed entries
-  std::size_t applied_tail_size_bytes = 16 << 20;      // applied entries kept for slow followers
+  std::size_t max_append_size_bytes = 512 * 1024;  // size limit for one AppendEntries
+  std::size_t max_inflight_size_bytes = 4 << 20;   // limit for unacknowledged entries per peer
+  std::size_t max_apply_size_bytes = 4 << 20;      // limit for one batch of committed entries
+  // Limit for applied entries that stay in memory for slow followers.
+  std::size_t applied_tail_size_bytes = 16 << 20;
   std::size_t max_log_memory_size_bytes = 512u << 20;  // above this size, proposals are refused
-  // How long the leader keeps log entries for a member that has stopped answering, so that a node
-  // that restarts does not need a snapshot.
+  // How long the leader keeps log entries for a member that has stopped answering. A node that
+  // restarts within this time does not need a snapshot.
   std::uint64_t keep_log_for_ms = 10'000;
 };
 
@@ -312,7 +320,7 @@ struct Write {
 // The answer to Raft::read().
 struct ReadResult {
   std::uint64_t id = 0;
-  bool ok = false;          // false: leadership was lost first, and nothing was read
+  bool ok = false;          // false if leadership was lost before the read was confirmed
   Index index;              // answer the read when the state machine has applied this index
   std::uint64_t round = 0;  // the heartbeat round that confirmed the read; 0 for a lease read
 };
@@ -323,10 +331,10 @@ struct Fetch {
   NodeId peer;
   Index from;
   std::size_t max_size_bytes = 0;
-  Index to;  // the last index to read; entries up to it are applied and can't change
+  Index to;  // the last index to read; the whole range is applied and can't change
 };
 
-// The work that Raft asks its owner to do. The top of this file says how to handle it.
+// The work that Raft asks its owner to do. The top of this file says how to do that work.
 struct Ready {
   std::vector<Message> messages;
   std::optional<Write> write;
@@ -381,8 +389,9 @@ struct PeerStatus {
   bool reachable = false;  // the peer answered within an election timeout
 };
 
-// Checks the state that was read from disk. Returns nullopt if it is consistent, and otherwise the
-// problem: a gap in the log, a decreasing term, or an applied index outside the log.
+// Checks the state that was read from disk. Returns nullopt if the state is consistent. Otherwise
+// describes the problem, such as a gap in the log, a decreasing term, or an applied index outside
+// the log.
 [[nodiscard]] inline std::optional<std::string> check_restored(const Restored& restored) {
   Term term = restored.base_term;
   Index index = restored.base_index;
@@ -448,7 +457,8 @@ class Log {
     require(knows(index), "the term of a log entry was read that is not in memory");
     return index == base_index_ ? base_term_ : at(index).term;
   }
-  // Returns an entry. Requires base_index() < index <= last_index(), and does not check it.
+  // Returns an entry. Requires base_index() < index <= last_index(), but does not check this
+  // condition.
   [[nodiscard]] const Entry& at(Index index) const;
 
   // Appends `entry`. Aborts unless its index is last_index() + 1.
@@ -477,19 +487,19 @@ class Log {
 
 // ---- Raft ---------------------------------------------------------------------------------------
 
-// One member of a Raft group. Its "owner" is the code that calls it and does its I/O. `now_ms` is
-// always the time of a monotonic clock, in milliseconds.
+// One member of a Raft group. The "owner" is the code that calls this class and does the I/O.
+// `now_ms` is always the time of a monotonic clock, in milliseconds.
 class Raft {
-  // The maximum number of outgoing messages that wait for a disk write. Beyond it, the oldest is
-  // dropped.
+  // The maximum number of outgoing messages that wait for a disk write. Above this limit, the
+  // oldest message is dropped.
   static constexpr std::size_t kMaxHeldMessages = 256;
   // The time without activity after which the group counts as idle.
   static constexpr std::uint64_t kIdleAfterMs = 1000;
   // The size limit for combining several Write requests into one disk write. A single Write may
-  // exceed it.
+  // be larger.
   static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
-  // The assumed speed of a slow disk. It sets how long a large write may take without counting as a
-  // stall.
+  // The assumed speed of a slow disk. This speed determines how long a large write may take without
+  // counting as a stall.
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
   // The most time that a series of small writes may add to the timeout of disk_stalled().
   static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
@@ -520,7 +530,7 @@ class Raft {
   // which the caller chooses. Returns false if this node is not the leader.
   [[nodiscard]] bool read(std::uint64_t now_ms, std::uint64_t id);
 
-  // Returns whether take_ready() has work for the owner. Check it after every input.
+  // Returns whether take_ready() has work for the owner. Call this function after every input.
   [[nodiscard]] bool has_ready() const;
 
   // Returns the messages to send, the state to write and the entries to apply, each only once. The
@@ -535,8 +545,9 @@ class Raft {
   // Aborts if `index` decreases, or has not been in Ready::committed yet.
   void applied(std::uint64_t now_ms, Index index);
 
-  // Answers a Fetch with the entries from Fetch::from on and the term of the entry before them.
-  // Pass no entries if they could not be read; Raft asks again after the next heartbeat.
+  // Answers a Fetch. `entries` must start at Fetch::from, and `prev_log_term` is the term of the
+  // preceding entry. Pass no entries if they could not be read; Raft asks again after the next
+  // heartbeat.
   void fetched(std::uint64_t now_ms, NodeId peer, Term prev_log_term, std::vector<Entry> entries);
 
   // Returns whether this node considers itself the leader. A newer leader may exist, so use read()
@@ -548,14 +559,15 @@ class Raft {
 
   // ---- Advanced: membership (§6) ----------------------------------------------------------------
 
-  // Proposes a new membership (§6). That takes one entry if the voters stay the same, and otherwise
-  // a joint configuration. The change is complete when configuration() is not joint and
-  // configuration_index() has committed. Passing the founding members records them in the log, if
-  // the log has no configuration yet. Fails as propose() does. Also fails with kChanging during
-  // another change, and with kUnchanged if the members are the same or `voters` is empty.
+  // Proposes a new membership (§6). If the voters stay the same, one log entry suffices. Otherwise
+  // the group passes through a joint configuration. The change is complete when configuration() is
+  // not joint and configuration_index() has committed. If the log has no configuration yet, you can
+  // pass the founding members to record them. Fails as propose() does. Also fails with kChanging
+  // during another change, and with kUnchanged if the members are the same or `voters` is empty.
   [[nodiscard]] Proposed change_members(std::uint64_t now_ms, std::vector<NodeId> voters,
                                         std::vector<NodeId> learners);
-  // Returns the newest membership in the log. It is in effect even before it commits (§6).
+  // Returns the newest membership in the log. A membership is in effect even before it commits
+  // (§6).
   [[nodiscard]] const Configuration& configuration() const {
     return configurations_.back().configuration;
   }
@@ -570,7 +582,8 @@ class Raft {
     update_peers();
   }
   // Founds a group with this node as its only voter. Does nothing once members are known. Only one
-  // node of the group may ever call it, and that node calls it again after each restart.
+  // node of the group may ever call this function. That node must repeat the call after each
+  // restart.
   void found_alone() {
     if (configuration_index() != Index{} || !configuration().voters.empty()) return;
     configurations_.back().configuration.voters = {config_.id};
@@ -583,20 +596,21 @@ class Raft {
   [[nodiscard]] Index compactable_index() const;
   // Reports that old entries were deleted, so that the log on disk begins at `first_index` (§7).
   void compacted(Index first_index) { first_index_ = std::max(first_index_, first_index); }
-  // Reports that this leader is sending `peer` a snapshot up to `last_included_index` (§7), so that
-  // the log after it is kept. Does nothing if the peer needs no snapshot.
+  // Reports that this leader is sending `peer` a snapshot up to `last_included_index` (§7). Raft
+  // then keeps the log entries after that index. Does nothing if the peer needs no snapshot.
   void sending_snapshot(NodeId peer, Index last_included_index);
   // Reports to the leader that `peer` has installed a snapshot up to the index `installed` (§7).
   // Pass 0 if the transfer failed or was refused. A peer that still needs a snapshot appears in
   // Ready::snapshots again.
   void snapshot_ended(std::uint64_t now_ms, NodeId peer, Index installed);
-  // Returns whether this node should install `snapshot`: its log lacks the snapshot's last entry
-  // (Figure 13, step 6), or its data was deleted. Returns false on a leader and while installing.
+  // Returns whether this node should install `snapshot`. That is the case if the node's log lacks
+  // the snapshot's last entry (Figure 13, step 6), or if the node's data was deleted. Returns false
+  // on a leader and while installing.
   [[nodiscard]] bool needs(const Snapshot& snapshot) const;
-  // Begins to install a completely received snapshot (Figure 13). Returns false if it is no longer
-  // needed. Otherwise the owner must replace the log and the state machine on disk, and call
-  // installed(); nothing is appended or applied until then. Call take_ready() first: this function
-  // aborts if entries still wait for Ready::write.
+  // Begins to install a completely received snapshot (Figure 13). Returns false if the snapshot is
+  // no longer needed. Otherwise the owner must replace the log and the state machine on disk, and
+  // call installed(). Nothing is appended or applied until then. Call take_ready() first: this
+  // function aborts if entries still wait for Ready::write.
   [[nodiscard]] bool begin_install(std::uint64_t now_ms, const Snapshot& snapshot);
   // Reports that the snapshot of begin_install() or begin_drop() is on disk (Figure 13). Aborts if
   // neither was called, or if entries are still being applied.
@@ -611,24 +625,26 @@ class Raft {
   [[nodiscard]] std::optional<Index> lease_read(std::uint64_t now_ms);
   // Returns whether this node leads and may serve reads without asking a majority (thesis 6.4.1).
   [[nodiscard]] bool has_lease(std::uint64_t now_ms) const;
-  // Returns when the lease ends, on the clock of `now_ms`, or 0 if there is none.
+  // Returns the time at which the lease ends, on the clock of `now_ms`. Returns 0 if there is no
+  // lease.
   [[nodiscard]] std::uint64_t lease_until_ms() const { return lease_until_ms_; }
-  // Returns whether this node refuses to vote, because a leader's lease may rely on it
+  // Returns whether this node refuses to vote, because a leader's lease may rely on that refusal
   // (thesis 4.2.3). Elections for a leadership transfer are exempt.
   [[nodiscard]] bool withholds_votes(std::uint64_t now_ms) const;
 
   // ---- Advanced: leadership transfer and failure detection --------------------------------------
 
   // Starts to transfer leadership to `to`, by default to the most advanced voter (thesis 3.10).
-  // Gives up after election_timeout_max_ms. If `waits_for_apply`, the leader waits up to half of
-  // that time for its entries to be applied, so that their clients get replies. Does nothing if
-  // this node does not lead, if a transfer is in progress, or if `to` is not another voter.
+  // Gives up after election_timeout_max_ms. If `waits_for_apply` is set, the leader first waits
+  // until its entries are applied, so that their clients get replies. This wait takes at most half
+  // of the timeout. Does nothing if this node does not lead, if a transfer is in progress, or if
+  // `to` is not another voter.
   void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool waits_for_apply = false);
-  // Returns whether a leadership transfer is in progress. Proposals are refused during it.
+  // Returns whether a leadership transfer is in progress. Proposals are refused during a transfer.
   [[nodiscard]] bool transferring() const { return leadership_transfer_.has_value(); }
   // Reports that the connection to `peer` broke. A leader will resend the unacknowledged entries. A
-  // follower that lost its leader starts a pre-vote soon after it stops withholding votes, without
-  // waiting for the election timeout.
+  // follower that lost its leader does not wait for the election timeout. The follower starts a
+  // pre-vote soon after vote_withhold_ms has passed.
   void unreachable(std::uint64_t now_ms, NodeId peer);
   // Returns whether this node stepped down because no majority answered (thesis 6.2), and has known
   // no leader since.
@@ -639,7 +655,7 @@ class Raft {
   // Reports a write of `size_bytes` by another group on the same disk. disk_stalled() then allows
   // this group's writes more time.
   void expect_busy_disk(std::size_t size_bytes);
-  // Makes an idle leader write its term and vote again, so that it notices a stalled disk.
+  // Makes an idle leader write its term and vote again, to detect a stalled disk.
   void probe_disk() {
     if (role_ == Role::kLeader && pending_writes_.empty()) schedule_hard_state_write();
   }
@@ -659,9 +675,9 @@ class Raft {
   // knows this only about itself.
   [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
   // Begins to delete this node's data, after its removal from the group has committed. The
-  // owner must replace the log and the state machine by an empty state at the returned position,
-  // keep term and vote, and call installed(). Returns nullopt if the node leads, has no data, or
-  // has unfinished work; call take_ready() first.
+  // owner must replace the log and the state machine by an empty state at the returned position.
+  // Term and vote must be kept. The owner then calls installed(). Returns nullopt if the node
+  // leads, has no data, or has unfinished work; call take_ready() first.
   [[nodiscard]] std::optional<Snapshot> begin_drop(std::uint64_t now_ms);
   // Returns whether this replica's data was deleted with begin_drop(). An empty replica accepts no
   // entries and does not vote until it gets a snapshot.
@@ -690,7 +706,8 @@ class Raft {
   // tick_interval_ms, unless slow_idle_heartbeats is set and the group is idle.
   [[nodiscard]] std::uint64_t max_tick_ms() const;
   // Sets max_log_memory_size_bytes and applied_tail_size_bytes of Config, and frees applied entries
-  // above the new limits. An owner of several groups uses it to divide its memory.
+  // above the new limits. An owner of several groups can use this function to divide memory among
+  // the groups.
   void limit_log(std::size_t max_size_bytes, std::size_t applied_tail_size_bytes) {
     config_.max_log_memory_size_bytes = max_size_bytes;
     config_.applied_tail_size_bytes = applied_tail_size_bytes;
@@ -727,12 +744,15 @@ class Raft {
   [[nodiscard]] Index commit_index() const { return commit_index_; }
   // Returns the highest index that the state machine has applied (Figure 2: lastApplied).
   [[nodiscard]] Index last_applied() const { return last_applied_; }
-  // Returns the highest commit index received from a leader. It may be beyond the end of our log.
+  // Returns the highest commit index received from a leader. The index may be beyond the end of our
+  // log.
   [[nodiscard]] Index leader_commit_index() const { return leader_commit_index_; }
-  // Returns whether commit_index() is up to date: it has reached an entry of this term (§8) and
-  // leader_commit_index(). Returns false without a leader, and while installing a snapshot.
+  // Returns whether commit_index() is up to date. The commit index must be at an entry of this term
+  // (§8), and must not be below leader_commit_index(). Returns false without a leader, and while
+  // installing a snapshot.
   [[nodiscard]] bool is_current() const;
-  // Returns the other members and their replication progress, which only a leader keeps current.
+  // Returns the other members and their replication progress. The progress is up to date only on a
+  // leader.
   [[nodiscard]] std::vector<PeerStatus> peers() const;
   // Returns the number of the latest heartbeat round that this leader has sent in its term.
   [[nodiscard]] std::uint64_t round_sent() const { return last_sent_round_; }
@@ -742,7 +762,7 @@ class Raft {
   // pre-vote, and a leader steps down (thesis 6.2).
   [[nodiscard]] std::uint64_t election_timeout_ms() const { return election_timeout_ms_; }
   // Returns how much of the election timeout has passed. A follower restarts the timer when it
-  // hears from its leader, and a leader when a majority has answered.
+  // hears from its leader, and a leader restarts the timer when a majority has answered.
   [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
     return timer_ms(now_ms) - election_since_ms_;
   }
@@ -764,7 +784,8 @@ class Raft {
     // The term of entry next_index - 1, in case that entry is not in memory; 0: unknown.
     Term prev_term;
     bool is_pipelining = false;  // true: messages are pipelined; false: probing, one at a time
-    bool probe_pending = false;  // an AppendEntries with entries, sent while probing, is unanswered
+    // Entries were sent while probing, and the peer has not replied yet.
+    bool probe_pending = false;
     std::uint64_t probe_round = 0;  // number of the first heartbeat round after probing began
     Index fetch_from;               // first index being read from disk for the peer; 0: none
     Index fetch_to;                 // last index that this disk read may return
@@ -774,8 +795,8 @@ class Raft {
     std::uint64_t withhold_ms = 0;  // how long the peer refuses to vote, from its last reply
     Index commit_index_sent;        // the latest commit index sent to the peer
     bool vote_granted = false;
-    std::uint64_t last_contact_at_ms =
-        0;  // timeout_clock_at_tick_ms_ when the peer's last message arrived
+    // Arrival of the peer's last message, by timer_ms().
+    std::uint64_t last_contact_at_ms = 0;
     bool needs_snapshot = false;
     Index snapshot_index;  // the lowest index at which the peer's snapshot may end
     // State for detecting and repairing a peer that has lost acknowledged entries
@@ -783,7 +804,9 @@ class Raft {
     std::uint64_t match_round = 0;  // the heartbeat round in which match_index last increased
     // The first heartbeat round after a loss of entries was detected. Older replies are ignored.
     std::uint64_t first_valid_round = 0;
-    Index catch_up_index;  // after data loss: the peer's acks count from this index on; else 0
+    // If not 0, the peer has lost entries, and does not count towards commits until it reaches this
+    // index.
+    Index catch_up_index;
   };
   // A Raft configuration and its log index.
   struct IndexedConfiguration {
@@ -797,8 +820,9 @@ class Raft {
   };
   struct PendingWrite {
     std::uint64_t id;
-    Index last_index;        // last log index that the write makes durable; truncation lowers it
-    std::uint64_t since_ms;  // timeout_clock_at_tick_ms_ when take_ready() returned the write
+    // Last log index that the write makes durable; lowered if the log is truncated.
+    Index last_index;
+    std::uint64_t since_ms;  // when take_ready() returned the write, by timer_ms()
     std::size_t size_bytes;
   };
   // A message that may be sent only when write `write_id` is on disk.
@@ -845,7 +869,7 @@ class Raft {
   void reset_election_timer(std::uint64_t now_ms);
   void tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms);
   void tick_follower(std::uint64_t now_ms);
-  // Returns the time on the clock for timeouts, which skips pauses of the process.
+  // Returns the time on the clock that timeouts use. That clock skips pauses of the process.
   [[nodiscard]] std::uint64_t timer_ms(std::uint64_t now_ms) const;
   [[nodiscard]] bool election_timed_out() const;
 
@@ -872,7 +896,7 @@ class Raft {
     const Configuration& now = configuration();
     return !now.is_joint() && now.voters.size() == 1 && now.voters.front() == config_.id;
   }
-  // Returns when the next heartbeat is due, on the timeout_clock_at_tick_ms_ clock.
+  // Returns when the next heartbeat is due, by timer_ms().
   [[nodiscard]] std::uint64_t heartbeat_due_at_ms() const;
   // Returns whether the group has been inactive for long enough to slow down its heartbeats.
   [[nodiscard]] bool is_idle() const;
@@ -895,7 +919,7 @@ class Raft {
   void reject_append(NodeId leader, Index prev_log_index);
   void append_from_leader(const AppendEntries& request);
   void truncate_conflict(Index from);
-  // Replies to the leader with the last index that matches its log and is on our disk.
+  // Replies to the leader with the last index that matches the leader's log and is on our disk.
   void acknowledge();
 
   // Leaders (§5.3, §5.4.2)
@@ -967,7 +991,7 @@ class Raft {
     return held ? next_write_index_ - 1 : log_.last_index();
   }
   // Drops old applied entries from memory. Applied entries may use at most half of the log's memory
-  // limit; if they filled it, the log would refuse new entries forever.
+  // limit. If they used all of that memory, the log would refuse new entries forever.
   void trim_in_memory_log() {
     log_.trim(last_applied_,
               std::min(config_.applied_tail_size_bytes, config_.max_log_memory_size_bytes / 2));
@@ -1014,10 +1038,10 @@ class Raft {
   NodeId leader_;
   Index commit_index_;
   Index last_applied_;
-  Index
-      last_apply_dispatched_index_;  // the last index returned in Ready::committed, perhaps not applied yet
-  Index durable_index_;              // the index up to which our log is on disk
-  Index verified_index_;             // the index up to which our log is known to match the leader's
+  // The last index returned in Ready::committed.
+  Index last_apply_dispatched_index_;
+  Index durable_index_;   // the index up to which our log is on disk
+  Index verified_index_;  // the index up to which our log is known to match the leader's
   bool may_vote_ = true;
   bool lost_quorum_ = false;
   std::optional<Snapshot> installing_snapshot_;
@@ -1041,21 +1065,21 @@ class Raft {
   bool lost_leader_connection_ = false;
   // The expected time between the last tick and the next, from max_tick_ms().
   std::uint64_t expected_tick_interval_ms_ = config_.tick_interval_ms;
-  // The value of timeout_clock_at_tick_ms_ at the last activity: an appended entry, or a read that was requested
-  // without a lease.
+  // The time of the last activity, by timer_ms(). Appending an entry counts as activity, and so
+  // does a read without a lease.
   std::uint64_t last_active_at_ms_ = 0;
   // The time at which a follower may start a pre-vote after losing the connection to its leader.
   std::uint64_t early_election_at_ms_ = 0;
-  Term
-      last_yielded_pre_vote_term_;  // the last term whose pre-vote this node abandoned in favor of a rival
+  // See break_pre_vote_tie().
+  Term last_yielded_pre_vote_term_;
   std::uint64_t round_received_ = 0;  // the latest heartbeat round received in this term
 
   // Writes that are not on disk yet
   std::uint64_t next_write_id_ = 1;
   std::uint64_t synced_write_id_ = 0;
-  std::uint64_t last_sync_at_ms_ =
-      0;  // when a write last completed, on the clock timeout_clock_at_tick_ms_
-  // The time, by timeout_clock_at_tick_ms_, before which a slow disk does not count as stalled.
+  // When a write last completed, by timer_ms().
+  std::uint64_t last_sync_at_ms_ = 0;
+  // Until timer_ms() reaches this value, a slow disk does not count as stalled.
   std::uint64_t disk_busy_until_ms_ = 0;
   std::uint64_t hard_state_write_id_ = 0;  // id of the write with the current term and vote
   Index next_write_index_;                 // the first index not yet returned in Ready::write
@@ -1074,8 +1098,8 @@ class Raft {
   // The send time of the latest heartbeat round that a majority has answered.
   std::uint64_t confirmed_round_sent_at_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
-  std::uint64_t last_lease_read_at_ms_ =
-      0;                          // timeout_clock_at_tick_ms_ at the last successful lease_read()
+  // By timer_ms().
+  std::uint64_t last_lease_read_at_ms_ = 0;
   bool lease_forfeited_ = false;  // this leader sent TimeoutNow, so it has no lease in this term
   bool transfer_failed_ = false;  // a leadership transfer in this term timed out
   std::deque<WaitingRead> waiting_reads_;
@@ -1243,7 +1267,7 @@ void Raft::send(NodeId to, Term term, Body body) {
 template <class Body>
 void Raft::send_when_saved(NodeId to, Body body) {
   if (is_hard_state_durable()) return send(to, current_term_, std::move(body));
-  // Drop the oldest message if a stuck disk lets them pile up. Raft tolerates lost messages.
+  // Messages pile up if the disk is stuck, so drop the oldest. Raft tolerates lost messages.
   if (messages_awaiting_sync_.size() >= kMaxHeldMessages)
     messages_awaiting_sync_.erase(messages_awaiting_sync_.begin());
   messages_awaiting_sync_.push_back(
@@ -1264,8 +1288,9 @@ inline void Raft::tick(std::uint64_t now_ms) {
   expected_tick_interval_ms_ = max_tick_ms();
 }
 
-// Returns the time on the clock that timeouts use. This clock skips a long pause of the process, so
-// that the node reads the leader's waiting messages before its election timeout expires.
+// Returns the time on the clock that timeouts use. This clock skips a long pause of the process.
+// After a pause, the node can thus read the leader's queued messages before the election timeout
+// expires.
 inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
   const std::uint64_t since_tick_ms = now_ms > last_tick_at_ms_ ? now_ms - last_tick_at_ms_ : 0;
   return timeout_clock_at_tick_ms_ +
@@ -1290,12 +1315,12 @@ inline std::uint64_t Raft::max_tick_ms() const {
                   due_ms > timeout_clock_at_tick_ms_ ? due_ms - timeout_clock_at_tick_ms_ : 1);
 }
 
-// Returns the value of timeout_clock_at_tick_ms_ at which the next heartbeat is due.
+// Returns the value of timer_ms() at which the next heartbeat is due.
 //
-// An idle leader sends as few heartbeats as two rules allow: followers must keep withholding their
+// An idle leader sends as few heartbeats as two rules allow. Followers must keep withholding their
 // votes, and two heartbeats must fit into an election timeout. An unused lease may expire; the next
-// read then starts a heartbeat round. All groups of a node send heartbeats at the same multiples of
-// its clock, so that they share one wake-up and one network frame.
+// read then starts a heartbeat round. Heartbeats are due when the node's clock reaches a multiple
+// of the interval. All groups of a node thus share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_at_ms() const {
   const bool uses_lease = timeout_clock_at_tick_ms_ - last_lease_read_at_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
@@ -1351,8 +1376,8 @@ inline bool Raft::election_timed_out() const {
 // Returns whether the oldest pending disk write is overdue. The write's age is counted in ticks,
 // because a process that was paused may not have seen the write's completion yet. The time limit
 // grows with the size of the writes, because large writes take longer than an election timeout even
-// on a good disk. Large writes also delay later ones, because the store has to apply and compact
-// them.
+// on a good disk. A large write also delays later writes, because the store has to apply and
+// compact its data.
 inline bool Raft::disk_stalled() const {
   if (pending_writes_.empty() || timeout_clock_at_tick_ms_ < disk_busy_until_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
@@ -1509,7 +1534,7 @@ inline bool Raft::log_is_up_to_date(const RequestVote& request) const {
   return request.last_log_index >= log_.last_index();
 }
 
-// Returns whether this node must refuse to vote, because a leader's lease may rely on it.
+// Returns whether this node must refuse to vote, because a leader's lease may rely on that refusal.
 inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
   // A sole voter need not withhold its vote once its configuration has committed. Before that
   // commit, the leader that removed the other voters may still hold a lease.
@@ -1525,8 +1550,8 @@ inline bool Raft::may_campaign(std::uint64_t now_ms) const {
   return is_eligible_to_lead() && !withholds_votes(now_ms);
 }
 
-// Returns whether this node is eligible as a candidate. A node with a stalled disk is not, because
-// it could never save its own vote.
+// Returns whether this node is eligible as a candidate. A node with a stalled disk could never save
+// its own vote, and so is not eligible.
 inline bool Raft::is_eligible_to_lead() const {
   return may_vote() && may_be_voter() && !disk_stalled() && !installing_snapshot_;
 }
@@ -1557,7 +1582,7 @@ inline void Raft::request_votes(bool pre_vote, bool transfer) {
 
 // Decides whether this node yields to `rival`, which has asked for a pre-vote. Two pre-candidates
 // that support each other would split the vote. So the one with the more up-to-date log campaigns
-// first or, if the logs are equal, the one with the lower id.
+// first. If the logs are equal, the node with the lower id campaigns first.
 inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
                                      bool is_granted) {
   if (is_granted) early_election_at_ms_ = now_ms + config_.heartbeat_interval_ms;
@@ -1571,7 +1596,8 @@ inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const R
   if (should_yield &&
       std::exchange(last_yielded_pre_vote_term_, current_term_ + 1) <= current_term_)
     role_ = Role::kFollower;
-  // Ask a rival with an older log again: it may have withheld its pre-vote the first time.
+  // If the rival's log is older, repeat our request. The rival may have withheld its pre-vote the
+  // first time.
   if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own);
 }
 
@@ -1647,7 +1673,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (request.entries.empty() || durable_index_ >= verified_index_) acknowledge();
 }
 
-// Records a message from this term's leader: follows it, and restarts the election timer (§5.2).
+// Handles any message from this term's leader. This node becomes the leader's follower, and
+// restarts the election timer (§5.2).
 inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round) {
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, leader);
   set_leader(now_ms, leader);
@@ -1699,7 +1726,7 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
                                                         log_.term_at(entry.index) == entry.term);
     if (!known) {
       // If the log is full, stop until more is applied; the leader will resend the entries. If
-      // nothing is left to apply, accept them anyway, or they could never commit.
+      // nothing is left to apply, accept the entries anyway. Otherwise they could never commit.
       if (log_memory_is_full() && last_applied_ < commit_index_) break;
       if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
       log_.append(entry);
@@ -1863,8 +1890,8 @@ inline void Raft::snapshot_ended(std::uint64_t, NodeId peer_id, Index installed)
 }
 
 // Returns the index up to which the log may be deleted. A leader keeps each member's last matching
-// entry, because its term is sent with the next entries. For a member that receives a snapshot, the
-// log is kept from the snapshot's end.
+// entry, because that entry's term is sent with the next entries. For a member that receives a
+// snapshot, the log is kept from the snapshot's end.
 inline Index Raft::compactable_index() const {
   if (role_ != Role::kLeader) return std::min(leader_compactable_index_, last_applied_);
   Index index = last_applied_;
@@ -1937,7 +1964,7 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   const Index match_index = reply.match_index;
   require(match_index <= log_.last_index(),
           "a follower acknowledged entries that its leader does not have");
-  // Resume pipelining only on a reply to the current probe. If an older reply could resume it, the
+  // Resume pipelining only on a reply to the current probe. If an older reply sufficed, the
   // peer would refuse the same entries again and again.
   const bool answers_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
   if (!peer.is_pipelining && answers_probe && !peer.needs_snapshot) {
@@ -2092,8 +2119,8 @@ inline void Raft::advance_configuration(std::uint64_t now_ms) {
   append_configuration(std::move(next));
 }
 
-// Steps down because this leader is no longer a voter (thesis 4.2.2). It gives up its lease and
-// sends TimeoutNow, so that its successor need not wait for an election timeout.
+// Steps down because this leader is no longer a voter (thesis 4.2.2). The leader gives up its lease
+// and sends TimeoutNow, so that its successor need not wait for an election timeout.
 inline void Raft::step_down_as_removed(std::uint64_t now_ms) {
   const Peer* successor = most_advanced_voter();
   if (successor != nullptr) send(successor->id, current_term_, TimeoutNow{});
@@ -2172,9 +2199,9 @@ inline void Raft::installed(std::uint64_t) {
 // ---- Empty replicas -----------------------------------------------------------------------------
 
 // Turns this removed node into an empty replica, which has no data. An outdated candidate may still
-// count this node as a voter, and an empty log would never reject that candidate. So an empty
-// replica must not vote. The replica votes again after a leader has added it back and has sent it a
-// snapshot with that membership change.
+// count this node as a voter, and a node with an empty log would grant the vote. So an empty
+// replica must not vote. The replica votes again after a leader has added the node back and has
+// sent a snapshot with that membership change.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
@@ -2209,17 +2236,18 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 
 // ---- Members that have forgotten entries --------------------------------------------------------
 
-// The paper assumes that a disk never loses synced data. If one does, its node could help to elect
-// a leader that lacks committed entries. Only the leader can tell this from a normal restart:
+// The paper assumes that a disk never loses synced data. If a disk does lose data, its node could
+// help to elect a leader that lacks committed entries. Only the leader can tell such a loss from a
+// normal restart:
 //
 //   leader                                                member
 //   match_index is 90      ── heartbeat ───────────────>  its log ends at 40
-//   proves_lost_entries()     <── refusal ─────────────────
+//   proves_lost_entries()  <── refusal ─────────────────
 //   restart_replication()  ── catch_up_index ──────────>  begin_catch_up(): it does not vote
 //                          ── entries, or a snapshot ──>  end_catch_up_if_done()
 //
-// The member's replies still count for leases and for check quorum. This is safe, because there
-// they promise only that the member will not vote soon. The leader thus stays in office while the
+// The member's replies still count for leases and for check quorum. This is safe, because both rely
+// only on the promise that the member will not vote soon. The leader thus stays in office while the
 // member catches up.
 
 // Returns whether a refusal proves that the peer has lost entries that it acknowledged. The refusal
@@ -2231,7 +2259,7 @@ inline bool Raft::proves_lost_entries(const Peer& peer, const AppendEntriesReply
 }
 
 // Restarts replication to a peer that has lost entries. The peer must catch up to the end of our
-// log, which covers all committed entries and all that the peer acknowledged to us.
+// log. That covers all committed entries, and all entries that the peer acknowledged to us.
 inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
                                       const AppendEntriesReply& reply) {
   peer.catch_up_index = log_.last_index();
@@ -2251,7 +2279,8 @@ inline void Raft::begin_catch_up(Position to) {
 
 // Lets this node vote again after it lost entries, once its durable log reaches catch_up_to_. Any
 // entry of a later term also suffices, because all committed entries precede that entry. The leader
-// of that term need not know about the loss, because it counts replicas only for its own entries.
+// of that term need not know about the loss, because a leader counts acknowledgements only for
+// entries of its own term.
 inline void Raft::end_catch_up_if_done() {
   if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
 }
@@ -2297,7 +2326,8 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
 }
 
 // Gives the disk time to write `size_bytes` before it counts as stalled. Small writes together add
-// at most kMaxDiskBacklogMs, so that a disk that hangs after hours of load is noticed soon.
+// at most kMaxDiskBacklogMs. Without this limit, hours of load could hide a hung disk for a long
+// time.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
   const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + needed_ms;
@@ -2396,7 +2426,7 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_a
 
 // Continues a leadership transfer, or abandons it after an election timeout (thesis 3.10).
 // TimeoutNow is sent when the target has the complete log. From then on another node may lead
-// before our lease expires, so this leader has no lease for the rest of the term, even if the
+// before our lease expires. So this leader has no lease for the rest of the term, even if the
 // transfer fails.
 inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
   if (!leadership_transfer_) return;

@@ -15,7 +15,7 @@
 // Copy:       this file alone; it needs only the standard library, with floating point in
 //             <charconv>.
 //
-// A server that answers PING. `unconsumed` is what it has read from the socket:
+// A server that answers PING. `unconsumed` holds the bytes read from the socket:
 //
 //   seshat::resp::RequestParser parser;                      // one per connection
 //   seshat::resp::Writer reply(output, seshat::resp::Protocol::kResp2);
@@ -29,8 +29,8 @@
 //   }
 //
 // Based on the RESP specification (redis.io/docs/reference/protocol-spec), whose sections are cited
-// as (spec: Arrays). Where it leaves something open, such as the texts of protocol errors and
-// quotes in inline commands, this follows Redis 7.4.
+// as (spec: Arrays). The specification leaves some details open, such as error texts and quoting in
+// inline commands. For those details, this file follows Redis 7.4.
 
 #ifndef SESHAT_RESP_HPP
 #define SESHAT_RESP_HPP
@@ -65,7 +65,8 @@ struct Limits {
   // The maximum total length of a request's arguments, or of a reply's strings. Protocol headers,
   // at most 24 bytes per string, are not included.
   std::size_t max_request_size_bytes = 8U << 20U;
-  // The maximum number of arguments in a request, or of elements in a reply, including nested ones.
+  // The maximum number of arguments in a request. Also limits the number of elements in a reply,
+  // counting nested elements.
   std::size_t max_arguments = 1'048'576;
   // The maximum length of an inline command, a header or a simple string (PROTO_INLINE_MAX_SIZE in
   // Redis).
@@ -105,7 +106,7 @@ struct Limits {
   return static_cast<std::int64_t>(negative ? 0 - number : number);
 }
 
-// Parses requests, as arrays or inline, without copying arguments out of the read buffer.
+// Parses array requests and inline commands without copying arguments out of the read buffer.
 //
 // After every call to parse(), drop consumed() bytes from the front of the buffer, and pass the
 // rest again together with new bytes. The buffer may move between calls. Bytes that were already
@@ -123,15 +124,15 @@ class RequestParser {
   //                connection. All later calls fail, too.
   Status parse(std::string_view unconsumed);
 
-  // Sets whether the client is authenticated (default: true). If not, a request array may have only
-  // 10 arguments of 16 KB each, enough for AUTH (as processMultibulkBuffer in Redis). Call it
-  // between requests.
+  // Sets whether the client is authenticated (default: true). An unauthenticated client's request
+  // array is limited to 10 arguments of 16 KB each, which is enough for AUTH (see
+  // processMultibulkBuffer in Redis). Call this function between requests.
   void set_trusted(bool trusted) { is_trusted_ = trusted; }
-  // Changes the limits, also for the rest of the current request.
+  // Changes the limits. The new limits also apply to the rest of the current request.
   void set_limits(const Limits& limits) { limits_ = limits; }
 
-  // Returns how many bytes to drop from the front of the buffer after parse(). Skipped empty
-  // requests count, so this can be more than 0 after kIncomplete.
+  // Returns how many bytes to drop from the front of the buffer after parse(). The number includes
+  // any empty requests that were skipped, so it can exceed 0 even after kIncomplete.
   [[nodiscard]] std::size_t consumed() const { return consumed_bytes_; }
 
   // Returns the command name and its arguments after parse() has returned kComplete. The views are
@@ -171,7 +172,6 @@ class RequestParser {
       args_[i] = std::string_view(request.data() + arg_ranges_[i].offset, arg_ranges_[i].size);
     }
   }
-  // Resets the parser for the next request.
   void reset_for_next_request() {
     state_ = ParseState::kFirstByte;
     position_ = line_scan_offset_ = total_argument_bytes_ = 0;
@@ -212,7 +212,7 @@ class RequestParser {
 // clients. No function fails, and none checks that an aggregate gets all its elements.
 class Writer {
  public:
-  // Creates a writer that appends to `out`, which must outlive it.
+  // Creates a writer that appends to `out`, which must outlive the writer.
   Writer(std::string& out, Protocol protocol) : out_(out), protocol_(protocol) {}
 
   // Returns the protocol version in which replies are written.
@@ -261,8 +261,8 @@ class Writer {
     integer(value);
   }
   // Begins the attributes of a reply (spec: Attributes). Write `count` key-value pairs next, and
-  // then the reply. In RESP2, which has no attributes, it writes nothing and returns false. The
-  // caller must then omit the pairs.
+  // then the reply. RESP2 has no attributes, so for RESP2 this function writes nothing and returns
+  // false. The caller must then omit the pairs.
   [[nodiscard]] bool attribute(std::size_t count) {
     if (!is_resp3()) return false;
     write_aggregate_header('|', count);
@@ -271,7 +271,7 @@ class Writer {
 
   // Writes true or false (spec: Booleans). RESP2 gets the integer 1 or 0.
   void boolean(bool value);
-  // Writes a double as number_text() formats it (spec: Doubles). RESP2 gets a bulk string.
+  // Writes a double in the format of number_text() (spec: Doubles). RESP2 gets a bulk string.
   void double_number(double number);
   // Writes a decimal integer of any length (spec: Big numbers). RESP2 gets a bulk string.
   void big_number(std::string_view decimal) {
@@ -469,8 +469,8 @@ inline constexpr std::string_view kWhitespace = " \t\r\n\v\f";
 // The characters that end an unquoted argument of an inline command.
 inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
 
-// Formats a double with the fewest digits that identify it, or as "inf", "-inf" or "nan". It uses
-// an exponent in the same cases as Redis 7.4 does for the score of a sorted set.
+// Formats a double with the fewest digits that identify it, or as "inf", "-inf" or "nan". Switches
+// to scientific notation by the rule that Redis 7.4 uses for sorted set scores.
 [[nodiscard]] inline std::string number_text(double number) {
   if (!std::isfinite(number)) return std::isnan(number) ? "nan" : number < 0 ? "-inf" : "inf";
   const std::string sign = std::signbit(number) ? "-" : "";
@@ -499,7 +499,7 @@ enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoL
 
 // Finds the CR LF that ends the line beginning at offset `start`. The search resumes at offset
 // `scanned`, and advances `scanned` to the CR. A line of more than `max_size` bytes is too long
-// even if its end has arrived, so the result does not depend on how the bytes were split.
+// even if its end has arrived. The result therefore does not depend on how the bytes were split.
 [[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t start,
                                                 std::size_t max_size, std::size_t& scanned) {
   const std::size_t end = bytes.size() - start <= max_size ? bytes.size() : start + max_size + 1;
@@ -677,8 +677,8 @@ inline bool RequestParser::parse_inline_argument(std::string_view line, std::siz
   return quote == 0;
 }
 
-// Parses one character inside quotes, and leaves `at` at its last byte. Double quotes allow the
-// escapes \n \r \t \b \a \xHH, and a backslash before any other character stands for that
+// Parses one character inside quotes, and moves `at` to the last byte parsed. Double quotes allow
+// the escapes \n \r \t \b \a \xHH; a backslash before any other character stands for that
 // character. Single quotes allow only \'.
 inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& at, char quote) {
   constexpr std::string_view escape_letters = "nrtba";

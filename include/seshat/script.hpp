@@ -4,7 +4,7 @@
 //   script::Interpreter lua;
 //   if (lua.init_error().empty()) stop_reason = lua.run({sha1, body, keys, args}, {}, host, reply);
 //
-// kv/commands/script.hpp uses it for EVAL, kv/commands/function.hpp for FCALL.
+// kv/commands/script.hpp uses the interpreter for EVAL, and kv/commands/function.hpp for FCALL.
 // script/interpreter.hpp explains how scripts are kept from seeing anything that differs between
 // nodes.
 //

@@ -30,8 +30,8 @@ class Server {
 
   virtual ~Server() = default;
 
-  // Serves until SIGTERM or SIGINT. Then it accepts no more clients, transfers leadership, and
-  // completes the requests in flight, within a few seconds. Returns an error if the node had to
+  // Serves until SIGTERM or SIGINT. The server then stops accepting clients, transfers leadership,
+  // and completes the requests in flight, within a few seconds. Returns an error if the node had to
   // stop because its storage failed.
   [[nodiscard]] virtual Result<void> run() = 0;
 
@@ -49,9 +49,9 @@ template <class = void>
 [[nodiscard]] Settings load_server_settings(const Arguments& arguments,
                                             const Environment& environment);
 
-// Creates a server: opens the data directory, the peer port and, unless node.client_addr is empty,
-// the ports for clients. After an error, no thread is left running. `config` must outlive the
-// server. `credentials` holds the contents of the files that `config` names. `reload` reads the
+// Creates a server: opens the data directory and the peer port. Also opens the client ports, unless
+// node.client_addr is empty. After an error, no thread is left running. `config` must outlive the
+// server. `credentials` holds the contents of the files named in `config`. `reload` reads the
 // configuration and credentials again; if `reload` is empty, the server handles no signals. The
 // function is a template so that it can be compiled in another translation unit.
 template <class = void>

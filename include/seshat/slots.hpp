@@ -29,8 +29,8 @@ inline constexpr unsigned kSlotCount = 16384;
 // xor. crc16("123456789") is 0x31C3.
 [[nodiscard]] constexpr std::uint16_t crc16(std::string_view bytes);
 
-// Returns the part of a key that is hashed: the text between the first '{' and the next '}', or the
-// whole key if there is no such pair or nothing in between.
+// Returns the part of a key that is hashed: the text between the first '{' and the next '}'. If
+// that text is missing or empty, returns the whole key.
 //
 //   {a}.b ──> a      {a}{b} ──> a      {{a}}b ──> {a      {}a ──> {}a      {a ──> {a
 [[nodiscard]] constexpr std::string_view hash_tag(std::string_view key);

@@ -31,7 +31,7 @@ namespace seshat {
 // A node's SQL service: its PostgreSQL server and the ports for SQL clients.
 class SqlServer {
  public:
-  // The server's dependencies. The referenced objects must outlive it.
+  // The server's dependencies. The referenced objects must outlive the server.
   struct Environment {
     const Config& config;
     sql::RaftGroup& group;
@@ -45,14 +45,15 @@ class SqlServer {
                                  std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
   // Prepares for shutdown: if this node runs the PostgreSQL primary, hands that role to another
-  // node. Call it repeatedly. It returns true when the node may stop, after at most 25 seconds.
+  // node. Call this function repeatedly. It returns true when the node may stop, after at most 25
+  // seconds.
   [[nodiscard]] virtual bool try_prepare_shutdown() = 0;
   // Sets the TLS context for new connections.
   virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;
 };
 
-// Creates the SQL server and opens its ports. It is a template so that it can be compiled in
-// another translation unit.
+// Creates the SQL server and opens its ports. This function is a template so that it can be
+// compiled in another translation unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<SqlServer>> open_sql_server(SqlServer::Environment environment,
                                                                  const Logger& logger);

@@ -17,7 +17,7 @@
 // without `sync`, because a synced write would block all other writes for the length of its fsync.
 //
 // Applying: the changes of a state machine go to a buffer in memory, where reads find them. Every
-// three seconds they are written to RocksDB in one batch, with the index they belong to
+// three seconds the changes are written to RocksDB in one batch, with the applied index
 // (store/writer.hpp). No sync is needed: after a crash, entries are applied again from the durable
 // log. The event loop applies entries itself if that needs no disk access (apply_now); otherwise
 // the group's applier does. Each applier is a thread, so a slow entry delays neither the log nor
@@ -40,9 +40,9 @@
 // Threads:  the owner (the event loop) makes all calls, except those marked "any thread"; they
 //           queue their work and return. apply_now() may not be called while entries given to
 //           apply() are in progress. StoreEvents are called on the store's threads, one at a time.
-// Memory:   log writes are limited by Raft's max_log_memory_size_bytes, applies to one batch for
-//           each group, fetches to one for each peer. When a buffer is full, applying waits for the
-//           writer. Reads from disk are limited by the number of clients.
+// Memory:   Raft's max_log_memory_size_bytes limits the queued log writes. Each group applies one
+//           batch at a time, and each peer has at most one fetch. When a buffer is full, applying
+//           waits for the writer thread. The number of clients limits the reads from disk.
 // Limits:   Writes wait for an fsync or two while a snapshot is installed. The
 //           destructor blocks while the disk is stuck; a process that must end anyway uses _exit.
 //           A row in a newer release's format may be detected only when it is read.
@@ -107,8 +107,8 @@ namespace seshat {
 // otherwise the process may abort. Sections (§) and figures are those of the Raft paper.
 class Store final : public Storage {
  public:
-  // Opens the data directory: creates it, or recovers its contents. Blocks on the disk. An Error
-  // says what is wrong and what to do, and leaves the directory unchanged.
+  // Opens the data directory: creates it, or recovers its contents. Blocks on the disk. On failure,
+  // the directory is unchanged, and the Error says what is wrong and what to do.
   [[nodiscard]] static Result<std::unique_ptr<Store>> open(StoreOptions options);
 
   Store(const Store&) = delete;
@@ -124,8 +124,8 @@ class Store final : public Storage {
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
   [[nodiscard]] bool is_new() const override { return is_new_.load(std::memory_order_relaxed); }
-  // Records whether this node founds or joins a cluster. Call it before start(). Blocks until the
-  // record is durable, and returns an Error if it can't be written.
+  // Records whether this node founds or joins a cluster. Call this function before start(). Blocks
+  // until the record is durable, and returns an Error if it can't be written.
   [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override {
     if (origin == identity_.origin) return {};
     identity_.origin = origin;
@@ -157,15 +157,17 @@ class Store final : public Storage {
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
   void set_ends_on_damage(bool ends) override { is_corruption_fatal_ = ends; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
-  // Returns `why` with advice for the operator, and with the error if marking failed.
+  // Returns a message for the operator: the text of `why`, plus advice. If marking failed, the
+  // message includes that error.
   [[nodiscard]] std::string reject_data(const std::string& why) override {
     return database_.mark_data_dir_unusable(why);
   }
   // Opens or creates the `groups` that are not open yet. Blocks on the disk; any thread may call
   // it. Returns an Error if a group can't be created or loaded, or if the store is stopping.
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>& groups) override;
-  // Restores `machine`, which applies the group's entries from now on. Call it once per group.
-  // Returns Raft's persistent state (Figure 2), or an Error if it is unreadable or inconsistent.
+  // Restores `machine`, which applies the group's entries from now on. Call restore() once per
+  // group. Returns Raft's persistent state (Figure 2), or an Error if that state is unreadable or
+  // inconsistent.
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
     return group_by_id(id).restore(machine, kPreloadedLogTailBytes);
   }
@@ -177,7 +179,8 @@ class Store final : public Storage {
     return group_by_id(group).data;
   }
   // Runs `work` with the group's applied data, on a thread that may wait for the disk. `how` says
-  // which consistency the read needs. If the store can't provide it, all lookups of `work` fail.
+  // which consistency the read needs. If the store can't provide that consistency, all lookups of
+  // `work` fail.
   void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override;
   // Calls `done` on a pool thread with an immutable view of the group's applied data, or with
@@ -211,8 +214,9 @@ class Store final : public Storage {
   // Queues a read of log entries that Raft no longer has in memory. The store passes them to
   // on_entries_fetched().
   void fetch(GroupId id, raft::Fetch fetch) override;
-  // Queues committed entries for the state machine (§5.3). on_applied follows, perhaps only for a
-  // prefix of them. `awaited` says which ones need a reply. Aborts if restore() was not called.
+  // Queues committed entries for the state machine (§5.3). The store later calls on_applied(),
+  // possibly for only a prefix of the entries. `awaited` says which entries need a reply. Aborts if
+  // restore() was not called.
   void apply(GroupId id, std::vector<raft::Entry> entries, AwaitedEntries awaited) override {
     Group& group = group_by_id(id);
     raft::require(group.machine != nullptr, "apply() was called before restore()");
@@ -229,8 +233,9 @@ class Store final : public Storage {
 
   // ---- SnapshotStore (cluster/snapshot_io.hpp)
 
-  // Queues a log compaction (§7), which deletes the applied entries up to and including `to` once
-  // their changes are in RocksDB. on_log_cut reports the completion.
+  // Queues a log compaction (§7) that deletes the applied entries up to and including `to`. The
+  // compaction waits until the changes made by those entries are in RocksDB. The store calls
+  // on_log_cut() when it is done.
   void cut_log(GroupId id, Index to) override {
     work_queue_.add(LogCompaction{&group_by_id(id), to});
   }
@@ -276,8 +281,8 @@ class Store final : public Storage {
     background_pool_.post([snapshot = snapshot_directory_->unregister_snapshot(
                                group, index)]() mutable { snapshot.reset(); });
   }
-  // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for its
-  // data, or with an Error.
+  // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for the
+  // snapshot's data, or with an Error.
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override {
     io_pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
       done(snapshot_directory_->create_writer(
@@ -286,8 +291,8 @@ class Store final : public Storage {
     });
   }
   // Queues the replacement of the group's data and log by `snapshot` (Raft paper, Figure 13). The
-  // caller must not append or apply entries until on_snapshot_installed is called. Aborts unless `snapshot`
-  // is a finished writer that receive_snapshot() made for this group.
+  // caller must not append or apply entries until on_snapshot_installed is called. Aborts unless
+  // `snapshot` is a finished writer that receive_snapshot() made for this group.
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   // Deletes a received snapshot that will not be installed, on a pool thread.
   void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) override {
@@ -334,8 +339,9 @@ class Store final : public Storage {
     const std::lock_guard after_the_sync(wal_sync_mutex_);
     report_fatal_error(what);
   }
-  // Adds the log compactions in `round` to `batch`. Deleting the entries is safe: their effects on
-  // the data were already written to RocksDB, and syncing `batch` makes those writes durable, too.
+  // Adds the log compactions in `round` to `batch`. Deleting the entries is safe, because their
+  // effects on the data were already written to RocksDB. Syncing `batch` makes those writes
+  // durable, too.
   [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& round, rocksdb::WriteBatch& batch) {
     for (LogCompaction& cut : round.log_compactions) {
       Group& group = *cut.group;
@@ -407,7 +413,8 @@ class Store final : public Storage {
         [&](StoreStats& stats) { stats.apply_delay_us += std::uint64_t(delay.count()); });
     std::this_thread::sleep_for(delay);
   }
-  // Records how long a batch of entries took to apply, and tells the writer about the new changes.
+  // Records how long a batch of entries took to apply, and tells the writer thread about the new
+  // changes.
   void on_batch_applied(Group& group, const Stopwatch& watch) {
     counters_.update([&](StoreStats& stats) { stats.apply_times.add(watch.elapsed_us()); });
     write_behind_flusher_.on_entries_applied(group);
@@ -545,14 +552,15 @@ class Store final : public Storage {
 
   std::atomic<bool> has_unsynced_data_{false};  // asks the housekeeping thread to sync the WAL
 
-  // Held from the start of a WAL sync until it is reported. Also guards the synced sequence file.
+  // Held from the start of a WAL sync until the synced writes are reported as durable. Also guards
+  // the synced sequence file.
   std::mutex wal_sync_mutex_;
 
   StoreEventDispatcher event_dispatcher_;  // delivers events to the owner's StoreEvents
   std::atomic<bool> is_stopping_{false};   // long-running work should end early
 
   StoreCounters counters_;
-  // When the oldest log write that is not durable yet began, by BootClock; 0: there is none.
+  // The start time (BootClock) of the oldest unsynced log write, or 0 if all are synced.
   std::atomic<std::uint64_t> oldest_unsynced_write_at_ms_{0};
   std::optional<StoreUsageMeter> usage_meter_;  // measures disk and memory use; set by open()
   CacheResizer cache_resizer_{database_, groups_};
@@ -653,8 +661,8 @@ inline void Store::start(StoreEvents& events) {
   write_behind_flusher_.start(
       {database_.options().write_behind_ms},
       {[this] { work_queue_.wake_storage_thread(); },
-       // Called when applied rows are in RocksDB. They become durable with the next sync, which a
-       // log write or the housekeeping thread starts.
+       // Called when applied rows are in RocksDB. The rows become durable with the next WAL sync. A
+       // log write or the housekeeping thread starts that sync.
        [this](std::size_t rows) {
          counters_.update([rows](StoreStats& stats) { stats.written_rows += rows; });
          has_unsynced_data_ = true;
@@ -704,7 +712,7 @@ inline void Store::stop() {
 
 // ---- Calls of the event loop --------------------------------------------------------------------
 
-// Applies entries on the calling thread, or returns nullopt if the applier thread must do it.
+// Applies entries on the calling thread, or returns nullopt if the applier thread must apply them.
 inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
                                                             const std::vector<raft::Entry>& entries,
                                                             const AwaitedEntries& awaited) {

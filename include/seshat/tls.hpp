@@ -85,14 +85,14 @@ struct NativeSession {};
 // The certificates and settings that TLS sessions share (OpenSSL's SSL_CTX).
 class Context {
  public:
-  // Loads the certificate, key and CA files, and checks that they exist, are PEM files, belong
+  // Loads the certificate, key and CA files. Checks that they exist, are PEM files, belong
   // together, and are valid today. Returns the first problem. A client needs no certificate.
   [[nodiscard]] std::optional<PemFileProblem> load(const PemFiles& files, Role role,
                                                    PeerVerification verify);
   // Makes a server refuse clients whose list of ALPN protocols lacks `name`. Clients without ALPN
-  // are accepted. Call it after load(). `name` must outlive the context.
+  // are accepted. Call this function after load(). `name` must outlive the context.
   void require_alpn_protocol(const char* name);
-  // Returns a warning if our certificate was within kExpiryWarningDays of its expiry at load().
+  // Returns a warning if load() found that our certificate expires within kExpiryWarningDays.
   [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
   // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
   [[nodiscard]] std::int64_t certificate_expires_at_secs() const {

@@ -1,4 +1,4 @@
-// A script, as it is or assembled from pieces: the first byte says which. redis.run_command() answers with
+// A script, as it is or assembled from pieces: the first byte says which. redis.call() answers with
 // what the script itself has said before.
 //
 // Claims: every script ends within its steps; another interpreter, which ran other scripts before,

@@ -28,32 +28,32 @@ class Recorder : public Watcher, private seshat::EventSink {
 
   void on_start(const Node& node) override {
     const auto time = [this, &node] {
-      return seshat::EventWriter::Time{now_us(), node.clock.at(now_ms_())};
+      return seshat::EventWriter::ClockReadings{now_us(), node.clock.at(now_ms_())};
     };
     auto& writer = writers_[node.id];
     seshat::EventSink& sink = *this;
     writer = std::make_unique<seshat::EventWriter>(node.id, time, sink);
-    writer->on_start(kGroup, *node.raft);
+    writer->on_group_started(kGroup, *node.raft);
   }
   void on_crash(const Node& node) override { add(line(seshat::EventKind::kCrash, node.id)); }
   void on_change(const Node& node) override { writers_[node.id]->on_step(kGroup, *node.raft); }
 
   void on_send(const Node& node, const raft::Message& message) override {
     raft::Message copy = message;
-    writers_[node.id]->on_sending(kGroup, copy);
+    writers_[node.id]->before_message_sent(kGroup, copy);
   }
   void on_receive(const Node& node, const raft::Message& message) override {
-    writers_[node.id]->on_received(kGroup, message);
+    writers_[node.id]->on_message_received(kGroup, message);
   }
   void on_lose(const raft::Message& message, std::string_view why) override {
     seshat::EventLine lost = line(seshat::EventKind::kLost);
     lost.add("id", seshat::message_id(kGroup, message)).add("from", message.from);
-    lost.add("to", message.to).add("message", seshat::message_name(message)).add("why", why);
+    lost.add("to", message.to).add("message", seshat::message_type_name(message)).add("why", why);
     add(std::move(lost));
   }
 
   void on_request(const Request& request) override {
-    writers_[request.node]->set_client_request(request.value ? request.number : 0);
+    writers_[request.node]->set_client_request_number(request.value ? request.number : 0);
     seshat::EventLine asked = line(seshat::EventKind::kRequest, request.node);
     asked.add("client", std::uint64_t{1}).add("request", request.number);
     add(std::move(asked.add("text", request.text())));

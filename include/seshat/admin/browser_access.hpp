@@ -60,7 +60,8 @@ class AccessTokens {
   // Returns the HMAC-SHA256 of a token's expiry time as hex digits, or "" if GnuTLS fails.
   [[nodiscard]] std::string signature(std::string_view expiry) const;
 
-  std::string password_;  // the password that `signing_key_` was derived from; empty: no key
+  // The password that `signing_key_` was derived from; empty if there is no key.
+  std::string password_;
   std::array<unsigned char, kHashBytes> signing_key_{};
 };
 
@@ -114,11 +115,11 @@ inline std::string AccessTokens::signature(std::string_view expiry) const {
 
 // ---- Content-Security-Policy --------------------------------------------------------------------
 
-// The Content-Security-Policy lets the web page at / run its own scripts, which the browser
-// recognizes by their hashes, and read the event streams of all nodes. The page may load nothing
-// else, so injected text can't run as a script or send data out of the cluster. Exception: if a
-// node has an IPv6 address, the page may connect to every host, because a policy can't name IPv6
-// addresses.
+// The Content-Security-Policy lets the cluster's web page run its own scripts and read the event
+// streams of all nodes. The browser recognizes those scripts by their hashes. The page may load
+// nothing else, so injected text can't run as a script or send data out of the cluster. Exception:
+// if a node has an IPv6 address, the page may connect to every host, because a policy can't name
+// IPv6 addresses.
 
 namespace admin_detail {
 

@@ -46,7 +46,7 @@ class EventFeed {
     const std::lock_guard lock(mutex_);
     const std::uint64_t number = next_event_number_++;
     // Drop the event if the buffer is full. All later events are dropped too until the next
-    // collect_new_events(), which keeps the event numbers in a batch contiguous.
+    // collect_new_events(). That way, the event numbers in a batch have no gaps.
     incoming_bytes_ += kEventPrefix.size() + line.size() + kEventSuffix.size();
     if (incoming_bytes_ > kMaxBatchBytes) return;
     if (incoming_batches_.empty()) incoming_batches_.push_back({{}, number, number});
@@ -104,8 +104,8 @@ class EventFeed {
     std::uint64_t next_event_number_ = 0;
   };
 
-  // Returns the cursor for a new stream. It points at the latest state dump, or at the end of the
-  // feed if that dump was already discarded.
+  // Returns the cursor for a new stream. The cursor points at the latest state dump, or at the end
+  // of the feed if that dump was already discarded.
   [[nodiscard]] Cursor make_cursor() const {
     Cursor cursor;
     cursor.next_batch_number_ = state_dump_batch_number_ >= first_batch_number_

@@ -6,7 +6,7 @@
 //                                        v         │ publish_metrics(), or kMetricsTimeoutMs
 //                                   wait for metrics
 //
-// Bounds:  a client is disconnected if its request is too large or it stays connected too long.
+// Bounds:  a client is disconnected if it stays too long or sends an oversized request.
 //          Near the connection limit, a new connection evicts an older one, so that health probes
 //          always get through (base/unauthenticated.hpp). Event streams are never evicted, but may
 //          use only half of the limit.
@@ -78,8 +78,8 @@ class EventStreams {
   using Clock = std::chrono::steady_clock;
   static constexpr std::size_t kMaxStreams = 100;
 
-  // Creates an empty set of streams. It calls listen(true) when it needs events to be written to
-  // feed(), and listen(false) when it no longer does.
+  // Creates an empty set of streams. The set calls listen(true) to have events written to feed(),
+  // and listen(false) to stop the events.
   explicit EventStreams(std::function<void(bool)> listen)
       : set_events_enabled_(std::move(listen)) {}
   EventStreams(const EventStreams&) = delete;
@@ -151,15 +151,15 @@ class EventStreams {
  private:
   // Events are delivered in batches at this interval, so that many streams cost little.
   static constexpr std::chrono::milliseconds kDeliveryInterval{100};
-  // How long events are still collected after the last stream has closed. This keeps browsers that
-  // reconnect repeatedly from causing extra work on the event loop.
+  // How long events are still collected after the last stream has closed. Without this delay, every
+  // reconnect of a browser would cause extra work on the event loop.
   static constexpr std::chrono::milliseconds kLingerAfterLastStream{2000};
   static constexpr std::chrono::milliseconds kKeepaliveInterval{10'000};
   // A client that reads nothing from its event stream for this long is disconnected.
   static constexpr std::chrono::milliseconds kStallTimeout{60'000};
   // How many bytes of an event stream libmicrohttpd requests at a time.
   static constexpr std::size_t kReadBlockBytes = 8 * 1024;
-  // Size of the kernel's send buffer for one stream. By default it can grow to several MB.
+  // Size of the kernel's send buffer for one stream. By default, the buffer can grow to several MB.
   static constexpr int kSocketBufferBytes = 64 * 1024;
 
   // One HTTP client's stream of server-sent events.
@@ -293,7 +293,7 @@ class HttpServer final : public HttpEndpoint {
     UnauthenticatedConnections::Id id;
     MHD_Connection* connection;
     MHD_socket socket;
-    Clock::time_point deadline;  // when the client is disconnected
+    Clock::time_point deadline;  // when the server will disconnect the client
     std::optional<Clock::time_point> metrics_wait_started_at = {};
   };
   struct ResponseDeleter {
@@ -303,7 +303,7 @@ class HttpServer final : public HttpEndpoint {
     unsigned status = 0;
     std::unique_ptr<MHD_Response, ResponseDeleter> response;
   };
-  // The metrics that the event loop has handed to the HTTP server, and when it did so.
+  // The metrics that the event loop has published, and the time of publication.
   struct PublishedMetrics {
     std::shared_ptr<const ServerMetrics> metrics;
     Clock::time_point published_at;
@@ -337,8 +337,8 @@ class HttpServer final : public HttpEndpoint {
                            "(ulimit -n)?"};
   }
 
-  // Restarts libmicrohttpd if set_tls_files() has supplied new TLS files. The caller of set_tls_files() has
-  // validated the files. If the restart fails anyway, the endpoint stops.
+  // Restarts libmicrohttpd if set_tls_files() has supplied new TLS files. The caller of
+  // set_tls_files() has validated the files. If the restart fails anyway, the endpoint stops.
   void apply_new_tls_files() {
     {
       const std::lock_guard lock(mutex_);
@@ -375,8 +375,8 @@ class HttpServer final : public HttpEndpoint {
     }
   }
 
-  // Waits for socket activity, wake() or a deadline. Without epoll, it returns false at once; the
-  // caller must then wait inside libmicrohttpd, and notices wake() a little later.
+  // Waits for socket activity, wake() or a deadline. Returns false at once if epoll is not
+  // available. The caller must then wait inside libmicrohttpd, and notices wake() a little later.
   [[nodiscard]] bool try_wait_for_activity() {
 #if __has_include(<sys/eventfd.h>)
     const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
@@ -492,8 +492,8 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
-    // Wake the server's thread if a full server gets a free slot: libmicrohttpd stops accepting at
-    // its connection limit, and resumes only when it runs again.
+    // libmicrohttpd stops accepting at its connection limit, and starts again only on its next run.
+    // So if the server was full, wake the server's thread.
     if (clients_.size() >= max_connections_) wake();
     evictable_clients_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });
@@ -602,7 +602,8 @@ class HttpServer final : public HttpEndpoint {
                client.metrics_wait_started_at.value_or(now);
   }
 
-  // Returns the response for a page that needs metrics. It is cached until new metrics arrive.
+  // Returns the response for a page that needs metrics. The response is cached until new metrics
+  // arrive.
   [[nodiscard]] const Response& render_with_metrics(const Page& page, bool has_metrics) {
     PageContext view;
     view.metrics = has_metrics ? latest_metrics_.metrics.get() : nullptr;
@@ -692,7 +693,7 @@ class HttpServer final : public HttpEndpoint {
   HttpsCredentials tls_files_;
   BootClock clock_;
   std::list<Client> clients_;
-  UnauthenticatedConnections evictable_clients_;  // excludes streams and disconnected clients
+  UnauthenticatedConnections evictable_clients_;  // excludes event streams and disconnected clients
   UnauthenticatedConnections::Id last_client_id_ = 0;
   std::vector<Client*> clients_awaiting_metrics_;  // oldest first
   PublishedMetrics latest_metrics_;

@@ -3,9 +3,9 @@
 //
 //   event loop ── ServerMetrics ──> render_metrics_page() ──> Prometheus
 //
-// The page has at most kMaxSeries series, whatever clients send: only commands that exist have
-// labels. If there are many groups, peers or commands, the busiest have labels of their own, and
-// the others are added up as "other".
+// The page has at most kMaxSeries time series. Clients can't add series by inventing command names,
+// because only real commands get a label. If there are many Raft groups, peers or commands, only
+// the busiest get their own label. The rest are added up as "other".
 //
 // docs/monitoring.md explains the metrics.
 //
@@ -63,11 +63,12 @@ struct ServerMetrics {
   std::int64_t peer_certificate_expires_at_secs = 0;
 
   std::vector<CommandMetrics> commands;
-  std::uint64_t refused_requests = 0;  // requests refused before execution, e.g. unknown commands
+  // Requests that were refused before execution, e.g. for an unknown command.
+  std::uint64_t refused_requests = 0;
   std::uint64_t requests_in_flight = 0;
   std::uint64_t keyspace_hits = 0;
   std::uint64_t keyspace_misses = 0;
-  std::uint64_t subscribed_channels_and_patterns = 0;  // includes shard channels
+  std::uint64_t subscribed_channels_and_patterns = 0;  // includes SSUBSCRIBE channels
   std::uint64_t messages_delivered = 0;  // Pub/Sub messages sent to clients of this node
 
   std::uint64_t clients = 0;
@@ -119,7 +120,8 @@ class PrometheusWriter {
   };
   using Labels = std::initializer_list<Label>;
 
-  // Upper bounds of the histogram buckets. An entry n means 2^n µs, so they span 16 µs to 8.4 s.
+  // Upper bounds of the histogram buckets. An entry n means 2^n µs, so the bounds span 16 µs to 8.4
+  // s.
   static constexpr std::array<std::size_t, 16> kBucketExponents = {4,  6,  7,  8,  9,  10, 11, 12,
                                                                    13, 14, 15, 16, 17, 19, 21, 23};
   static constexpr std::size_t kSeriesPerHistogram = kBucketExponents.size() + 3;

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/admin/pages.hpp - the pages of the HTTP endpoint, and who may see them.
 //
-//   HttpRequest ──> find_page() ──> check_page_access() ──> Page::render(PageContext) ──> PageResponse
+//   HttpRequest ──> find_page() ──> check_page_access() ──> Page::render() ──> PageResponse
 //
-//   /live      Does this process work? 503 if its event loop hangs: restart it.
+//   /live      Does this process work? 503 means that the event loop hangs: restart the process.
 //   /health    Does this node reach a majority?
 //   /ready     Can this node serve clients now?
-//   /sql       Can it serve SQL clients now?
+//   /sql       Can this node serve SQL clients now?
 //   /metrics   for Prometheus (admin/metrics.hpp)
 //   /          a web page that shows the cluster at work
 //   /events    the stream of events that feeds this web page (admin/http_server.hpp)
@@ -59,7 +59,8 @@ struct HttpRequest {
   std::string_view authorization = {};
   bool has_valid_certificate = false;  // the client presented a certificate signed by the CA
   bool has_valid_token = false;        // the URL has a valid access token
-  // The Sec-Fetch-Site header: whether another site caused the request. Old browsers omit it.
+  // The Sec-Fetch-Site header, which tells whether another site caused the request. Old browsers
+  // omit this header.
   std::string_view fetch_site = {};
 };
 
@@ -74,8 +75,8 @@ struct HttpAccessRules {
 // The data from which pages are rendered.
 struct PageContext {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
-  bool has_loop_started = true;            // whether the event loop has started
-  std::uint64_t loop_inactive_ms = 0;      // time since the event loop last ran
+  bool has_loop_started = true;
+  std::uint64_t loop_inactive_ms = 0;  // time since the event loop last ran
   // The next three fields are filled in only if the requested page needs them
   // (Page::required_input).
   std::string token = {};
@@ -89,7 +90,7 @@ struct Page {
   enum class Audience : std::uint8_t {
     kEveryone,
     kUsers,    // clients with the password and a client certificate, if those are configured
-    kMembers,  // like kUsers, but the web pages of other nodes may also request it (CORS)
+    kMembers,  // like kUsers, but the web pages of other nodes are allowed too (CORS)
   };
   // The input that a page needs for rendering. Only pages that need metrics wait for the event
   // loop.
@@ -162,8 +163,8 @@ inline PageResponse render_readiness(const PageContext& view) {
   return unavailable_response("this node is catching up: " + behind);
 }
 
-// Answers /sql: 200 if this node can serve SQL clients. The page needs no password, so it does not
-// reveal the details of a failure. `seshat sql status` shows them.
+// Answers /sql: 200 if this node can serve SQL clients. Anyone can read this page without a
+// password, so the response omits the details of a failure. `seshat sql status` shows the details.
 inline PageResponse render_sql_readiness(const PageContext& view) {
   if (view.metrics == nullptr) return no_metrics_response(view);
   if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
@@ -292,9 +293,10 @@ inline std::string decode_basic_auth(std::string_view header) {
 }  // namespace admin_detail
 
 // Checks a request against the access rules. Returns the error response, or nullopt if the request
-// is allowed. The Host header is checked to prevent DNS rebinding. A request without that header is
-// exempt, because browsers always send it. A request with the password is exempt too, because a
-// browser sends a password only to the site where the user entered it.
+// is allowed. The Host header is checked to prevent DNS rebinding, an attack through a browser. Two
+// kinds of request skip the Host check. A request without a Host header can't come from a browser.
+// A request with the password is safe, because browsers send a password only to the site where the
+// user entered it.
 [[nodiscard]] inline std::optional<PageResponse> check_page_access(const HttpRequest& request,
                                                                    const Page* page,
                                                                    const HttpAccessRules& access) {

@@ -67,8 +67,8 @@ inline Error file_error(const std::string& name, std::string_view what) {
 
 }  // namespace detail
 
-// Returns the directory for temporary files: $TMPDIR if set. Otherwise it prefers /var/tmp to /tmp,
-// which may be in memory.
+// Returns the directory for temporary files: $TMPDIR if set. Otherwise /var/tmp is preferred,
+// because /tmp may be a RAM disk.
 [[nodiscard]] inline std::string temporary_directory() {
   const char* directory = std::getenv("TMPDIR");
   if (directory != nullptr && *directory != '\0') return directory;
@@ -120,8 +120,8 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return {};
 }
 
-// Changes the owner of everything in `directory` to the owner of the directory, so that a node that
-// runs as that user can open the files. Does nothing unless this process runs as root.
+// Changes the owner of everything in `directory` to the owner of the directory. A node running as
+// that user can then open the files. Does nothing unless this process runs as root.
 [[nodiscard]] inline Result<void> chown_to_directory_owner(const std::filesystem::path& directory) {
   struct ::stat owner{};
   if (::stat(directory.c_str(), &owner) != 0) {
@@ -144,8 +144,8 @@ inline Error file_error(const std::string& name, std::string_view what) {
   return {};
 }
 
-// A file that is written under a temporary name, and renamed by commit(). The destructor removes it
-// unless it was renamed.
+// A file that is written under a temporary name, and renamed by commit(). The destructor deletes
+// the file if it still has the temporary name.
 class AtomicFile {
  public:
   // Creates the file under the temporary name `partial` (default: path + ".partial"), which must be
@@ -213,7 +213,7 @@ class AtomicFile {
   explicit AtomicFile(std::string path) : path_(std::move(path)) {}
 
   std::string path_;
-  std::string temporary_path_;  // the temporary path; empty: there is no file to remove
+  std::string temporary_path_;  // empty if the destructor has no file to delete
   FileHandle file_;
 };
 

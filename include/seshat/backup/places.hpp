@@ -17,7 +17,7 @@ namespace seshat::backup {
 // The suffix of a backup's file name until its upload is complete.
 inline constexpr std::string_view kPartialUploadSuffix = ".partial";
 
-// The source of a backup that is read: a file, a URL or stdin.
+// Reads a backup from a file, a URL or stdin.
 class InputFile {
  public:
   // Opens `location`: a file path, a URL for rclone, or "-" for the standard input.
@@ -57,8 +57,9 @@ class InputFile {
     return buffered_bytes + *got;
   }
 
-  // Restarts reading at the first byte. A pipe or a URL can't seek, so the first rewind() copies it
-  // to a temporary file. For such an input, call rewind() once before the first read().
+  // Restarts reading at the first byte. A pipe or a URL can't seek, so the first rewind() copies
+  // the whole input to a temporary file. For such an input, call rewind() once before the first
+  // read().
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
       return copied;
@@ -70,7 +71,7 @@ class InputFile {
   [[nodiscard]] const std::string& name() const { return name_; }
   // Returns the first 16 bytes of the file, which identify its format.
   [[nodiscard]] std::string_view first_bytes() const { return first_bytes_; }
-  // Returns the size of the file, or 0 if it is unknown.
+  // Returns the size of the file, or 0 if the size is unknown.
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
   // Returns how many bytes were read since open() or the last rewind().
   [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
@@ -107,7 +108,7 @@ class InputFile {
 // were complete.
 class OutputFile {
  public:
-  // Opens `location` for writing. If it is a local file, it is written under the temporary name
+  // Opens `location` for writing. A local file is written under the temporary name
   // `partial` until commit().
   [[nodiscard]] static Result<OutputFile> create(const std::string& location,
                                                  const std::string& partial) {

@@ -42,8 +42,8 @@ namespace seshat::backup {
   return Error{"a URL must begin with s3://, gs://, azure:// or rclone://"};
 }
 
-// An rclone child process. Its stdin and stdout are one socket rather than pipes, so that writing
-// to an rclone that has exited raises no SIGPIPE.
+// An rclone child process. Its stdin and stdout are one socket rather than pipes. With a pipe, a
+// write would raise SIGPIPE if rclone had already exited.
 class Rclone {
  public:
   static constexpr std::string_view kNotFoundMessage = "there is no such file or folder";
@@ -106,8 +106,8 @@ class Rclone {
     ::waitpid(pid_, nullptr, 0);
   }
 
-  // Reads `size` bytes of rclone's output, or fewer at its end. Returns how many were read, or an
-  // error if rclone has failed.
+  // Reads `size` bytes of rclone's output, or fewer if the output ends. Returns how many were read,
+  // or an error if rclone has failed.
   [[nodiscard]] Result<std::size_t> read(char* into, std::size_t size) {
     Result<std::size_t> got = read_up_to(socket_.fd(), into, size, "the output of rclone");
     const Result<void> ended = got && *got == size ? Result<void>() : finish();
@@ -124,7 +124,7 @@ class Rclone {
     return {};
   }
 
-  // Closes rclone's input, and waits for it to exit. Returns an error if it has failed.
+  // Closes rclone's input, and waits for rclone to exit. Returns an error if rclone has failed.
   [[nodiscard]] Result<void> finish() {
     if (pid_ == 0) return exit_result_;
     ::shutdown(socket_.fd(), SHUT_WR);

@@ -244,7 +244,7 @@ class ListpackBuilder {
 // The input is a sequence of literals and back references:
 //   000nnnnn      a literal of n + 1 bytes follows
 //   nnnddddd ...  copy n + 2 bytes that begin d + 1 bytes before the end of `out`. If n is 7, the
-//                 next byte is added to n. The last byte has the low 8 of the 13 bits of d.
+//                 next byte is added to n. d has 13 bits; the last byte holds the low 8.
 [[nodiscard]] inline bool decompress_lzf(std::string_view compressed, std::size_t size,
                                          std::string& out) {
   const std::size_t begin = out.size();
@@ -281,7 +281,7 @@ class RdbInput {
   // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
   using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
-  // Returns a Read function over `bytes`, which must outlive it.
+  // Returns a callback that reads from `bytes`. The bytes must outlive the callback.
   [[nodiscard]] static ReadCallback make_memory_reader(std::string_view bytes) {
     return [bytes](char* into, std::size_t size) mutable {
       const std::size_t got = bytes.copy(into, size);
@@ -299,7 +299,7 @@ class RdbInput {
       : read_callback_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
   [[nodiscard]] bool is_valid() const { return !first_error_; }
-  // Returns the first error. Call it only if !is_valid().
+  // Returns the first error. Requires that is_valid() is false.
   [[nodiscard]] const Error& first_error() const { return *first_error_; }
 
   // Records `problem`, unless an earlier error is already recorded.
@@ -314,8 +314,8 @@ class RdbInput {
   }
 
   // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
-  // A small input may unpack to many elements, so reading fails once the total cost exceeds the
-  // limit set by set_work_limit().
+  // The total cost needs a limit (set_work_limit()), because a small input may unpack to very many
+  // elements.
   static constexpr std::uint64_t kWorkPerElement = 60;
   // Makes reading fail once its CPU cost, as counted by charge_work(), exceeds `max_bytes`.
   void set_work_limit(std::uint64_t max_bytes) { max_work_units_ = max_bytes; }
@@ -366,7 +366,8 @@ class RdbInput {
     out = std::to_string(static_cast<std::int64_t>(bits) >> unused_bits);
   }
 
-  // Appends the next `size_bytes` bytes to `out`. Unlike read_string(), it does not clear `out`.
+  // Appends the next `size_bytes` bytes to `out`. Unlike read_string(), this function does not
+  // clear `out`.
   void read_bytes(std::uint64_t size_bytes, std::string& out) {
     if (size_bytes > max_string_size_bytes_) {
       return report_corruption("a string has an impossible length");
@@ -392,7 +393,7 @@ class RdbInput {
     skip_bytes(compressed_size_bytes);
   }
 
-  // Returns whether the input is at its end. It may have to refill the buffer to find out.
+  // Returns whether the input is at its end. May refill the buffer to find out.
   [[nodiscard]] bool reached_end() {
     if (is_valid() && consumed_bytes_ == buffer_.size()) refill_buffer();
     return consumed_bytes_ == buffer_.size();
@@ -481,7 +482,7 @@ class RdbInput {
   std::size_t consumed_bytes_ = 0;     // bytes of `buffer_` that were consumed
   std::size_t checksummed_bytes_ = 0;  // bytes of `buffer_` that `checksum_` covers
   std::uint64_t checksum_ = 0;
-  std::uint64_t buffer_offset_in_input_ = 0;  // offset of `buffer_` in the input
+  std::uint64_t buffer_offset_in_input_ = 0;
   // The CPU cost of reading so far, in the units of base/budget.hpp.
   std::uint64_t used_work_units_ = 0;
   std::uint64_t max_work_units_ = ~std::uint64_t{0};
@@ -514,7 +515,8 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
 
 // Returns the RDB type byte for values of `type`.
 [[nodiscard]] inline char rdb_type_byte(RecordType type) {
-  constexpr std::array<char, 9> kRdbTypeBytes = {0, 0, 4, 1, 2, 5, 19, 0, 24};  // by RecordType
+  // Indexed by RecordType.
+  constexpr std::array<char, 9> kRdbTypeBytes = {0, 0, 4, 1, 2, 5, 19, 0, 24};
   return kRdbTypeBytes.at(static_cast<std::size_t>(type));
 }
 

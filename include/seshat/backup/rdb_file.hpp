@@ -44,7 +44,8 @@
 
 namespace seshat::backup {
 
-// Returns whether a file is an RDB file, given at least its first six bytes.
+// Returns whether a file is an RDB file, judging by its first bytes. `beginning` needs at least six
+// bytes.
 [[nodiscard]] inline bool has_rdb_magic(std::string_view beginning) {
   return beginning.starts_with("REDIS") || beginning.starts_with("VALKEY");
 }
@@ -103,7 +104,8 @@ inline void skip_module_data(RdbInput& input) {
   }
 }
 
-// Returns the name of a module's type. `id` has nine characters of 6 bits, then a 10-bit version.
+// Returns the name of a module's type. `id` packs the name as nine 6-bit characters, followed by a
+// 10-bit version.
 inline std::string module_type_name(std::uint64_t id) {
   constexpr std::string_view kModuleNameAlphabet =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -133,8 +135,8 @@ inline std::uint64_t to_expiry_ms(std::int64_t time, std::int64_t unit_ms) {
 
 class RdbReader final : public RecordSource {
  public:
-  // Opens an RDB file and reads its header. Error messages say "the file"; the caller adds its
-  // name.
+  // Opens an RDB file and reads its header. Error messages don't name the file, so the caller must
+  // add the file name.
   [[nodiscard]] static Result<std::unique_ptr<RdbReader>> open(RdbInput::ReadCallback read) {
     std::unique_ptr<RdbReader> reader(new RdbReader(std::move(read)));
     reader->read_header();
@@ -265,7 +267,7 @@ class RdbReader final : public RecordSource {
         return input_.skip_bytes(1);
       case detail::kModuleAux:
         detail::skip_length_encoded_ints(input_,
-                                         3);  // the module's id, and when it loads this data
+                                         3);  // module id and load phase
         return detail::skip_module_data(input_);
       case detail::kEndOfFile:
         return verify_trailer();
@@ -324,7 +326,7 @@ class RdbReader final : public RecordSource {
   unsigned rdb_version_ = 0;
   std::optional<std::uint8_t> peeked_opcode_;  // an opcode or type byte that was read ahead
   std::uint32_t database_ = 0;
-  std::optional<std::uint64_t> next_key_expires_at_ms_;  // expiry time of the next key
+  std::optional<std::uint64_t> next_key_expires_at_ms_;
   std::string current_key_;
   std::string current_value_;
   std::optional<RdbElementReader> element_reader_;  // set while the current key has unread elements

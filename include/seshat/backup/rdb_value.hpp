@@ -16,7 +16,7 @@
 //                since Redis 8.8, pending entries without a consumer (XNACK): [id]
 //   producers  since Redis 8.6, the state of XADD IDMP; the reader skips it
 //
-// The listpack of a node contains:
+// A stream node is a run of consecutive entries. Its listpack contains:
 //
 //   header     entry count, count of deleted entries, [shared field name], 0
 //   each entry flags, its id minus the node's first id (two numbers)
@@ -138,8 +138,8 @@ inline void append_entry_id(const StreamEntryId& id, std::string& out) {
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// Reads a Redis stream from RDB, one StreamPart (an entry, a consumer group, ...) at a time. It
-// checks that the entry ids ascend, and that no two consumer groups have the same name.
+// Reads a Redis stream from RDB, one StreamPart (an entry, a consumer group, ...) at a time. The
+// reader checks that the entry ids ascend, and that no two consumer groups have the same name.
 class RdbStreamReader {
  public:
   RdbStreamReader(RdbInput& input, std::uint8_t type)
@@ -278,9 +278,9 @@ class RdbStreamReader {
                                                 std::to_string(entry->second.delivery_count)));
   }
 
-  // Skips the stream's state for idempotent producers (XADD IDMP). It consists of two limits, a
-  // list of producers, and two counters. Each producer has a name and a list of (string, entry id)
-  // pairs.
+  // Skips the stream's state for idempotent producers (XADD IDMP). This state consists of two
+  // limits, a list of producers, and two counters. Each producer has a name and a list of (string,
+  // entry id) pairs.
   void skip_idempotent_producers() {
     (void)read_entry_id();
     for (std::uint64_t left = input_.read_length(); left > 0 && input_.is_valid(); --left) {
@@ -328,13 +328,13 @@ class RdbStreamReader {
   // The stream node (a listpack of entries) that is being read
   std::optional<rdb_stream_detail::StreamNodeCursor> node_cursor_;
   StreamEntryId node_first_id_;
-  std::vector<std::string_view> shared_field_names_;  // views into `node_`
+  std::vector<std::string_view> shared_field_names_;  // views into `node_cursor_`
   std::uint64_t entry_count_ = 0;
   StreamEntryId last_id_;
   std::set<std::string> seen_group_names_;
   bool has_read_metadata_ = false;
-  bool has_producer_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // the XADD IDMP state
-  // Whether the consumer group's list of entries released by XNACK is still to be read.
+  bool has_producer_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // see XADD IDMP
+  // Whether the consumer group's XNACK list (pending entries without a consumer) is still unread.
   bool has_xnack_list_to_read_ = false;
   std::uint64_t groups_left_ = 0;
   // State of the consumer group and the consumer that are being read
@@ -348,8 +348,8 @@ class RdbStreamReader {
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Encodes a Redis stream as an RDB value, given its entries, metadata and consumer groups as
-// StreamParts. The caller writes the type byte and the key.
+// Encodes a Redis stream as an RDB value. The input is a series of StreamParts: the stream's
+// entries, metadata and consumer groups. The caller writes the type byte and the key.
 class RdbStreamWriter {
  public:
   // Begins a stream of `length` entries. `seen_ms` is written as every consumer's last-seen time.
@@ -368,8 +368,8 @@ class RdbStreamWriter {
     return add_consumer_group_part(*part);
   }
 
-  // Appends the stream's metadata and consumer groups to `out`. Call it after the last add().
-  // Returns false if entries or the metadata were never added.
+  // Appends the stream's metadata and consumer groups to `out`. Must be called after the last
+  // add(). Returns false if entries or the metadata were never added.
   [[nodiscard]] bool finish(std::string& out) {
     if (!last_id_) return false;
     append_rdb_length(stream_length_, out);
@@ -418,8 +418,8 @@ class RdbStreamWriter {
   }
 
   // Appends the buffered entries to `out` as one stream node (a listpack). The node's header
-  // (Redis' master entry) is built here, because it contains the entry count. The header's list of
-  // shared field names is left empty.
+  // (Redis' master entry) is built here, because the header needs the final entry count. The
+  // header's list of shared field names is left empty.
   void write_stream_node(std::string& out) {
     ListpackBuilder node;
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
@@ -494,11 +494,11 @@ class RdbStreamWriter {
   const std::uint64_t consumer_seen_at_ms_;
   std::uint64_t entry_count_ = 0;  // number of entries added so far
   ListpackBuilder node_listpack_;
-  StreamEntryId node_first_id_;  // id of the first entry in `node_`
+  StreamEntryId node_first_id_;  // id of the first entry in `node_listpack_`
   std::uint64_t node_entry_count_ = 0;
   StreamEntryId first_id_;
-  std::optional<StreamEntryId>
-      last_id_;  // the stream's last id; nullopt until parse_metadata_part()
+  // Set by parse_metadata_part().
+  std::optional<StreamEntryId> last_id_;
   StreamEntryId max_deleted_id_;
   std::uint64_t entries_added_ = 0;
   std::map<std::string, ConsumerGroup, std::less<>> consumer_groups_;
@@ -557,8 +557,8 @@ inline constexpr auto kRdbEncodings = std::to_array<RdbEncoding>({
 // Reads the elements of an RDB collection or stream, one at a time.
 class RdbElementReader {
  public:
-  // Begins to read the next value in `input`. `type` is its RDB type byte, and `version` is the RDB
-  // format version.
+  // Begins to read the next value in `input`. `type` is the value's RDB type byte, and `version` is
+  // the RDB format version.
   RdbElementReader(RdbInput& input, std::uint8_t type, std::uint64_t version)
       : input_(input),
         encoding_(find_encoding(type).value_or(RdbEncoding{type, RecordType::kString})),
@@ -585,8 +585,8 @@ class RdbElementReader {
 
   [[nodiscard]] RecordType type() const { return encoding_.type; }
 
-  // Reads the next element. Its views are valid until next() is called again. Returns false at the
-  // end of the value or after an error.
+  // Reads the next element. The string views in `element` are valid until next() is called again.
+  // Returns false at the end of the value or after an error.
   [[nodiscard]] bool next(Element& element) {
     if (stream_reader_) {
       if (!stream_reader_->next(element_name_)) return false;
@@ -705,7 +705,7 @@ class RdbElementReader {
   RdbInput& input_;
   const RdbEncoding encoding_;
   const bool is_valkey_format_;
-  // The time to which the stored expiry times of hash fields are relative.
+  // The expiry times of hash fields are stored relative to this time.
   std::uint64_t expiry_base_ms_ = 1;
   // Number of items still to be read from `input_`. An item is one element, or a container of
   // elements such as a listpack.
@@ -719,7 +719,8 @@ class RdbElementReader {
   std::optional<RdbStreamReader> stream_reader_;
 };
 
-// Returns the RDB format version of a DUMP payload (kv/dumps.hpp), or 0 if it is too short.
+// Returns the RDB format version of a DUMP payload (kv/dumps.hpp), or 0 if the payload is too
+// short.
 [[nodiscard]] inline std::uint64_t dump_payload_version(std::string_view payload) {
   return payload.size() < 10 ? 0 : read_little_endian(payload.substr(payload.size() - 10, 2));
 }

@@ -5,7 +5,7 @@
 //   a backup file (backup.hpp)               a backup file
 //   a running cluster                        a running cluster, or a new data directory
 //
-// copy_records() connects the two. It calls the sink's finish() only if every record has arrived.
+// copy_records() copies a source to a sink, and calls finish() only if every record has arrived.
 //
 // Records hold the data as a client sees it, independent of the storage format. So every later
 // release can restore them. docs/backup.md describes their bytes.
@@ -60,8 +60,8 @@ enum class RecordType : std::uint8_t {
 
 inline constexpr std::uint32_t kMaxDatabaseCount = 1024;
 
-// One item of a backup: a key, a chunk of a large collection, a function library or an ACL user. It
-// does not own its bytes; see RecordSource::next() and take_record() for their lifetime.
+// One item of a backup: a key, a chunk of a large collection, a function library or an ACL user. A
+// Record does not own its bytes. See RecordSource::next() and take_record() for their lifetime.
 struct Record {
   std::uint32_t database = 0;
   RecordType type = RecordType::kString;
@@ -98,7 +98,8 @@ struct BackupInfo {
   std::uint64_t taken_at_ms = 0;  // Unix time
   std::uint64_t key_count = 0;    // approximate number of keys
   std::string version = {};       // version of the program that made the backup
-  // The log position of each shard. A sharded cluster uses it instead of `index` and `term`.
+  // The log position of each shard. A sharded cluster uses these positions instead of `index` and
+  // `term`.
   std::vector<ShardLogPosition> shard_log_positions = {};
   // Whether the SQL database is in a separate file, as in backups of release 1.0
   // (backup/sql_file.hpp).
@@ -115,8 +116,9 @@ class RecordSource {
  public:
   virtual ~RecordSource() = default;
   [[nodiscard]] virtual const BackupInfo& info() const = 0;
-  // Reads the next record. Its views are valid until next() is called again. Returns false after
-  // the last record. After an error, the records read so far are not a complete backup.
+  // Reads the next record. The string views in `record` are valid until next() is called again.
+  // Returns false after the last record. After an error, the records read so far are not a complete
+  // backup.
   [[nodiscard]] virtual Result<bool> next(Record& record) = 0;
   // Makes next() skip keys of types that Seshat does not support. By default, such keys make next()
   // return an error at the end of the input.
@@ -125,8 +127,9 @@ class RecordSource {
   [[nodiscard]] virtual std::string describe_unsupported_keys() const { return {}; }
 
  protected:
-  // Returns what next() must return after the last record. This is false, or an error if the source
-  // has values of unsupported types and may not skip them.
+  // Returns what next() must return after the last record. Normally the result is `false`. The
+  // result is an error if the source had unsupported types and skip_unsupported_types() was not
+  // called.
   [[nodiscard]] Result<bool> end_of_input_result() const {
     if (should_skip_unsupported_types_ || describe_unsupported_keys().empty()) return false;
     return Error{"there are types of values that seshat lacks: " + describe_unsupported_keys() +
@@ -142,7 +145,7 @@ class RecordSink {
  public:
   virtual ~RecordSink() = default;
   [[nodiscard]] virtual Result<void> add(const Record& record) = 0;
-  // Completes the output, which makes a file or data directory valid and durable. Call it after the
+  // Completes the output file or data directory, and makes it durable. Must be called after the
   // last record.
   [[nodiscard]] virtual Result<void> finish() = 0;
 };
@@ -167,7 +170,7 @@ class RecordSink {
 
 // ---- Records as bytes ---------------------------------------------------------------------------
 
-// Size limit for a record that is read. It leaves room for Redis' largest value, 512 MB.
+// A larger record counts as damaged. This limit leaves room for Redis' largest value, 512 MB.
 inline constexpr std::size_t kMaxRecordSizeBytes = std::size_t{1} << 30;
 
 enum class ParseStatus : std::uint8_t { kRecord, kIncomplete, kDamaged, kUnknownType };
@@ -240,8 +243,8 @@ inline void append_record(const Record& record, std::string& out) {
   out += record.value;
 }
 
-// Parses the first record in `bytes` and removes it, unless it is incomplete. The views in `record`
-// point into the same memory as `bytes`.
+// Parses the first record in `bytes` and advances `bytes` past it. An incomplete record is left in
+// `bytes`. The views in `record` point into the same memory as `bytes`.
 [[nodiscard]] inline ParseStatus take_record(std::string_view& bytes, Record& record) {
   std::string_view rest = bytes;
   const auto size = take_varint(rest);
@@ -263,7 +266,7 @@ inline void append_record(const Record& record, std::string& out) {
 // Each string is prefixed with its size as a varint. A score is a little-endian double of 8 bytes.
 // A large collection is split into consecutive records, so it never has to fit into memory.
 //
-// A part of a stream looks like a command that creates it, without the key:
+// A stream is stored in parts. Each part is the command that recreates one item, minus the key:
 //
 //   XADD id field value ...                                    an entry
 //   XSETID last-id ENTRIESADDED number MAXDELETEDID id
@@ -272,18 +275,19 @@ inline void append_record(const Record& record, std::string& out) {
 //   XCLAIM group consumer 0 id TIME ms RETRYCOUNT number FORCE JUSTID      a pending entry
 //
 // The parts come in this order. XSETID can't create a stream, so an empty stream begins with a
-// dummy XADD (see make_part_for_empty_stream()). SESHAT.XRESTORE creates a stream from its parts. A part is
-// serialized as a varint word count, followed by the size-prefixed words.
+// dummy XADD (see make_part_for_empty_stream()). SESHAT.XRESTORE creates a stream from its parts.
+// A part is serialized as a varint word count, followed by the size-prefixed words.
 // ---- Parts of streams ---------------------------------------------------------------------------
 
-// One item of a Redis stream, such as an entry or a consumer group, expressed as the arguments of
-// the command that recreates it. A StreamPart does not own its strings.
+// One item of a Redis stream, such as an entry or a consumer group. The strings are the words of
+// the command that recreates the item. A StreamPart does not own its strings.
 using StreamPart = std::vector<std::string_view>;
 
 // Returns the start of the XADD command that recreates a stream entry. The caller appends the
 // entry's fields and values.
 [[nodiscard]] inline StreamPart make_stream_entry_part(std::string_view id) { return {"XADD", id}; }
-// Returns the XADD command that creates an empty stream: MAXLEN 0 removes the entry that it adds.
+// Returns the XADD command that creates an empty stream. The command adds a dummy entry, and MAXLEN
+// 0 removes that entry at once.
 [[nodiscard]] inline StreamPart make_part_for_empty_stream() {
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
 }
@@ -320,7 +324,8 @@ using StreamPart = std::vector<std::string_view>;
   return bytes;
 }
 
-// Parses a serialized StreamPart, whose views point into `bytes`. Returns nullopt if it is damaged.
+// Parses a serialized StreamPart. The result points into `bytes`. Returns nullopt if `bytes` is
+// damaged.
 [[nodiscard]] inline std::optional<StreamPart> parse_stream_part(std::string_view bytes) {
   constexpr std::size_t kMinArguments = 4;
   const auto count = take_varint(bytes);
@@ -359,7 +364,7 @@ struct StreamEntryId {
 
 // ---- Elements -----------------------------------------------------------------------------------
 
-// Target size of a collection's record. Once it is reached, further elements go to a new record.
+// Once a record reaches this size, further elements of the collection go to a new record.
 inline constexpr std::size_t kTargetRecordSizeBytes = 64 << 10;
 
 // One element of a collection or stream.
@@ -401,7 +406,7 @@ inline void append_element(RecordType type, const Element& element, std::string&
 // is_damaged().
 class Unpacker {
  public:
-  // Reads from `packed`. Calls of read_bytes() beyond `max_reads` fail, which bounds the work.
+  // Reads from `packed`. To bound the work, read_bytes() fails after `max_reads` calls.
   explicit Unpacker(std::string_view packed, std::uint64_t max_reads = ~std::uint64_t{0})
       : unread_bytes_(packed), max_reads_(max_reads) {}
   // Returns how often read_bytes() was called, as a measure of work.
@@ -490,8 +495,8 @@ struct RecordStats {
   std::uint32_t highest_database = 0;
   std::size_t longest_library_bytes = 0;
   std::uint64_t user_count = 0;
-  // Size of the largest record of a stream. It is tracked separately, because one stream entry can
-  // contain many values.
+  // Size of the largest record of a stream. Streams are tracked separately, because one stream
+  // entry can contain many values.
   std::size_t longest_stream_record_bytes = 0;
 };
 
@@ -521,7 +526,7 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
   if (record.is_first_record_of_key()) ++contents.key_count;
 }
 
-// Reads all records and returns their statistics. Use it to validate a source before
+// Reads all records and returns their statistics. Use this function to validate a source before
 // copy_records(), because a source may report damage only at its end. `on_record` is called after
 // each record, with the number of keys so far.
 [[nodiscard]] inline Result<RecordStats> collect_record_stats(

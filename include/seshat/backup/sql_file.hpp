@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/backup/sql_file.hpp - the backup of the SQL database.
 //
-// The backup is a series of tar archives: an origin file (kWalOriginFileName), a PostgreSQL base
-// backup, and the WAL up to the moment when the Redis keys were backed up. `tar --ignore-zeros -x`
-// unpacks it into a PostgreSQL data directory.
+// The backup is a series of three tar archives:
+//   1. a file that says where the backup's WAL begins (kWalOriginFileName)
+//   2. a PostgreSQL base backup
+//   3. the WAL up to the moment when the Redis keys were backed up
+// `tar --ignore-zeros -x` unpacks them into a PostgreSQL data directory.
 //
 // Release 1.0 wrote the Redis keys to FILE and the SQL backup to FILE.sql.tar. The tar file ends
 // with a trailer, which holds a checksum and identifies the matching FILE by its timestamp.
@@ -33,7 +35,7 @@ inline constexpr std::string_view kRestoredSqlFileName = "restored.tar";
 // Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
 inline constexpr std::string_view kSqlTrailerFileName = "seshat-backup";
 // Name of the first file in the tar archive of an SQL backup. That file records the backup's folder
-// in the WAL archive, and its starting WAL position.
+// in the WAL archive, and the backup's starting WAL position.
 inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.
@@ -61,8 +63,8 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
   return member;
 }
 
-// Returns the fixed-size trailer of an SQL backup file. It has the file's checksum, and the time of
-// the key-value backup (`keys`) that the file belongs to.
+// Returns the fixed-size trailer of an SQL backup file. The trailer holds the file's checksum and
+// the time of the matching key-value backup (`keys`).
 [[nodiscard]] inline std::string sql_file_trailer(const BackupInfo& keys, std::uint32_t checksum) {
   const std::string text = "keys taken at " + std::to_string(keys.taken_at_ms) + " ms, crc32c " +
                            std::to_string(checksum) + "\n";

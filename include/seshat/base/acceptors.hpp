@@ -3,7 +3,7 @@
 //
 //   listen_tcp(), listen_unix() ──> start() ──> on_accept(listener, socket), for each connection
 //
-// Use it for ports whose connections are served by gRPC or by dedicated threads, not by asio.
+// Use this for ports whose connections are served by gRPC or by dedicated threads, not by asio.
 //
 // Bounds:  new connections wait in the kernel's backlog while the `make_room` callback returns
 //          false, or while no file descriptor is free.
@@ -45,8 +45,9 @@ class Acceptors {
  public:
   using Protocol = asio::generic::stream_protocol;
   using Socket = Protocol::socket;
-  // A callback for each accepted connection. `socket` is in blocking mode, and is closed afterwards
-  // unless the callback calls socket.release(). `listener` is the listening file descriptor.
+  // A callback for each accepted connection. `socket` is in blocking mode. The socket is closed
+  // when the callback returns, unless the callback calls socket.release(). `listener` is the
+  // listening file descriptor.
   using OnAccept = std::function<void(int listener, Socket& socket)>;
 
   Acceptors() = default;
@@ -67,7 +68,7 @@ class Acceptors {
   }
 
   // Starts the thread that accepts connections. `make_room` is called before each connection, and
-  // returns whether it may be accepted now.
+  // returns whether that connection may be accepted now.
   void start(const char* thread_name, std::function<bool()> make_room = [] { return true; }) {
     can_accept_ = std::move(make_room);
     for (Listener& listener : listeners_) async_wait_for_connection(listener);

@@ -72,8 +72,8 @@ class BudgetedRows : public Rows {
     return budget_.max_work_units - std::min(used_work_units_, budget_.max_work_units);
   }
 
-  // Looks up `key` and charges the budget. A value whose size exceeds the budget is still returned;
-  // the next lookup fails.
+  // Looks up `key` and charges the budget. If reading the value exceeds the budget, the value is
+  // still returned. Only the next lookup fails.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
     if (!charge_work(kWorkPerLookup)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
@@ -108,7 +108,8 @@ class BudgetedRows : public Rows {
   mutable bool is_over_budget_ = false;
 };
 
-// A read-only view of a map that refuses further reads once they exceed a work limit.
+// A read-only view of a map that counts the work of reads. Once the work limit is exceeded, further
+// reads fail.
 class BudgetedMap final : public BudgetedRows<const OrderedMap> {
  public:
   BudgetedMap(const OrderedMap& map, std::uint64_t max_work_units)
@@ -130,8 +131,8 @@ class BudgetedMap final : public BudgetedRows<const OrderedMap> {
   }
 };
 
-// A Batch that enforces the budget of a log entry. Only what the entry reads and changes is
-// counted, so that every replica exceeds the budget at the same point.
+// A Batch that enforces the budget of a log entry. The batch counts only the entry's own reads and
+// changes. So every replica exceeds the budget at the same point.
 class BudgetedBatch final : public BudgetedRows<Batch> {
  public:
   explicit BudgetedBatch(Batch& batch, const Budget& budget = {Budget::kUnlimited})
@@ -193,7 +194,8 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   [[nodiscard]] static std::uint64_t hash_row_key(std::string_view key) {
     return sip_hash(key, {});
   }
-  // Marks the budget as exceeded if too much memory is used. Returns false once it is exceeded.
+  // Marks the budget as exceeded if too much memory is used. Returns false once the budget is
+  // exceeded.
   bool check_memory_limit() {
     is_over_budget_ =
         is_over_budget_ || changed_value_bytes_ + extra_memory_bytes_ > budget_.max_memory_bytes;

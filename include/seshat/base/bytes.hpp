@@ -24,7 +24,8 @@
 
 namespace seshat {
 
-// Returns the 8 bytes of `number`, the lowest first. It compiles to one or two instructions.
+// Returns the 8 bytes of `number`, the lowest first. The function compiles to one or two
+// instructions.
 [[nodiscard]] constexpr std::array<char, 8> to_little_endian(std::uint64_t number) {
   if constexpr (std::endian::native == std::endian::big) number = __builtin_bswap64(number);
   return std::bit_cast<std::array<char, 8>>(number);
@@ -41,7 +42,8 @@ inline void append_big_endian(std::string& out, std::uint64_t number, std::size_
   out.append(to_big_endian(number).data() + 8 - size_bytes, size_bytes);
 }
 
-// Decodes a Number from the first sizeof(Number) bytes. It is faster than read_little_endian().
+// Decodes a Number from the first sizeof(Number) bytes. This function is faster than
+// read_little_endian().
 template <class Number>
 [[nodiscard]] Number load_little_endian(const char* bytes) {
   std::array<char, sizeof(Number)> copy;

@@ -27,8 +27,8 @@ class Clock {
 };
 
 // The system's monotonic clock. On Linux it keeps running while the machine sleeps, as leases
-// require. On other systems it stops, so machines that may sleep need raft.read_mode =
-// "read-index".
+// require. On other systems the clock stops during sleep. Such machines must either never sleep or
+// use raft.read_mode = "read-index".
 class BootClock final : public Clock {
  public:
   [[nodiscard]] std::uint64_t now_ms() const override {
@@ -48,7 +48,7 @@ class BootClock final : public Clock {
   return to_us(std::chrono::system_clock::now().time_since_epoch());
 }
 
-// Allows a fixed number of events per second, and refuses the rest. It is not thread-safe.
+// Allows a fixed number of events per second, and refuses the rest. Not thread-safe.
 //
 //   RateLimiter reports{100};
 //   if (reports.try_acquire(now_us)) report();
@@ -57,7 +57,7 @@ class RateLimiter {
   explicit RateLimiter(std::uint64_t max_per_second) : max_per_second_(max_per_second) {}
 
   // Counts an event, and returns false if it exceeds the limit of the current second. The count
-  // restarts at each whole second of `now_us`, which must always come from the same clock.
+  // restarts at each whole second of `now_us`. All calls must take `now_us` from the same clock.
   [[nodiscard]] bool try_acquire(std::uint64_t now_us) {
     const std::uint64_t second = now_us / 1'000'000;
     if (std::exchange(current_second_, second) != second) events_this_second_ = 0;
@@ -75,8 +75,8 @@ class RateLimiter {
 //   read:      │···│·······│·│                                  │··│
 //   counted:   in full             at most `step_ms`                 in full
 //
-// After a pause of its own (SIGSTOP, a suspended machine), a node must not conclude that its peers
-// were silent. A running process must read the clock at least once every `step_ms`.
+// A node may be paused, for example by SIGSTOP. When the node resumes, it must not mistake that gap
+// for silence from its peers. A running process must read the clock at least once every `step_ms`.
 //
 // Threads: any. It never blocks, so it may be read under any lock. Times that are read under the
 //          same lock never decrease.
@@ -89,8 +89,8 @@ class PauseIgnoringClock {
                               SteadyClock::time_point now = SteadyClock::now())
       : max_advance_per_read_(step_ms), last_read_at_(now) {}
 
-  // Returns the time since construction, not counting pauses of the process. If `now` is earlier
-  // than in a previous call, as can happen when threads race, the clock does not advance.
+  // Returns the time since construction, not counting pauses of the process. The clock does not
+  // advance if `now` is earlier than in a previous call. That can happen when threads race.
   std::uint64_t now_ms(SteadyClock::time_point now = SteadyClock::now()) {
     const std::lock_guard lock(mutex_);
     if (now > last_read_at_) {

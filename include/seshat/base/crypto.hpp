@@ -42,8 +42,8 @@ template <std::size_t kWords>
   return digest_to_hex(sha256(bytes));
 }
 
-// Returns whether `given` equals `wanted`. It compares every byte of `given`, even after a
-// mismatch, so the time depends only on the length of `given`.
+// Returns whether `given` equals `wanted`. Every byte of `given` is compared, even after a
+// mismatch. So the running time depends only on the length of `given`.
 [[nodiscard]] inline bool constant_time_equals(std::string_view given, std::string_view wanted) {
   std::size_t difference = given.size() ^ wanted.size();
   const std::string_view against = wanted.empty() ? std::string_view("\0", 1) : wanted;

@@ -34,8 +34,9 @@ class Decimal {
   [[nodiscard]] static std::optional<Decimal> parse(std::string_view text);
   // Returns `left` + `right`, or nullopt if the sum is not finite.
   friend std::optional<Decimal> checked_sum(const Decimal& left, const Decimal& right);
-  // Returns whether parse() got the value wrong, because the exponent is huge, as in 1e-9999999999.
-  // Log entries of release 1.0 still need that value.
+  // Returns whether a huge exponent, as in 1e-9999999999, made parse() compute a wrong value.
+  // parse() still returns that value, so that log entries of release 1.0 replay with the same
+  // result.
   [[nodiscard]] bool has_exponent_overflow() const { return has_exponent_overflow_; }
   // Formats the number without an exponent and without trailing zeros.
   [[nodiscard]] std::string to_string() const;

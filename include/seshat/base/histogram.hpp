@@ -43,7 +43,8 @@ class Histogram {
     sum_us_ += other.sum_us_;
   }
   // Returns a histogram of the durations added since `earlier`, an older copy of this histogram. If
-  // this histogram has fewer samples than `earlier`, it was reset in between and is returned whole.
+  // this histogram has fewer samples than `earlier`, a reset has happened in between. The result is
+  // then a copy of this histogram.
   [[nodiscard]] Histogram delta_since(const Histogram& earlier) const {
     Histogram newer = *this;
     if (count() < earlier.count()) return newer;
@@ -61,8 +62,8 @@ class Histogram {
   }
   [[nodiscard]] std::uint64_t count() const { return count_below_pow2(kBucketCount); }
   [[nodiscard]] std::uint64_t sum_us() const { return sum_us_; }
-  // Returns an upper bound for a percentile (`per_mille` 990 is p99): the next higher power of two,
-  // in µs. Returns 0 if the histogram is empty.
+  // Returns a percentile in µs, rounded up to the next higher power of two. For p99, pass 990 as
+  // `per_mille`. Returns 0 if the histogram is empty.
   [[nodiscard]] std::uint64_t percentile_us(std::uint64_t per_mille) const {
     const std::uint64_t total = count();
     if (total == 0) return 0;

@@ -7,8 +7,8 @@
 // collide. Inserting them then takes minutes. The hashes here depend on a random secret that each
 // process generates once. scripts/check-layers allows no other hash tables.
 //
-// The iteration order of a table differs between nodes and between runs, so no result may depend on
-// it.
+// The iteration order of a table differs between nodes and between runs. No result may depend on
+// that order.
 //
 // Threads: any. Copy: with base/bytes.hpp and base/random.hpp.
 #ifndef SESHAT_BASE_KEYED_HASH_HPP
@@ -74,7 +74,7 @@ struct KeyedHash {
     Uint128 factor = random_uint128();
     Uint128 summand = random_uint128();
   };
-  // Returns the random hash keys of this process, which are generated on first use.
+  // Returns the random hash keys of this process. The keys are generated on first use.
   [[nodiscard]] static const Secret& secret() {
     static const Secret kSecret;
     return kSecret;

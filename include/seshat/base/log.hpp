@@ -51,7 +51,7 @@ namespace seshat {
 enum class LogLevel : std::uint8_t { kDebug, kInfo, kWarn, kError };
 enum class LogFormat : std::uint8_t { kText, kJson };
 
-// The component of the program that writes a log line. JSON output shows it as "target".
+// The component of the program that writes a log line. JSON output shows the component as "target".
 enum class LogComponent : std::uint8_t { kServer, kNode, kCluster, kPeer };
 inline constexpr std::array<std::string_view, 4> kLogComponentNames = {"server", "node", "cluster",
                                                                        "peer"};
@@ -73,7 +73,8 @@ struct LogField {
   template <std::same_as<bool> T>
   constexpr LogField(std::string_view k, T v) : key(k), value(v) {}
   constexpr LogField(std::string_view k, std::string_view v) : key(k), value(v) {}
-  // Constructs a field from a strong type such as raft::Term, which has an unsigned member `value`.
+  // Constructs a field from a strong type such as raft::Term. The type must have an unsigned member
+  // named `value`.
   template <class T>
     requires requires(const T& v) {
       { v.value } -> std::same_as<const std::uint64_t&>;
@@ -83,8 +84,8 @@ struct LogField {
 
 using LogFields = std::initializer_list<LogField>;
 
-// A callback that receives one complete log line with its '\n'. It runs on any thread that logs,
-// and must not throw.
+// A callback that receives one complete log line with its '\n'. The callback runs on any thread
+// that logs, and must not throw.
 using LogSink = std::function<void(std::string_view line)>;
 
 // Writes `line` to stderr, ignoring errors. This is the default LogSink.
@@ -112,8 +113,8 @@ class Logger {
     return logger;
   }
 
-  // Sets the log level of all components. Like set_levels(), it affects every copy of this logger,
-  // including those made by with_fields() and for_component().
+  // Sets the log level of all components. Like set_levels(), this function affects every copy of
+  // this logger, including those made by with_fields() and for_component().
   void set_level(LogLevel level) const {
     LogLevels levels;
     levels.fill(level);
@@ -133,7 +134,8 @@ class Logger {
   // nothing is logged.
   void report_suppressed_lines() const;
 
-  // Returns whether lines of `level` are logged. Check it before computing values only for the log.
+  // Returns whether lines of `level` are logged. Check this before computing a value that only the
+  // log needs.
   [[nodiscard]] bool is_enabled(LogLevel level) const {
     return level >= shared_state_->levels[static_cast<std::size_t>(component_)].load(
                         std::memory_order_relaxed);
@@ -171,7 +173,8 @@ class Logger {
     std::atomic<bool> is_rate_limited = false;
     std::mutex mutex;                 // guards the members below
     std::int64_t current_second = 0;  // the current second of the steady clock
-    std::map<std::string, RepeatCounts, std::less<>> repeats;  // by message, in this second
+    // The counts for `current_second`, keyed by message.
+    std::map<std::string, RepeatCounts, std::less<>> repeats;
   };
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
@@ -273,7 +276,7 @@ inline void append_escaped(std::string& out, std::string_view text, QuoteEscapin
   }
 }
 
-// Returns whether `text` is unambiguous without quotes, as a value in the text format.
+// Returns whether a plain-text log line can show the field value `text` without quotes.
 [[nodiscard]] inline bool can_omit_quotes(std::string_view text) {
   for (const char c : text) {
     if (c <= ' ' || c > '~' || c == '"' || c == '=' || c == '\\') return false;

@@ -7,8 +7,8 @@
 //   seshat::Logger log(LogLevel::kInfo, LogFormat::kText, queue.sink());
 //
 // Writing to stderr blocks while nobody reads the pipe, while a terminal is stopped, or while the
-// disk hangs. It fails if the pipe has no reader, or if the disk is full. None of this ends or
-// delays the program.
+// disk hangs. The write fails if the pipe has no reader, or if the disk is full. With a LogQueue,
+// none of this ends or delays the program.
 //
 // Guarantees: Lines stay in order. A line is dropped if the queue is full or the write fails. A
 //             notice marks the gap: "log lines were lost lines=12". The destructor and the crash
@@ -44,7 +44,7 @@
 
 namespace seshat {
 
-// A bounded queue of log lines. Its own thread writes them, so that logging never blocks.
+// A bounded queue of log lines. A dedicated thread writes the lines, so that logging never blocks.
 class LogQueue {
  public:
   // A function that writes `text` and returns the number of bytes written. It may block
@@ -54,8 +54,8 @@ class LogQueue {
   static constexpr std::size_t kMaxQueuedBytes = 1024 * 1024;
   static constexpr int kFlushTimeoutMs = 1000;
 
-  // Starts a queue that writes to a duplicate of the current stderr. `format` is used for the line
-  // that reports lost lines.
+  // Starts a queue that writes to a duplicate of the current stderr. `format` is the format of the
+  // queue's own warning, "log lines were lost".
   explicit LogQueue(LogFormat format);
   LogQueue(LogFormat format, WriteCallback write) : shared_state_(std::make_shared<SharedState>()) {
     shared_state_->format = format;
@@ -100,8 +100,8 @@ class LogQueue {
 
   static void push(SharedState& state, std::string_view line);
   static void run_writer_thread(SharedState& state);
-  // Waits until all lines are written, and returns false after kFlushTimeoutMs. It polls, because
-  // the crash handler may not use a condition variable.
+  // Waits until all lines are written, and returns false after kFlushTimeoutMs. This function
+  // polls, because the crash handler may not use a condition variable.
   static bool wait_until_idle(const SharedState& state) {
     for (int waited_ms = 0; !state.is_idle; ++waited_ms) {
       if (waited_ms == kFlushTimeoutMs) return false;
@@ -119,8 +119,8 @@ class LogQueue {
 // are not affected. Does nothing if stderr is a socket or another user's terminal.
 void make_stderr_nonblocking();
 
-// Opens /dev/null for stdin, stdout and stderr where they are closed. Otherwise the next file that
-// is opened, such as a database file, could get the number of stderr and receive its output.
+// Opens /dev/null in place of a closed stdin, stdout or stderr. Otherwise a database file could
+// later get the descriptor of stderr, and error output would corrupt that file.
 void reserve_standard_fds();
 
 // =================================================================================================
@@ -157,8 +157,8 @@ struct CrashHandlerState {
   std::shared_ptr<const void> queue;  // points to the LogQueue::SharedState to flush
   std::array<struct sigaction, kCrashSignals.size()> previous_actions{};
 };
-// Returns the crash handler's global state. It is never destroyed, because a process may crash
-// while it exits.
+// Returns the crash handler's global state. The state is never destroyed, because a process may
+// crash during exit.
 inline CrashHandlerState& crash_handler_state() {
   static auto& handling = *new CrashHandlerState;  // NOLINT(cppcoreguidelines-owning-memory)
   return handling;
@@ -175,8 +175,8 @@ inline LogQueue::LogQueue(LogFormat format)
 inline void LogQueue::push(SharedState& state, std::string_view line) {
   const std::lock_guard lock(state.mutex);
   if (state.is_closing) return;
-  // Drop the line if the queue is full. After one drop, keep dropping until the queue is empty, so
-  // that the report of lost lines appears exactly at the gap. An empty queue accepts a line of any
+  // Drop the line if the queue is full. After one drop, keep dropping until the queue is empty. The
+  // report of lost lines then appears exactly at the gap. An empty queue accepts a line of any
   // length.
   const bool has_room = state.queued_lines.size() + line.size() <= kMaxQueuedBytes;
   if (!state.queued_lines.empty() && (state.dropped_lines != 0 || !has_room)) {
@@ -245,8 +245,8 @@ inline void make_stderr_nonblocking() {
   struct stat status{};
   if (::fstat(STDERR_FILENO, &status) != 0) return;
   if (!S_ISFIFO(status.st_mode) && ::isatty(STDERR_FILENO) == 0) return;
-  // Reopen stderr instead of calling fcntl(), because O_NONBLOCK belongs to the open file
-  // description, which other processes may share.
+  // Reopen stderr instead of calling fcntl(). fcntl() would also set O_NONBLOCK for other processes
+  // that share the same open file description.
   const int nonblocking_fd = ::open("/dev/fd/2", O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
   if (nonblocking_fd < 0) return;
   (void)::dup2(nonblocking_fd, STDERR_FILENO);
@@ -255,7 +255,8 @@ inline void make_stderr_nonblocking() {
 
 inline void reserve_standard_fds() {
   for (const int file : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
-    // open() returns the lowest free descriptor, which is `file` if that one is closed.
+    // open() returns the lowest free descriptor. So if `file` is closed, /dev/null takes its
+    // number.
     if (::fcntl(file, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);
   }
 }

@@ -27,8 +27,8 @@ namespace seshat {
 template <class Item>
 class Mailbox {
  public:
-  // Creates an empty mailbox. `wake` must wake the consumer thread without blocking. It is called
-  // on the pushing thread, with the mailbox unlocked.
+  // Creates an empty mailbox. `wake` must wake the consumer thread without blocking. `wake` is
+  // called on the pushing thread, with the mailbox unlocked.
   Mailbox(std::function<void()> wake, std::size_t max_droppable)
       : wake_(std::move(wake)), max_droppable_items_(max_droppable) {}
 
@@ -80,7 +80,8 @@ class Mailbox {
     return try_claim_wake_up_locked();
   }
 
-  // Moves all items into `items`, whose memory is reused.
+  // Moves all items into `items`, replacing its contents. The mailbox reuses the vector's old
+  // memory.
   void take_all(std::vector<Item>& items) {
     items.clear();
     const std::lock_guard lock(mutex_);
@@ -108,13 +109,13 @@ class Mailbox {
 
 // A lock whose holder also does the work of other threads.
 //
-//   owner           lock() ── works ── unlock() ──> true: another thread has left work
-//   other threads   run_or_delegate_to_holder(work) ──> runs the work now, or leaves it to the lock's holder
+//   owner           lock() ── works ── unlock() ──> true: another thread has delegated work
+//   other threads   run_or_delegate_to_holder(work) ──> runs the work now, or delegates it
 //
-// Only one designated thread, the owner, ever waits for the lock. Another thread that finds it
-// locked sets a flag instead. unlock() reports that flag, and the holder must then do the work. A
-// waiting owner has priority, so that other threads can't starve it. The work must not use the
-// lock. `Mutex` can be replaced in tests.
+// Only one designated thread, the owner, ever waits for the lock. Any other thread that finds the
+// lock taken sets a flag instead. unlock() reports that flag, and the holder must then do the work.
+// A waiting owner has priority, so that other threads can't starve the owner. The work must not use
+// the lock. `Mutex` can be replaced in tests.
 template <class Mutex = std::mutex>
 class CombiningLock {
  public:
@@ -125,19 +126,20 @@ class CombiningLock {
     mutex_.lock();
     is_owner_waiting_ = false;
   }
-  // Releases the lock. Returns true if another thread has left work, which the caller must now run.
+  // Releases the lock. Returns true if another thread has delegated work. The caller must then run
+  // that work.
   [[nodiscard]] bool unlock() {
     mutex_.unlock();
     return has_pending_work_.exchange(false);
   }
 
   // Runs work() now if the lock is free, and otherwise leaves the work to the lock's holder.
-  // Returns true if another thread has left more work in the meantime, which the caller must now
-  // run.
+  // Returns true if another thread has delegated more work in the meantime. The caller must then
+  // run that work.
   template <class Work>
   [[nodiscard]] bool run_or_delegate_to_holder(const Work& work) {
-    // Set the flag before try_lock(). The lock's holder checks the flag after unlocking, so either
-    // the holder sees the flag, or it has already unlocked when try_lock() runs.
+    // Set the flag before try_lock(). The lock's holder checks the flag after unlocking. So either
+    // the holder sees the flag, or the holder has already unlocked when try_lock() runs.
     has_pending_work_.exchange(true);
     if (is_owner_waiting_ || !mutex_.try_lock()) return false;
     has_pending_work_.exchange(false);
@@ -148,7 +150,7 @@ class CombiningLock {
  private:
   Mutex mutex_;
   std::atomic<bool> is_owner_waiting_{false};
-  // Whether a thread has left work for the lock's holder. Every access uses exchange(), so that
+  // Whether a thread has delegated work to the lock's holder. Every access uses exchange(), so that
   // each access synchronizes with the previous one.
   std::atomic<bool> has_pending_work_{false};
 };

@@ -56,8 +56,8 @@ class OrderedMap {
     return Lookup::kNotInMemory;
   }
   // A callback that a scan calls after about a thousand consecutive tombstones (deleted rows that
-  // are not compacted yet). All rows before `key` have been visited. It returns false to stop the
-  // scan.
+  // are not compacted yet). All rows before `key` have been visited. The callback returns false to
+  // stop the scan.
   using OnTombstoneRun = std::function<bool(std::string_view key)>;
   // Scans like scan_with_skips(), but lets `on_tombstone_run` stop the scan within a long run of
   // deleted rows.
@@ -66,7 +66,7 @@ class OrderedMap {
       const OnTombstoneRun& /*on_tombstone_run*/) const {
     return scan_with_skips(from, to, visit);
   }
-  // Calls visit(key, value) for the rows in [from, to), until it returns false.
+  // Calls visit(key, value) for the rows in [from, to), until `visit` returns false.
   template <class Visit>
   [[nodiscard]] Lookup scan(std::string_view from, std::string_view to, Visit visit) const {
     return scan_with_skips(from, to,

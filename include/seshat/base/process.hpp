@@ -72,8 +72,8 @@ inline void raise_open_file_limit([[maybe_unused]] std::size_t wanted) {
 #endif
 }
 
-// Makes `path` accessible only to its owner (chmod go-rwx). Does nothing if `path` is missing or
-// belongs to another user, or if its file system has no permissions.
+// Makes `path` accessible only to its owner (chmod go-rwx). Errors are ignored: `path` may be
+// missing, belong to another user, or be on a file system without permissions.
 inline void restrict_permissions_to_owner(const std::string& path) {
   struct stat status{};
   if (::stat(path.c_str(), &status) != 0 || (status.st_mode & (S_IRWXG | S_IRWXO)) == 0) return;
@@ -117,9 +117,10 @@ struct ProcessMemoryUsage {
   return {};
 }
 
-// Limits glibc's malloc to two heaps (arenas), and makes it return large blocks to the system. By
-// default it creates up to eight heaps per core, and each keeps its freed memory. With two, threads
-// sometimes wait for each other, but reuse each other's memory. Call this before starting threads.
+// Limits glibc's malloc to two heaps (arenas), and makes malloc return large blocks to the system.
+// By default, malloc creates up to eight heaps per core, and each heap keeps its freed memory. With
+// two heaps, threads reuse each other's freed memory, but sometimes have to wait for each other.
+// Call this before starting threads.
 inline void limit_malloc_arenas() {
 #if defined(__GLIBC__)
   constexpr int kMaxMallocArenas = 2;
@@ -130,8 +131,8 @@ inline void limit_malloc_arenas() {
 #endif
 }
 
-// Releases malloc's free memory to the operating system. Other threads that allocate memory block
-// during the call.
+// Releases malloc's free memory to the operating system. During the call, allocations on other
+// threads have to wait.
 inline void release_free_memory() {
 #if defined(__GLIBC__)
   (void)malloc_trim(0);
@@ -200,8 +201,8 @@ struct CgroupMount {
   return file >> limit_bytes ? limit_bytes : kUnlimitedMemory;
 }
 
-// Reads the effective limit from a memory.stat file of cgroup v1. It includes the limits of all
-// ancestors, even those that a container can't see.
+// Reads the effective limit from a memory.stat file of cgroup v1. That value includes the limits of
+// all ancestors, even those that a container can't see.
 [[nodiscard]] inline std::uint64_t read_hierarchical_memory_limit(const std::string& path) {
   std::ifstream file(path);
   std::string name;
@@ -264,10 +265,10 @@ class CpuContentionDetector {
  public:
   using Clock = std::chrono::steady_clock;
 
-  // The wait ratio is the share of its runnable time that the thread spends waiting for a core.
-  // Contention begins when the ratio rises above the high watermark, and ends when it falls below
-  // the low one. Some waiting is normal: even on a free core, a woken thread waits a few
-  // microseconds and then runs for tens of microseconds.
+  // The wait ratio is waiting time / (waiting time + running time). Contention begins when the
+  // ratio rises above the high watermark, and ends when the ratio falls below the low watermark.
+  // Some waiting is normal: even on a free core, a woken thread waits a few microseconds and then
+  // runs for tens of microseconds.
   static constexpr double kWaitRatioHighWatermark = 0.33;
   static constexpr double kWaitRatioLowWatermark = 0.25;
   // A thread that is runnable for less than this share of the time is too idle to show contention.

@@ -14,7 +14,8 @@
 
 namespace seshat {
 
-// Returns a number from the system's random source. It is not reproducible, and differs by node.
+// Returns a number from the system's random source. The number is not reproducible, and differs
+// between nodes.
 [[nodiscard]] inline std::uint64_t system_random() {
   std::random_device device;
   return std::uint64_t{device()} << 32 ^ device();
@@ -33,9 +34,9 @@ namespace seshat {
 
 inline constexpr std::uint64_t kSplitmix64Step = 0x9e3779b97f4a7c15;
 
-// Returns the next number of Sebastiano Vigna's generator splitmix64, and advances `state`, which
-// starts as the seed. The generator gives the same sequence on every machine. Do not use it for
-// secrets.
+// Returns the next number of Sebastiano Vigna's generator splitmix64, and advances `state`.
+// Initialize `state` with the seed. The generator gives the same sequence on every machine. Do not
+// use this generator for secrets.
 [[nodiscard]] constexpr std::uint64_t splitmix64(std::uint64_t& state) {
   state += kSplitmix64Step;
   std::uint64_t mixed = state;

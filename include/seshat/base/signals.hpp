@@ -16,7 +16,7 @@ namespace seshat {
 
 // Installs a handler that exits on `signal` if this process is PID 1, as in a container. Without a
 // handler, the kernel would not deliver the signal to PID 1. A node replaces the handler as soon as
-// it can shut down gracefully.
+// the node is able to shut down gracefully.
 inline void exit_on_signal_if_pid_1(int signal) {
   struct sigaction action{};
   if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
@@ -38,9 +38,9 @@ inline void unblock_exit_signals(int /*argc*/, char** /*argv*/, char** /*environ
   pthread_sigmask(SIG_UNBLOCK, &signals, nullptr);
 }
 
-// Sets up signal handling; call it first in main(). It ignores SIGPIPE and SIGTTOU, so that the
-// program survives a closed output pipe and keeps running when it writes to a terminal from the
-// background.
+// Sets up signal handling. Call this first in main(). SIGPIPE is ignored, so that the program
+// survives a closed output pipe. SIGTTOU is ignored, so that a background process can write to its
+// terminal without being stopped.
 inline void set_up_signal_handling() {
   unblock_exit_signals(0, nullptr, nullptr);
   exit_on_signal_if_pid_1(SIGHUP);

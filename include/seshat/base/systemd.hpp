@@ -38,8 +38,8 @@ namespace seshat::systemd {
 // shorter than Raft's election timeout.
 inline constexpr int kSendTimeoutMs = 200;
 
-// Sends `state` to the socket that NOTIFY_SOCKET names: a path, or an abstract name with '@' in
-// place of the first null byte. Returns false if it was not sent.
+// Sends `state` to the socket that NOTIFY_SOCKET names. That variable holds a path, or an abstract
+// socket name with '@' in place of the first null byte. Returns false if `state` was not sent.
 inline bool notify(std::string_view state) {
 #if __has_include(<sys/un.h>)
   const char* variable = std::getenv("NOTIFY_SOCKET");
@@ -65,7 +65,7 @@ inline bool notify(std::string_view state) {
 #endif
 }
 
-// Tells systemd that the service is ready. Call it after startup and after each reload.
+// Tells systemd that the service is ready. Call this after startup and after each reload.
 inline void notify_ready() { (void)notify("READY=1"); }
 
 // Tells systemd that a reload has begun. systemd uses the timestamp to distinguish this reload from

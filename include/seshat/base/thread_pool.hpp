@@ -61,7 +61,7 @@ class ThreadPool {
     }
     work_or_stop_condition_.notify_one();
   }
-  // Puts `work` at the front of the queue. Use it for short work that other work depends on.
+  // Puts `work` at the front of the queue. Use this for short work that other work depends on.
   void post_to_front(Work work) {
     {
       const std::lock_guard lock(mutex_);
@@ -92,8 +92,8 @@ class ThreadPool {
   std::vector<std::thread> threads_;  // accessed only by the owner of the pool
 };
 
-// A counting semaphore that limits how many threads do a kind of work at the same time. Use it with
-// std::lock_guard.
+// A counting semaphore that limits how many threads do a kind of work at the same time. Use this
+// class with std::lock_guard.
 class ConcurrencyLimit {
  public:
   explicit ConcurrencyLimit(std::size_t threads) : free_permits_(threads) {}
@@ -135,7 +135,8 @@ class PeriodicThread {
       while (!stop_condition_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
     });
   }
-  // Stops the thread. A sleeping thread ends at once; if `work` is running, stop() waits for it.
+  // Stops the thread. A sleeping thread ends at once. If `work` is running, stop() waits until
+  // `work` returns.
   void stop() {
     {
       const std::lock_guard lock(mutex_);

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/unauthenticated.hpp - chooses the connection to close when a port is full.
 //
-// If a server refused new connections at its limit, an attacker could lock everybody out. So it
-// closes an unauthenticated connection instead. It picks the host with the most such connections,
-// and closes that host's oldest one. A flooding host thus evicts only itself, and other clients
-// have time to authenticate.
+// If a server refused new connections at its limit, an attacker could lock everybody out. So the
+// server closes an unauthenticated connection instead. The host with the most such connections
+// loses its oldest one. A flooding host thus evicts only itself, and other clients have time to
+// authenticate.
 //
 // Threads: one at a time.
 // Copy:    this file alone; it needs only the standard library.

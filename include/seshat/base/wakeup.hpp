@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/wakeup.hpp - lets one thread sleep until another one has work for it.
 //
-// Where possible, it uses a POSIX semaphore, because the alternatives cost more. glibc's condition
-// variable makes an extra system call after each wake-up, to unlock its mutex.
+// Where possible, Wakeup uses a POSIX semaphore, because the alternatives cost more. glibc's
+// condition variable makes an extra system call after each wake-up, to unlock its mutex.
 // std::binary_semaphore spins and yields before it sleeps.
 //
 // Threads: one waits, and any may wake it.
@@ -35,8 +35,8 @@ class Wakeup {
   void wake() {
     if (!is_woken_.exchange(true)) ::sem_post(&semaphore_);
   }
-  // Sleeps until wake() is called or `deadline` is reached. It may return earlier, so the caller
-  // must check for work in a loop.
+  // Sleeps until wake() is called or `deadline` is reached. The call may return earlier, so the
+  // caller must check for work in a loop.
   void wait_until(std::chrono::steady_clock::time_point deadline) {
     const auto ns = std::chrono::nanoseconds(deadline.time_since_epoch()).count();
     const timespec until{static_cast<std::time_t>(ns / 1'000'000'000),

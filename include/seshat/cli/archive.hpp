@@ -28,8 +28,8 @@ struct ArchiveReport {
 
 namespace detail {
 
-// Reads the archived WAL of one PostgreSQL cluster, and adds its time ranges, gaps and damaged
-// files to `report`. `history` is the directory of that WAL.
+// Reads the archived WAL of one PostgreSQL cluster, and adds the WAL's time ranges, gaps and
+// damaged files to `report`. `history` is the directory of that WAL.
 inline void check_wal_history(const std::string& history, postgres::WalArchiveReader& wal,
                               ArchiveReport& report) {
   for (auto first = wal.find_record_after(0); first;) {

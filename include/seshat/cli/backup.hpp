@@ -185,8 +185,8 @@ inline CommandOutcome make_refusal_outcome(std::string problem) {
   return {kRefused, std::move(problem), {}};
 }
 
-// Copies the SQL database, and restarts the backup of the keys so that it is consistent with the
-// SQL copy. Reconnects `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
+// Copies the SQL database, and then restarts the backup of the Redis keys, so that the keys match
+// the SQL copy. Reconnects `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
 inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& sql,
                                             std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
@@ -283,7 +283,8 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
   return {kDone};
 }
 
-// Prints the summary of a backup or restore, or its error, and returns the exit code.
+// Prints the summary of a backup or restore. After a failure, prints the error instead. Returns the
+// exit code.
 inline int report_backup_result(const Options& options, const CommandOutcome& answer,
                                 const BackupSummary& summary, std::ostream& out,
                                 std::ostream& err) {

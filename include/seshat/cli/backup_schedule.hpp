@@ -40,9 +40,9 @@ inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name
   return parse_time_us(name.substr(7, 18));
 }
 
-// Returns the suffix of a scheduled backup's name, which identifies the cluster.
-// Seshat 1.0 wrote no suffix, so then the cluster id is read from the file. Returns nullopt if
-// `name` is not a scheduled backup.
+// Returns the cluster suffix of a scheduled backup. File names of Seshat 1.0 have no suffix. For
+// those backups, the cluster id is read from the file's contents. Returns nullopt if `name` is not
+// a scheduled backup.
 inline std::optional<std::string> read_backup_cluster_suffix(const std::string& folder,
                                                              const std::string& name) {
   const std::size_t plain_bytes = backup_file_name({}).size();
@@ -67,7 +67,8 @@ inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::
 }
 
 // Sorts backup names into the order of deletion, oldest first. Backups dated in the future (by a
-// wrong clock) count as the oldest; otherwise each new backup would be deleted before them.
+// wrong clock) count as the oldest. Otherwise they would stay, and newly made backups would be
+// deleted instead.
 inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
                                                     WallClock::time_point now) {
   std::sort(names.begin(), names.end());
@@ -76,9 +77,9 @@ inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> nam
   return names;
 }
 
-// Returns the backup file to restore. If `location` names a file, returns it unchanged. If
-// `location` names a folder, returns the newest scheduled backup there, ignoring those that began
-// after `until_us`.
+// Returns the backup file to restore. If `location` names a file, returns `location` unchanged. If
+// `location` names a folder, returns the newest scheduled backup in that folder. Backups that began
+// after `until_us` are ignored.
 inline Result<std::string> choose_backup_to_restore(const std::string& location,
                                                     std::optional<std::uint64_t> until_us) {
   std::error_code ignored;
@@ -192,8 +193,8 @@ class BackupScheduler {
   }
 
   // Asks the node at `options_.address` for the cluster's nodes and id, and derives
-  // `cluster_suffix_` from the id. If the ACL user may not run INFO, the id is taken from the reply
-  // to SESHAT.BACKUP BEGIN.
+  // `cluster_suffix_` from the id. If the ACL user is not allowed to run INFO, the id is taken from
+  // the reply to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::CommandOutcome discover_cluster() {
     std::unique_ptr<Client> client;
     detail::CommandOutcome answer = detail::connect(options_, client);
@@ -241,8 +242,9 @@ class BackupScheduler {
     return detail::read_backup_cluster_suffix(folder_, name) == cluster_suffix_;
   }
 
-  // Deletes all but the newest --keep backups, along with the separate SQL files that Seshat 1.0
-  // wrote. Also deletes partial uploads older than a day and, with --archive, obsolete WAL.
+  // Deletes all but the newest --keep backups. A backup of Seshat 1.0 is deleted together with its
+  // separate SQL file. Partial uploads are deleted after a day. With --archive, obsolete WAL is
+  // deleted too.
   [[nodiscard]] Result<void> delete_old_backups() {
     std::vector<std::string> old = detail::sorted_oldest_first(cluster_backup_names_, Clock::now());
     const auto first_kept = old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
@@ -280,7 +282,8 @@ class BackupScheduler {
   // The names of all files in the backup folder, as listed before the last backup.
   std::vector<std::string> file_names_in_folder_;
   std::vector<std::string> cluster_backup_names_;  // file names of this cluster's backups
-  std::string wal_pruned_up_to_backup_;  // a backup's name; archived WAL older than it was deleted
+  // The name of a backup. All archived WAL from before that backup has been deleted.
+  std::string wal_pruned_up_to_backup_;
 };
 
 }  // namespace seshat::cli

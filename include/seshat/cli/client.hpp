@@ -89,7 +89,8 @@ inline std::string percent_decoded(std::string_view text) {
 
 }  // namespace detail
 
-// Parses a redis:// or rediss:// URL. Errors do not quote it, because it may contain a password.
+// Parses a redis:// or rediss:// URL. Errors do not quote the URL, because it may contain a
+// password.
 [[nodiscard]] inline Result<ServerUrl> parse_server_url(std::string_view url) {
   const Error invalid_url{
       "the URL must be redis://HOST:PORT, such as redis://127.0.0.1:6379. Possible additions are "
@@ -145,8 +146,8 @@ class Client {
  public:
   using Deadline = std::chrono::steady_clock::time_point;
 
-  // Enables TLS; call it before connect(). If `host` is not empty, the server's certificate must
-  // contain that name. Returns an error if the files cannot be used.
+  // Enables TLS. Must be called before connect(). If `host` is not empty, the server's certificate
+  // must contain that name. Returns an error if the files cannot be used.
   [[nodiscard]] Result<void> enable_tls(const tls::PemFiles& files, const std::string& host) {
     if (const auto fault =
             tls_context_.load(files, tls::Role::kClient, tls::PeerVerification::kRequired)) {
@@ -280,7 +281,7 @@ class Client {
   [[nodiscard]] Result<void> do_tls_handshake(Deadline deadline) {
     std::size_t end = 0;
     (void)tls_session_->decrypt({}, input_buffer_,
-                                end);  // empty input makes TLS start the handshake
+                                end);  // starts the handshake
     while (!tls_session_->is_established()) {
       if (Result<void> sent = send_bytes(tls_session_->pending_output(), deadline); !sent)
         return sent;
@@ -299,7 +300,8 @@ class Client {
     return {};
   }
 
-  // Waits for more bytes from the socket, decrypts them if TLS is on, and appends them to `input_buffer_`.
+  // Waits for more bytes from the socket, decrypts them if TLS is on, and appends them to
+  // `input_buffer_`.
   [[nodiscard]] Result<void> read_from_socket(Deadline deadline) {
     input_buffer_.erase(0, std::exchange(parsed_bytes_, 0));
     std::array<char, 65'536> bytes;
@@ -327,10 +329,10 @@ class Client {
   asio::io_context io_context_{1};
   Tcp::socket socket_{io_context_};
   std::string input_buffer_;
-  std::size_t parsed_bytes_ =
-      0;  // number of bytes at the start of `input_buffer_` that were consumed
+  // Read position in `input_buffer_`.
+  std::size_t parsed_bytes_ = 0;
   // The parser has no size limits, so that values of any size can be copied. This is safe because
-  // it allocates memory only for bytes that have arrived.
+  // the parser allocates memory only for bytes that have arrived.
   resp::ReplyParser parser_{resp::Limits::none()};
   tls::Context tls_context_;
   std::unique_ptr<tls::Session> tls_session_;  // null: no TLS
@@ -340,7 +342,7 @@ class Client {
 // The parsed arguments and flags of a subcommand.
 struct Options {
   const Subcommand* subcommand = nullptr;
-  std::string positional_argument;  // the positional argument, such as a node id or a file name
+  std::string positional_argument;  // for example, a node id or a file name
   // The words of the Redis command for `seshat trace`, or of the action for `seshat sql`.
   std::vector<std::string> command;
   HostPort address = {"127.0.0.1", 6379};
@@ -354,11 +356,11 @@ struct Options {
   bool shows_all_groups = false;  // --all: `seshat status` shows every Raft group
   bool json = false;
   bool help = false;
-  std::uint64_t shard = 0;  // the shard whose leader `seshat transfer-leader` changes; 0: not given
+  std::uint64_t shard = 0;  // --shard: the shard for `seshat transfer-leader`; 0: not given
   // Flags of `seshat reshard` and `seshat move`.
   bool should_cancel_move = false;  // --cancel: stop the move that is in progress
-  bool keeps_database_0_unsharded =
-      false;                 // --keep-database-0: do not split database 0 among shards
+  // --keep-database-0.
+  bool keeps_database_0_unsharded = false;
   std::string slots;         // --slots: the slot range to move
   std::string database;      // --database: the number of the database to move
   std::string target_shard;  // --to: the number of the destination shard, or "new"
@@ -367,15 +369,15 @@ struct Options {
   bool should_skip_unsupported = false;  // skip keys and writes that Seshat does not support
   bool should_follow_source = false;  // --follow: keep applying the source's writes after the copy
   bool should_finish_import = false;  // --finish: end an import that was started with --follow
-  std::uint64_t backup_interval_secs = 0;  // interval between backups; 0: make only one
-  std::uint64_t backups_to_keep = 0;       // number of backups to keep; 0: all
+  std::uint64_t backup_interval_secs = 0;  // 0: make only one backup
+  std::uint64_t backups_to_keep = 0;       // 0: keep all backups
   std::string data_dir;                    // data directory of the new cluster
   std::uint64_t node_id = 1;               // node id of the new cluster's only node
   std::uint64_t shard_count = 0;           // number of shards of the new cluster; 0: not given
   bool targets_running_cluster = false;    // --into: write to the running cluster at `address`
   // The target database of an import; nullopt: each key keeps its database number.
   std::optional<std::uint16_t> target_database = {};
-  // Whether the import fails if the source has keys outside database 0. It is set if --into names a
+  // Whether source keys outside database 0 make the import fail. True if --into names a
   // database and the source URL does not.
   bool expects_only_database_0 = false;
   // --until: the Unix time to which SQL is restored; nullopt: the time of the backup.
@@ -383,10 +385,11 @@ struct Options {
   Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
   // --without-sql: leave the SQL database out of the backup or restore.
   bool without_sql = false;
-  bool runs_once = false;                    // --once: make a backup if one is due, then exit
-  std::vector<HostPort> fallback_addresses;  // fallback nodes for scheduled backups
-  ServerUrl source;                          // the server that `seshat import` copies from
-  tls::PemFiles source_tls = {               // TLS files for a rediss:// source
+  bool runs_once = false;  // --once: make a backup if one is due, then exit
+  // Nodes that a scheduled backup tries if `address` fails.
+  std::vector<HostPort> fallback_addresses;
+  ServerUrl source;             // the server that `seshat import` copies from
+  tls::PemFiles source_tls = {  // TLS files for a rediss:// source
       {"--tls-cert-file", {}},
       {"--tls-key-file", {}},
       {"--tls-ca-file", {}}};
@@ -396,7 +399,7 @@ struct Options {
 
 namespace detail {
 
-// The outcome of a request or other operation: an exit code, with an error message or a reply.
+// The outcome of an operation such as a request: the exit code, any error message, and any reply.
 struct CommandOutcome {
   ExitCode exit_code = kNotReachable;
   std::string error_message = {};  // for the user; empty if `exit_code` is kDone
@@ -474,8 +477,8 @@ inline tls::PemFiles tls_files_from_config(const Config::Client& client) {
           {"client.tls_ca_file", authority}};
 }
 
-// Returns the host name that the server's certificate must contain. For a loopback address it
-// returns an empty string, which accepts any name.
+// Returns the host name that the server's certificate must contain. For a loopback address, returns
+// an empty string, so that any name is accepted.
 inline std::string expected_certificate_host(const HostPort& address) {
   return is_loopback_host(address.host) ? "" : address.host;
 }
@@ -490,8 +493,8 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
     if (!ready) return {kBadUsage, ready.error().text};
   }
   LoginOptions login{options.password, options.user};
-  // Give the connection a name that marks it as an admin tool, so that the admin web page does not
-  // list it as a client. `seshat trace` stays unnamed, because it runs the user's own command.
+  // Give the connection the name of an admin tool. The admin web page omits such connections from
+  // its list of clients. `seshat trace` stays unnamed, because it runs the user's own command.
   if (options.subcommand != nullptr && !options.subcommand->takes_trailing_command) {
     login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
@@ -595,7 +598,7 @@ inline std::string field_as_text(const resp::Value& map, std::string_view name) 
   return value->text;
 }
 
-// Returns the field `name` of a RESP map, or nullopt unless it is a non-negative integer.
+// Returns the field `name` of a RESP map, or nullopt unless the field is a non-negative integer.
 inline std::optional<std::uint64_t> field_as_number(const resp::Value& map, std::string_view name) {
   const resp::Value* value = find_field(map, name);
   if (value == nullptr || value->kind != resp::Kind::kInteger || value->integer < 0) {

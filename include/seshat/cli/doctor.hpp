@@ -8,7 +8,7 @@
 //                        ──> the other nodes                       reachability, membership
 //                                     └──> Findings (cli/findings.hpp), the worst first
 //
-// It changes nothing.
+// The checks change nothing.
 //
 // Threads: any; it blocks for some seconds.
 #ifndef SESHAT_CLI_DOCTOR_HPP
@@ -267,7 +267,7 @@ class Doctor {
   }
 
   // Checks the WAL archive for gaps and damage. Reading from a hung file system would hang this
-  // command too. So the archive is not read if the running node already reports a problem with it.
+  // command too. So the archive is not read if the running node already reports an archive problem.
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
     completed_checks_.push_back("the archive in " + config_.sql.archive_dir);
@@ -404,9 +404,9 @@ class Doctor {
     return reply;
   }
 
-  // Sends an empty RPC to each peer, and records the outcome in `peers`. The reply shows whether
-  // the address, the certificates and the secret are right, and whether the peer belongs to the
-  // same cluster.
+  // Sends an empty RPC to each peer, and records the outcome in `peers`. A reply proves that the
+  // address, the certificates and the secret are right. The reply also shows whether the peer
+  // belongs to the same cluster.
   void probe_peers(std::vector<PeerProbeResult>& peers) const {
     MultiNodeCall calls;
     calls.request.from = local_node_.id;
@@ -422,8 +422,8 @@ class Doctor {
     }
   }
 
-  // Asks a peer, on its client port, for its time and for this node's entry in its member list.
-  // Failures are ignored, because a node need not accept clients from other machines.
+  // Connects to a peer's client port, reads the peer's clock, and looks this node up in the peer's
+  // member list. Failures are ignored, because a node need not accept clients from other machines.
   void probe_clock_and_membership(PeerProbeResult& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::system_time_ms()); };
     const std::int64_t began_ms = now_ms();
@@ -451,7 +451,7 @@ class Doctor {
   Findings findings_;
   std::vector<std::string> completed_checks_;
   bool is_node_running_ = false;
-  bool is_data_dir_access_denied_ = false;  // the current OS user can't access the data directory
+  bool is_data_dir_access_denied_ = false;
   LocalNodeInfo local_node_;
   std::map<NodeId, NodeInfo> members_;
   ClockProbeResult clock_probe_result_;

@@ -184,8 +184,8 @@ struct PortProbeResult {
 
 // ---- The data directory -------------------------------------------------------------------------
 
-// Reports whether this program can read data that Seshat release `data_version` wrote, and whether
-// a downgrade to that release remains possible afterwards.
+// Reports whether this program can read data that Seshat release `data_version` wrote. Also reports
+// whether a downgrade to that release remains possible afterwards.
 [[nodiscard]] inline Findings check_data_version(std::string_view data_version) {
   const std::string program_release(kVersion);
   const std::string data_release(data_version);
@@ -263,8 +263,8 @@ inline std::string describe_peer(const PeerProbeResult& peer) {
          peer.addr;
 }
 
-// Returns a finding if the peer does not list the local node as a current member, or lists it with
-// a different data directory.
+// Returns a finding if the peer does not list the local node as a current member. Also returns a
+// finding if the peer expects the local node to have a different data directory.
 inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
                                                    const LocalNodeInfo& self) {
   if (!peer.local_node_entry || self.is_joining) return std::nullopt;
@@ -293,7 +293,7 @@ inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
 }  // namespace detail
 
 // Checks that the other members (`peers`) are reachable, belong to the same cluster and accept this
-// node, and that a majority is available.
+// node. Also checks that a majority is available.
 [[nodiscard]] inline Findings diagnose(const std::vector<PeerProbeResult>& peers,
                                        const LocalNodeInfo& self) {
   Findings findings;

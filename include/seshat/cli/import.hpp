@@ -6,8 +6,8 @@
 //   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
 // A first pass checks the type and size of every key. If a key has a type that Seshat does not
-// support, nothing is written. No Redis command reports the size of a collection's longest element,
-// so collections are read twice: once to measure them, and once to copy them.
+// support, nothing is written. No Redis command reports the size of a collection's longest element.
+// So collections are read twice: once to measure them, and once to copy them.
 //
 // An import into a running cluster saves a checkpoint file in the current directory, about every
 // 10,000 keys. After an interruption, running the same command resumes from the checkpoint. A
@@ -53,9 +53,9 @@ namespace seshat::cli {
 
 namespace detail {
 
-// A checkpoint file from which an interrupted import can resume. It has one line: source id, target
-// id, SCAN cursor, and number of keys copied. The file is created before any key is copied, so that
-// an import that is interrupted early can resume, too.
+// A checkpoint file from which an interrupted import can resume. The file has one line: source id,
+// target id, SCAN cursor, and number of keys copied. The file is created before any key is copied,
+// so that an import that is interrupted early can resume, too.
 class ImportCheckpoint {
  public:
   explicit ImportCheckpoint(const Options& options)
@@ -72,7 +72,7 @@ class ImportCheckpoint {
     target_cluster_id_ = std::move(cluster_id);
   }
   // Loads the checkpoint of an interrupted import between the same servers. Returns false if there
-  // is none.
+  // is no such checkpoint.
   [[nodiscard]] bool try_load() {
     std::string run_id;
     std::string cluster_id;
@@ -112,7 +112,8 @@ class ImportCheckpoint {
   }
 
   const std::string path_;
-  // The run id of the source Redis. A saved checkpoint is valid only for the same run id.
+  // The run id of the source Redis. Redis picks a new run id at each restart. A saved checkpoint is
+  // valid only for the same run id.
   std::string source_run_id_;
   std::string target_cluster_id_;
 };

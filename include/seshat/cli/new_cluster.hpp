@@ -34,7 +34,7 @@ namespace seshat::cli {
 struct NewClusterOptions {
   std::uint64_t node_id = 1;  // node id of the cluster's only node
   std::uint64_t shard_count = 1;
-  bool is_database_0_unsharded = false;  // keep database 0 in one shard instead of splitting it
+  bool is_database_0_unsharded = false;  // all of database 0 stays in one shard
   // Whether the cluster must support database numbers above 15, even if it has only one shard.
   bool has_databases_above_15 = false;
   bool has_sql = false;  // whether the restore includes an SQL database
@@ -47,7 +47,7 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
                                      const std::filesystem::path& data_dir) {
   constexpr std::uint64_t kMaxMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
-                         // Validation needs a client address; it is cleared below.
+                         // The client address is a dummy for validation, and is cleared below.
                          "--node.client_addr=localhost:1", "--admin.http_addr=", "--node.threads=1",
                          "--limits.max_concurrent_client_connections=1"};
   const auto set = [&](const char* key, std::uint64_t value) {
@@ -61,8 +61,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
   set("storage.memory_mb", std::min(default_memory_mb(), kMaxMemoryMb));
   Settings settings = load_settings(arguments, {});
-  // Raise the limits to the highest values that any cluster can have. Do it after load_settings(),
-  // which would reject such high limits with so little memory.
+  // Raise the limits to the highest values that any cluster can have. This must come after
+  // load_settings(). That function would reject such high limits for a node with so little memory.
   Config::Limits& limits = settings.command_line.config.limits;
   limits.max_key_size_bytes = 65'535;
   limits.max_value_size_bytes = 512 << 20;
@@ -101,7 +101,7 @@ class NewClusterWriter final : public backup::RecordSink {
   // Creates and locks `data_dir`, which must be absent, empty, or left by an interrupted restore.
   [[nodiscard]] static Result<std::unique_ptr<NewClusterWriter>> create(
       const std::string& data_dir);
-  // Starts the in-process node and waits until it is ready. Call it before add().
+  // Starts the in-process node and waits until it is ready. Must be called before add().
   [[nodiscard]] Result<void> start_node_and_wait(const NewClusterOptions& options);
   ~NewClusterWriter() override {
     stop_node();
@@ -124,7 +124,7 @@ class NewClusterWriter final : public backup::RecordSink {
 
   explicit NewClusterWriter(std::filesystem::path data_dir) : data_dir_(std::move(data_dir)) {}
   [[nodiscard]] Result<void> create_staging_dir();
-  // Opens the in-process node in the staging directory, and runs it on a new thread.
+  // Opens the in-process node in the staging directory, and runs the node on a new thread.
   [[nodiscard]] Result<void> start_node(const NewClusterOptions& options) {
     settings_ = detail::new_cluster_settings(options, staging_dir() / "node");
     const CommandLine& line = settings_.command_line;
@@ -136,7 +136,7 @@ class NewClusterWriter final : public backup::RecordSink {
     node_thread_ = std::thread([this] { run_node(); });
     return {};
   }
-  // Runs the node on the calling thread until it stops. Records an error if the stop was
+  // Runs the node on the calling thread until the node stops. Records an error if the stop was
   // unexpected.
   void run_node() {
     name_this_thread("seshat");
@@ -149,7 +149,8 @@ class NewClusterWriter final : public backup::RecordSink {
   // Repeats a request until its reply contains `expected`.
   [[nodiscard]] Result<void> poll_until_reply_contains(const Words& words,
                                                        std::string_view expected);
-  // Starts a batch of RESP requests without waiting for it. The first error goes to first_error_.
+  // Starts a batch of RESP requests without waiting for the replies. The first error is stored in
+  // `first_error_`.
   void send_batch(std::string requests) {
     {
       const std::lock_guard lock(mutex_);
@@ -184,7 +185,7 @@ class NewClusterWriter final : public backup::RecordSink {
     server_.reset();
   }
   // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last.
-  // Until then a node refuses to start in `data_dir_`, so it never runs on incomplete data.
+  // Until then a node refuses to start in `data_dir_`. So no node ever runs on incomplete data.
   [[nodiscard]] Result<void> move_staged_files_into_place() {
     if (Result<void> chowned = backup::chown_to_directory_owner(data_dir_); !chowned)
       return chowned;
@@ -248,7 +249,7 @@ inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOption
 }
 
 // Locks the data directory, checks that it is empty, and creates the staging directory in it.
-// Ignores lost+found, because the directory may be the root of a file system.
+// Ignores lost+found, because the data directory may be the root of a file system.
 inline Result<void> NewClusterWriter::create_staging_dir() {
   std::error_code error;
   std::filesystem::create_directories(data_dir_, error);

@@ -43,7 +43,7 @@ enum class FlagValueKind : std::uint8_t {
 // A command-line flag, with its help text and its values for shell completion.
 struct Flag {
   std::string name;       // for example "--id"
-  std::string help_text;  // one-line help text
+  std::string help_text;  // a single line
   FlagValueKind value_kind = FlagValueKind::kNone;
   std::string choices = {};  // the values that the shell offers for completion, separated by spaces
 };
@@ -129,7 +129,7 @@ inline void append_subcommands_section(std::string& out) {
 }
 
 // Returns whether the default of a setting is computed from the machine at startup. The manual must
-// not print such a default, because it would be that of the build machine.
+// not print such a default, because the printed value would fit only the build machine.
 inline bool default_depends_on_machine(const config::SettingDefinition& key) {
   return key.section() == "storage" || key.path == "node.threads" ||
          key.path == "limits.max_memory_per_raft_log_mb";

@@ -55,7 +55,7 @@ inline bool has_sql_group(const StoppedNodeSummary& node) {
                             &StoppedNodeSummary::GroupLogEnd::kind) != 0;
 }
 
-// Returns one line of text per shard and one for the SQL group, each with the group's last Raft log
+// Returns one line of text per shard and one for the SQL group. Each line shows the last Raft log
 // position. Returns an empty string for a cluster with one shard and no SQL.
 inline std::string log_positions_text(const StoppedNodeSummary& node) {
   const bool has_shards = std::ranges::count(node.group_log_ends, GroupKind::kData,
@@ -164,8 +164,8 @@ inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
 
 namespace detail {
 
-// Returns the data directory that the arguments name. Prints an error and returns nullopt if they
-// are invalid or name none.
+// Returns the data directory that the arguments name. Prints an error and returns nullopt if the
+// arguments are invalid or contain no directory.
 inline std::optional<std::string> data_dir_from_arguments(const Arguments& arguments,
                                                           const Environment& environment,
                                                           std::ostream& err) {
@@ -179,7 +179,7 @@ inline std::optional<std::string> data_dir_from_arguments(const Arguments& argum
 }
 
 // Prints what the directory contains and what a recovery would lose. Returns nullopt if the
-// recovery may proceed, or an exit code if it is refused or unnecessary.
+// recovery may proceed. Returns an exit code if the recovery is refused or unnecessary.
 inline std::optional<int> print_and_check_recovery_plan(const std::string& data_dir, bool force,
                                                         std::ostream& out, std::ostream& err) {
   const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kDryRun);

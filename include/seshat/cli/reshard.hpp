@@ -21,8 +21,7 @@
 
 namespace seshat::cli {
 
-// Returns the usage error in the arguments of `reshard` or `move`, or an empty string if they are
-// valid.
+// Checks the arguments of `reshard` or `move`. Returns the usage error, or "" if there is none.
 [[nodiscard]] inline std::string find_reshard_usage_error(const Options& options) {
   if (options.should_cancel_move) return {};
   if (options.subcommand->is_move) {
@@ -75,7 +74,7 @@ inline std::vector<Options> fetch_member_connect_options(const Options& options,
   return members;
 }
 
-// Returns the warning that sharding disallows some commands, with counts of how often the members
+// Returns the warning that sharding disallows some commands. The warning says how often the members
 // have run such commands.
 inline std::string build_cross_shard_warning(const std::vector<Options>& members,
                                              bool divides_database_0) {
@@ -150,7 +149,8 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
 
 }  // namespace detail
 
-// Returns the progress line that `seshat shards` prints while keys move, or else an empty string.
+// Returns the progress line that `seshat shards` prints during a move. Returns "" if no move is in
+// progress.
 [[nodiscard]] inline std::string fetch_reshard_progress_line(Client& client) {
   const Result<resp::Value> status =
       client.call({"SESHAT.MOVES"}, detail::deadline_after_ms(5'000));

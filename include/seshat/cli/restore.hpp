@@ -31,8 +31,8 @@ inline std::string hint_for_starting_node(const Options& options) {
          (options.node_id == 1 ? "" : " --id " + std::to_string(options.node_id));
 }
 
-// Opens `file` as a Seshat backup or a Redis dump. `on_sql` receives the backup's SQL database in
-// chunks, if there is one.
+// Opens `file` as a Seshat backup or a Redis dump. If the backup has an SQL database, `on_sql`
+// receives that database in chunks.
 inline Result<std::unique_ptr<backup::RecordSource>> open_backup_source(
     const Options& options, backup::InputFile& file,
     const backup::Writer::WriteCallback& on_sql = {}) {
@@ -114,7 +114,8 @@ inline CommandOutcome restore_into_running_cluster(const Options& options, backu
 
 // ---- Into a data directory ----------------------------------------------------------------------
 
-// Reads the SQL database of a backup made by Seshat 1.0, which stored it in a separate file.
+// Reads the SQL database of a backup made by Seshat 1.0. That release stored the database in a
+// separate file.
 inline Result<void> read_legacy_sql_file(const std::string& location,
                                          const backup::BackupInfo& keys,
                                          const backup::Writer::WriteCallback& on_sql) {
@@ -199,7 +200,8 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
 }
 
 // Chooses a backup and restores it. A file name shows only when its backup began, so the chosen
-// backup may turn out to be newer than --until. In that case the next older backup is tried.
+// backup may turn out to contain data from after --until. In that case the next older backup is
+// tried.
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
   for (std::optional<std::uint64_t> begun_by_us = options.sql_restore_until_us;;) {

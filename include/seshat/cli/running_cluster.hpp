@@ -58,9 +58,9 @@ using Words = std::vector<std::string_view>;
 // whether more elements may remain.
 inline bool emit_element_commands(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
-  // Limit the number of elements, so that the write stays far below limits.max_steps_per_write even
-  // if each element touches a different storage page. Lists need no limit, because their elements
-  // are all appended at the end.
+  // In the worst case, each element touches a different storage page. This limit keeps even such a
+  // write far below limits.max_steps_per_write. Lists need no limit, because their elements are all
+  // appended at the end.
   constexpr std::size_t kMaxElementsPerBatch = 500;
   constexpr std::array kAddCommandByType = {
       "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
@@ -118,8 +118,8 @@ inline void emit_record_commands(const backup::Record& record,
 }
 
 // A batch of RESP requests that write backup records into their databases. The batch expects
-// database 0 to be selected, and selects it again at the end, so it can be resent on any
-// connection.
+// database 0 to be selected, and ends by selecting database 0 again. So the batch can be resent on
+// any connection.
 class RestoreBatch {
  public:
   // Appends the Redis commands that recreate `record`.
@@ -293,7 +293,7 @@ class ClusterWriter final : public backup::RecordSink {
   // ---- The leader
 
   // Connects to the leader, which CLUSTER SLOTS lists first. If the cluster has several shards,
-  // also sends SESHAT.FORWARD, so that the connected node forwards requests for shards that it does
+  // also sends SESHAT.FORWARD. The connected node then forwards requests for shards that it does
   // not lead.
   [[nodiscard]] detail::CommandOutcome connect_to_leader() {
     if (node_addresses_.empty()) node_addresses_ = {options_.address};
@@ -366,7 +366,7 @@ class ClusterWriter final : public backup::RecordSink {
   }
 
   // Checks that the database number `highest` exists in the cluster. Otherwise a SELECT would fail
-  // inside a batch, and the keys after it would be written to the wrong database.
+  // inside a batch, and the following keys would be written to the wrong database.
   [[nodiscard]] detail::CommandOutcome check_database_exists(std::uint32_t highest) {
     if (highest == 0) return {kDone};
     for (const std::uint32_t database : {highest, 0U}) {
@@ -383,7 +383,7 @@ class ClusterWriter final : public backup::RecordSink {
   }
 
   // Checks that the cluster's `setting` is at least `needed_bytes`. The check passes if the server
-  // does not report the setting, for example because it is not Seshat.
+  // does not report the setting, for example because the server is not Seshat.
   [[nodiscard]] detail::CommandOutcome check_size_limit_at_least(const char* setting,
                                                                  std::size_t needed_bytes) {
     detail::CommandOutcome answer = call_once({"CONFIG", "GET", setting});

@@ -89,7 +89,8 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
   return std::ranges::any_of(rows.elements, detail::is_shard_row);
 }
 
-// Formats the reply of SESHAT.STATUS as a table with one line per node, summed over its shards.
+// Formats the reply of SESHAT.STATUS as a table with one line per node. Each line shows the totals
+// of that node's shards.
 [[nodiscard]] inline std::string format_nodes_table(const resp::Value& rows) {
   struct NodeTotals {
     std::string address;

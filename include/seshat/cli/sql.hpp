@@ -81,7 +81,7 @@ namespace seshat::cli {
 
 // Runs `seshat sql`, and returns the exit code. An SQL user's new password comes from PGPASSWORD or
 // is generated. The password is never a command-line argument, because other users of the machine
-// can see those.
+// can see the command line.
 [[nodiscard]] inline int run_sql_subcommand(const Options& options, const Environment& environment,
                                             std::ostream& out, std::ostream& err) {
   std::vector<std::string> words = {"SESHAT.SQL"};

@@ -34,9 +34,8 @@ class SqlBackup {
  public:
   SqlBackup(const Options& options, backup::Writer& writer) : options_(options), writer_(writer) {}
 
-  // Copies PostgreSQL's base backup and the WAL so far. Then pauses the Redis commands that SQL
-  // transactions queue with `at_commit`, so that the caller can begin a consistent backup of the
-  // keys.
+  // Copies PostgreSQL's base backup and the WAL so far. Then pauses the outbox, so that the caller
+  // can begin a consistent backup of the keys.
   [[nodiscard]] Result<void> copy_database_then_pause_outbox(std::ostream& err) {
     const detail::CommandOutcome begun =
         detail::call_with_retries(options_, {"SESHAT.SQL", "BACKUP", "BEGIN"}, client_, err);
@@ -48,7 +47,7 @@ class SqlBackup {
     const Result<std::string> paused = send_backup_command("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
-  // Resumes the outbox, and copies the WAL up to the moment when copy_database_then_pause_outbox() paused it.
+  // Resumes the outbox, and copies the WAL up to the moment when the outbox was paused.
   [[nodiscard]] Result<void> resume_outbox_and_finish() {
     if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
       return resumed.error();

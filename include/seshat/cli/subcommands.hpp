@@ -41,8 +41,8 @@ struct Subcommand {
   bool takes_until_flag = false;  // accepts --until, --archive and --without-sql
   bool is_backup = false;
   bool is_restore = false;
-  bool takes_trailing_command =
-      false;  // `argument` and everything after it is a command for the node
+  // As in `seshat trace SET key value`.
+  bool takes_trailing_command = false;
   // True for `seshat import`. That subcommand also sets `is_restore`, so that it accepts the flags
   // of `seshat restore`.
   bool is_import = false;
@@ -54,14 +54,16 @@ struct Subcommand {
   bool is_long_running = false;  // the node may take hours to reply
   std::string_view summary;
   std::string_view details;  // the long description in --help and the manual page
-  // The success message, with %s for the argument. If it is empty, a table is printed instead.
+  // The success message, with %s for the argument. If the message is empty, a table is printed
+  // instead.
   std::string_view success_message = {};
 };
 
 // A command-line flag of one or more subcommands. --help keeps the line breaks in `help_text`.
 struct SubcommandFlag {
   std::string_view name;
-  std::string_view argument;  // placeholder for the value, such as "FILE"; empty: takes no value
+  // Placeholder for the value, such as "FILE"; empty if the flag takes no value.
+  std::string_view argument;
   std::string_view help_text;
   // Points to the member of Subcommand that must be true for a subcommand to accept this flag. If
   // null, every subcommand that sends a RESP command accepts the flag.
@@ -408,7 +410,6 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
     "done, but the output could not be written",
 });
 
-// Returns whether `subcommand` accepts `flag`.
 [[nodiscard]] inline bool accepts_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
   if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
   if (subcommand.is_live_view && flag.name == "--json") return false;
@@ -416,7 +417,6 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
   return subcommand.*flag.required_subcommand_trait;
 }
 
-// Returns whether the subcommand accepts any flag of kSubcommandFlags.
 [[nodiscard]] inline bool accepts_any_subcommand_flag(const Subcommand& subcommand) {
   return std::ranges::any_of(
       kSubcommandFlags, [&](const SubcommandFlag& flag) { return accepts_flag(subcommand, flag); });

@@ -39,7 +39,7 @@ enum class Align : std::uint8_t { kLeft, kRight };
 // The value of a field in format_json_line(). A resp::Value is formatted by append_json().
 using JsonValue = std::variant<bool, std::uint64_t, std::string, const resp::Value*>;
 
-// Appends a reply as JSON: maps become objects, errors and other texts become strings. Bytes that
+// Appends a reply as JSON. Maps become objects. Errors and other texts become strings. Bytes that
 // are not valid UTF-8 become U+FFFD.
 void append_json(std::string& out, const resp::Value& value);
 
@@ -221,8 +221,8 @@ class ProgressLine {
     if (is_shown_) err_ << "\r\x1b[K" << std::flush;
   }
 
-  // Returns whether it is time to call redraw(): every kRedrawInterval on a terminal, otherwise
-  // never.
+  // Returns whether it is time to call redraw(). Always returns false if the output is not a
+  // terminal.
   [[nodiscard]] bool is_redraw_due() const {
     return is_terminal_ && Clock::now() - last_drawn_at_ >= kRedrawInterval;
   }

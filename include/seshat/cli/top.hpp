@@ -49,7 +49,7 @@
 namespace seshat::cli {
 
 // Runs `seshat top`: redraws the cluster's statistics until the user presses q. If the output is
-// not a terminal, prints them once. Returns the exit code.
+// not a terminal, prints the statistics once. Returns the exit code.
 [[nodiscard]] int run_top_subcommand(const Options& options, std::ostream& out, std::ostream& err);
 
 namespace top_detail {
@@ -126,8 +126,8 @@ inline std::uint64_t parse_info_number(std::string_view info, const std::string&
 
 // ---- One node -----------------------------------------------------------------------------------
 
-// A connection to one node that reconnects after a failure. It counts its own requests, so that
-// they can be subtracted from the node's statistics.
+// Sends requests to one node, and reconnects after a failure. The poller counts its own requests,
+// so that they can be subtracted from the node's statistics.
 class NodePoller {
  public:
   explicit NodePoller(Options options) : options_(std::move(options)) {
@@ -249,7 +249,7 @@ class LargestKeyScanner {
     scanned_key_count_ = 0;
   }
 
-  // Formats the table of the largest keys, or a line that says why there is none.
+  // Formats the table of the largest keys, or a line that says why there is no table.
   [[nodiscard]] std::string format_table() const {
     const std::vector<Key>& keys =
         largest_of_last_scan_.empty() ? largest_so_far_ : largest_of_last_scan_;
@@ -321,13 +321,13 @@ class LargestKeyScanner {
   std::string last_error_;                 // the error of the last batch; empty: none
   std::vector<Key> largest_of_last_scan_;  // empty until a scan has completed
   // State of the scan that is in progress
-  std::vector<Key> largest_so_far_;  // in descending size
+  std::vector<Key> largest_so_far_;  // sorted by size, largest first
   std::uint32_t current_database_ = 0;
   std::string cursor_ = "0";
   std::uint64_t scanned_key_count_ = 0;
 };
 
-// ---- The page -----------------------------------------------------------------------------------
+// ---- The screen ---------------------------------------------------------------------------------
 
 inline std::string format_busiest_commands(const CallsByCommand& commands) {
   if (commands.empty()) return "Clients have sent no commands in the last second.\n";
@@ -346,7 +346,7 @@ inline std::string format_busiest_commands(const CallsByCommand& commands) {
   return table.text();
 }
 
-// Builds the pages of `seshat top`. A page is the text of one screen refresh.
+// Builds the text that `seshat top` shows at each refresh.
 class ScreenBuilder {
  public:
   explicit ScreenBuilder(const Options& options) : options_(options) {
@@ -491,7 +491,7 @@ class ScreenBuilder {
   }
 
   const Options& options_;
-  std::map<std::string, NodePoller> pollers_by_address_;  // connections, by "host:port"
+  std::map<std::string, NodePoller> pollers_by_address_;  // the key is "host:port"
   NodePoller* last_status_responder_ = nullptr;  // the node that last answered SESHAT.STATUS
   LargestKeyScanner largest_key_scanner_;
   // Data collected during the current call of build_next_screen()
@@ -507,8 +507,8 @@ class ScreenBuilder {
 // ---- The terminal -------------------------------------------------------------------------------
 
 // Puts the terminal in raw mode for the lifetime of this object: key presses arrive at once,
-// without echo. Ctrl-C is read as a key and SIGTERM is blocked, so that the destructor can restore
-// the terminal.
+// without echo. Ctrl-C is read as a key, and SIGTERM is blocked. Otherwise they would end the
+// process before the destructor restores the terminal.
 class RawTerminal {
  public:
   RawTerminal() : is_stdin_terminal_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {

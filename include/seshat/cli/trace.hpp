@@ -70,7 +70,6 @@ struct StepRow {
   std::uint64_t duration_us = 0;
 };
 
-// Returns the numeric field `name` of `map`, or 0 if the field is missing.
 inline std::uint64_t number_field_or_zero(const resp::Value& map, std::string_view name) {
   return detail::field_as_number(map, name).value_or(0);
 }

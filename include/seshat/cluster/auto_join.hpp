@@ -60,8 +60,8 @@ class FoundingDecider {
 
   // Marks the start of a join request. Only one request may be in flight.
   void on_join_request_started() { has_reported_no_cluster_ = false; }
-  // Handles the reply to a join request. This node becomes a founder if it is in the reply's list
-  // of founders.
+  // Handles the reply to a join request. This node becomes a founder if the reply lists it among
+  // the founders.
   void on_join_reply(const CallReply& reply) {
     if (!reply.founder || reply.founder->knows_cluster) note_cluster_exists();
     if (!reply.founder) return;
@@ -88,9 +88,9 @@ class FoundingDecider {
   // The id of each node's data directory (its incarnation).
   using Incarnations = std::map<NodeId, std::uint64_t>;
 
-  // How long all initial members must report that they have no cluster before a new cluster is
-  // created. An existing cluster dials its missing nodes every second, so they hear from it within
-  // this time.
+  // The delay before a new cluster is created. During the delay, all initial members must keep
+  // reporting that they have no cluster. An existing cluster would be noticed in this time, because
+  // it dials its missing nodes every second.
   static constexpr std::uint64_t kFoundingDelayMs = 2'000;
 
   [[nodiscard]] NodeId lowest_founder_id() const {
@@ -105,23 +105,24 @@ class FoundingDecider {
   FoundingSettings settings_;
   // What this node tells the other initial members about itself while they form the cluster.
   FounderReport own_report_;
-  // Whether this node has reported "I have no cluster" to the node lowest_founder_id() since the last
-  // call of on_join_request_started().
+  // Whether this node has told the founder with the lowest id "I have no cluster".
+  // on_join_request_started() resets this flag.
   bool has_reported_no_cluster_ = false;
-  // Nodes that reported in this round of join requests that they have no cluster.
+  // The nodes that answered "I have no cluster" in the current round of join requests.
   Incarnations nodes_without_cluster_;
-  NodeId
-      node_with_different_settings_;  // a node whose initial members or shard count differ from ours
-  // The initial members that have answered, in every round since `candidates_unchanged_since_ms_`, that
-  // they belong to no cluster yet.
+  // Its initial members or shard count differ from ours.
+  NodeId node_with_different_settings_;
+  // The initial members that have answered "I have no cluster" in every round since
+  // `candidates_unchanged_since_ms_`.
   Incarnations founder_candidates_;
   std::uint64_t candidates_unchanged_since_ms_ = 0;
   std::optional<NodeOrigin> node_origin_;
 };
 
-// Evaluates a round of join requests, and may create the cluster. That requires a moment at which
-// no founder had a cluster (invariant 1 at the top of this file). Replies arrive at different
-// times, so it takes two rounds with equal results to prove this.
+// Evaluates a round of join requests, and may create the cluster. Creating a cluster requires a
+// moment at which no founder had a cluster (invariant 1 at the top of this file). Replies arrive at
+// different times, so one round can't prove that there was such a moment. Two rounds with equal
+// results can.
 inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   nodes_without_cluster_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;

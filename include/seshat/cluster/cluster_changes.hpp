@@ -17,8 +17,8 @@
 //          after the system group has committed its own change. A leaving node first transfers its
 //          leadership. A change that would leave no reachable majority is refused unless forced.
 //          The last voter can't leave. In a cluster with many shards, the shard map determines
-//          each shard's members (cluster/placement.hpp), and a node leaves only after its replicas
-//          have moved away.
+//          each shard's members (cluster/placement.hpp). A node leaves such a cluster only after
+//          its replicas have moved away.
 // Threads: the loop.
 // Needs:   cluster/membership.hpp, cluster/replica.hpp. No I/O: RPCs go through OtherNodes.
 #ifndef SESHAT_CLUSTER_CLUSTER_CHANGES_HPP
@@ -87,14 +87,16 @@ class ClusterChangeCoordinator {
   }
 
   // ---- requests
-  // Handles an administrator's request to this node. Forwards it to the leader if necessary.
+  // Handles an administrator's request to this node. Forwards the request to the leader if
+  // necessary.
   void route_admin_request(const AdminRequest& request, ReplyCallback answer);
-  // Handles a join or admin request from another node, without forwarding it to the leader.
+  // Handles a join or admin request from another node, without forwarding the request to the
+  // leader.
   void handle_peer_request(const CallRequest& request, ReplyCallback answer);
 
   // ---- execution
-  // Reconfigures the groups that this node leads to match the membership record, and answers
-  // waiting requests. Call it every tick.
+  // Applies the membership record to the groups that this node leads. Also answers waiting
+  // requests. Call it every tick.
   void tick();
   // Records that peers have reported this node's removal, and answers the waiting requests. A
   // removed node receives no more log entries, so its own membership record can't show the removal.
@@ -104,7 +106,7 @@ class ClusterChangeCoordinator {
   }
   // Returns the membership record that the system group's leader should propose next, if any.
   [[nodiscard]] std::optional<ClusterMembership> next_membership_record(std::uint64_t time_ms);
-  // Returns the changes to the shard map that operators have requested from this leader.
+  // Returns the shard map changes that operators have asked this leader to make.
   [[nodiscard]] Placement::OperatorOverrides placement_overrides() const {
     Placement::OperatorOverrides overrides;
     for (const auto& [shard, request] : requested_leaders_)
@@ -169,8 +171,8 @@ class ClusterChangeCoordinator {
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_cluster_wide_voter(request.node);
   }
-  // Queues a request about `target_node`. Calls `answer` when `progress` reports the request's end,
-  // or after a timeout.
+  // Queues a request about `target_node`. `progress` is polled every tick for the request's stage.
+  // `answer` is called when the request has succeeded, failed or timed out.
   void add_pending_request(NodeId target_node, std::function<RequestStage()> progress,
                            ReplyCallback answer) {
     pending_requests_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
@@ -246,8 +248,8 @@ class ClusterChangeCoordinator {
 
   // Changes the group's Raft configuration to match the membership record or the shard map.
   void reconcile_configuration(GroupId group, Replica& replica);
-  // Returns whether this node, since becoming the leader of `group`, has heard from the system
-  // group's leader. Until then this node may be partitioned, and its membership record may be
+  // Returns whether this node has heard from the system group's leader since this node became the
+  // leader of `group`. Until then this node may be partitioned, and its membership record may be
   // stale.
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
@@ -301,8 +303,8 @@ class ClusterChangeCoordinator {
   template <class IndexOf>
   [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
-  // Until then `node` must not become a voter. If its id was used before, an older log entry may
-  // name that id as the only voter, and the node would elect itself.
+  // Until then `node` must not become a voter, because an earlier member may have had the same id.
+  // An old log entry may name that id as the only voter, and `node` would then elect itself.
   [[nodiscard]] bool has_applied_latest_raft_configs(NodeId node) const {
     return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
@@ -333,8 +335,8 @@ class ClusterChangeCoordinator {
                                 std::find(voters.begin(), voters.end(), node) != voters.end();
                        });
   }
-  // Returns whether every group would still have a voter without `node`: either `node` is not a
-  // voter, or one other node votes in all groups. A sole voter can't be removed, because it leads
+  // Returns whether every group would still have a voter without `node`. That is true if `node` is
+  // not a voter, or if another node votes in all groups. A sole voter can't be removed: it leads
   // its group, and a leaving leader makes no membership changes.
   [[nodiscard]] bool would_voter_remain_without(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
@@ -342,9 +344,9 @@ class ClusterChangeCoordinator {
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_cluster_wide_voter(voter); });
   }
-  // Returns whether the voters other than `node` could elect a leader, that is, whether a majority
-  // of them may vote. A founding member may vote only after it has applied the membership record
-  // (Membership::may_vote). Without a leader, it would never receive that record.
+  // Returns whether the voters other than `node` could elect a leader. A majority of them must be
+  // allowed to vote. A founding member may vote only after it has applied the membership record
+  // (Membership::may_vote). Without a leader, that member would never receive the record.
   [[nodiscard]] bool can_elect_leader_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -386,8 +388,9 @@ class ClusterChangeCoordinator {
     return "its replicas are being moved away, which waits for shards" + shards +
            " (if most of their nodes are lost, see seshat recover --help)";
   }
-  // Adds each group's commit index to its history, once per tick. The history begins with the
-  // newest sample that is at least kMaxLearnerLagMs old, if there is one.
+  // Adds each group's commit index to `commit_index_samples_`, once per tick. Old samples are
+  // dropped: each list begins with the newest sample that is at least kMaxLearnerLagMs old, if
+  // there is one.
   void sample_commit_indexes() {
     const std::uint64_t now_ms = clock_.now_ms();
     for (const auto& [id, replica] : cluster_wide_replicas_) {
@@ -403,9 +406,10 @@ class ClusterChangeCoordinator {
   Options options_;
   Membership& membership_;
   std::map<GroupId, Replica*> cluster_wide_replicas_;  // groups that are on every node
-  std::map<GroupId, Replica*> shard_replicas_;         // shards placed on selected nodes
-  // The SQL group's replica, or null; it is added to `cluster_wide_replicas_` once the group has
-  // voters.
+  // Shards, which may be on only some of the nodes.
+  std::map<GroupId, Replica*> shard_replicas_;
+  // The SQL group's replica, or null. The replica is added to `cluster_wide_replicas_` once the
+  // group has voters.
   Replica* sql_replica_ = nullptr;
   Placement* placement_;
   // What this node knew about the system group when this node became the leader of another group.
@@ -418,14 +422,16 @@ class ClusterChangeCoordinator {
   const Clock& clock_;
   OtherNodes& other_nodes_;
 
-  // Requests to this leader that are not in the membership record or the shard map yet.
+  // Requested changes that this leader has not yet stored in the membership record or the shard
+  // map.
   std::map<NodeId, Hello> pending_joins_;
   std::map<NodeId, RequestedMemberState> requested_member_states_;
   // For each shard: the requested leader, and the shard map's epoch at the time of the request.
   std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
   // The pending request about moving keys between shards, if any.
   std::optional<AdminRequest> pending_key_move_request_;
-  // The time of the last backup, until it is stored in the membership record.
+  // The time of the last backup. This field is cleared once the time is stored in the membership
+  // record.
   std::optional<std::uint64_t> backup_time_to_record_ms_;
   std::deque<PendingRequest> pending_requests_;
   bool was_self_removed_ = false;
@@ -636,8 +642,8 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
 // only the groups that this node leads are transferred.
 //
 // Two requests with different targets could move the leadership back and forth until they time out.
-// So a request stops trying in a group once the target has led that group, or after
-// kMaxLeaderTransferAttempts attempts.
+// So a request leaves a group alone once the target has led that group. A request also gives up
+// after kMaxLeaderTransferAttempts attempts in one group.
 inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& request,
                                                           bool everywhere, ReplyCallback answer) {
   const NodeId to = request.node;
@@ -767,8 +773,8 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
   return std::nullopt;
 }
 
-// Changes the Raft configuration of a group that this node leads to match the membership record or
-// the shard map. Changes no members while this node's membership record may be stale.
+// Makes the Raft configuration of `group` match the membership record or the shard map. This node
+// must lead the group. Changes no members while this node's membership record may be stale.
 inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Replica& replica) {
   if (!membership_.have_all_founders_started() && !replica.is_on_selected_nodes()) return;
   const raft::Raft& raft = replica.raft();
@@ -856,7 +862,7 @@ inline void ClusterChangeCoordinator::answer_pending_requests() {
       still_waiting.push_back(std::move(waiting));
     }
   }
-  // The `answer` callbacks above may have added new requests to `pending_requests_`.
+  // The reply callbacks above may have added new requests to `pending_requests_`.
   for (PendingRequest& waiting : pending_requests_) still_waiting.push_back(std::move(waiting));
   pending_requests_ = std::move(still_waiting);
 }

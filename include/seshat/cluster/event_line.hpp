@@ -80,11 +80,11 @@ static_assert(kEventNames.size() == static_cast<std::size_t>(EventKind::kViolati
   return kEventNames[static_cast<std::size_t>(kind)];
 }
 
-// The destination of events, which receives each event as a line of JSON.
+// Receives each event as a line of JSON.
 class EventSink {
  public:
-  // Returns whether the sink wants an event of this kind now. It is called before the line is
-  // formatted, so that a busy node does not format lines that would be dropped.
+  // Returns whether the sink wants an event of this kind now. A writer calls this before it formats
+  // the line, so that a busy node does not format lines that would be dropped.
   [[nodiscard]] virtual bool wants_event(EventKind /*kind*/) { return true; }
   // Receives one event as a JSON object without a line break. `line` is valid only during the call.
   virtual void write(EventKind kind, std::string_view line) = 0;

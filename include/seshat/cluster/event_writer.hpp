@@ -1,20 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/event_writer.hpp - reports what a node's Raft groups do as a stream of events.
 //
-//   raft::Raft ── on_message_received, on_step, before_message_sent ──> EventWriter ── lines of JSON ──> EventSink
+//                 on_message_received
+//   raft::Raft ── on_step ──────────────> EventWriter ── lines of JSON ──> EventSink
+//                 before_message_sent
 //
-// After each step, the writer compares the Raft core's state with the last reported state, and
-// reports the difference: a new role, new log entries, a higher commit index. The core does not
-// know about the writer. docs/events.md describes the events.
+// After each step, the writer compares the Raft core's state with the last reported state. It
+// reports each difference, such as a new role, new log entries or a higher commit index. The core
+// does not know about the writer. docs/events.md describes the events.
 //
 // A busy sink may skip an event. The next event of the same kind then includes the skipped change,
 // so a reader catches up. Only skipped events about messages are lost permanently.
 //
 // Replica calls the writer through RaftListener. A program that drives raft::Raft itself does this:
 //
-//   writer.on_message_received(group, message);      // before raft.step(message)
-//   writer.on_step(group, raft);             // after each call that changes `raft`
-//   writer.before_message_sent(group, message);       // for each of Ready::messages
+//   writer.on_message_received(group, message);  // before raft.step(message)
+//   writer.on_step(group, raft);                 // after each call that changes `raft`
+//   writer.before_message_sent(group, message);  // for each of Ready::messages
 //
 // Cost:    none, unless a writer is installed as the node's listener.
 // Threads: none inside; one owner makes every call.
@@ -41,8 +43,8 @@
 namespace seshat {
 
 // Returns why a node will refuse its vote, in plain English, or nullopt if the vote will be
-// granted. Checks the rules of raft::Raft in the same order as the core does. Call it before `raft`
-// handles `message`, whose body is `request`.
+// granted. Checks the rules of raft::Raft in the same order as the core does. Call this function
+// before `raft` handles `message`, whose body is `request`.
 [[nodiscard]] inline std::optional<std::string> why_vote_is_refused(
     const raft::Raft& raft, std::uint64_t now_ms, const raft::Message& message,
     const raft::RequestVote& request) {
@@ -144,7 +146,7 @@ class EventWriter final : public RaftListener {
   struct VoteDecision {
     NodeId candidate;
     bool pre_vote = false;
-    std::optional<std::string> refusal;  // why the vote is refused; nullopt: it is granted
+    std::optional<std::string> refusal;  // why the vote is refused; nullopt if the vote is granted
   };
   // The state of a group as it was last reported in events.
   struct ReportedGroupState {
@@ -161,16 +163,17 @@ class EventWriter final : public RaftListener {
     Index first_index_on_disk;
     Index configuration_index;
     raft::Configuration members;
-    std::vector<PeerProgress> reported_peer_progress;  // the followers' progress as last reported
-    std::uint64_t lease_until_ms = 0;                  // end of the lease on the Raft core's clock
+    std::vector<PeerProgress> reported_peer_progress;
+    // When the lease ends, by the Raft core's clock.
+    std::uint64_t lease_until_ms = 0;
     std::uint64_t election_timeout_ms = 0;
     std::uint64_t election_elapsed_ms = 0;
     std::uint64_t timer_reported_at_us = 0;
     bool has_unreported_timer_restart = false;
     bool is_installing_snapshot = false;
     bool has_lost_leader_connection = false;
-    std::vector<PeerProgress>
-        latest_peer_progress;  // the followers' progress at the last on_step()
+    // As of the last on_step().
+    std::vector<PeerProgress> latest_peer_progress;
     // The message that Raft is about to handle and, for a RequestVote, this node's decision
     const raft::Message* message = nullptr;
     std::optional<VoteDecision> vote;
@@ -246,14 +249,14 @@ class EventWriter final : public RaftListener {
   // Writes events for the followers' replication progress and snapshot transfers.
   void report_peer_progress(ReportedGroupState& reported, const raft::Raft& raft);
   // Writes an event if a snapshot transfer to a follower has begun or failed. `peer` is the
-  // follower's new state, which is compared with its previous state in `reported`.
+  // follower's new state, and `reported` holds the previous state.
   void report_snapshot_transfer(const ReportedGroupState& reported, const PeerProgress& peer) {
     const auto before =
         std::ranges::find(reported.latest_peer_progress, peer.id, &PeerProgress::id);
     const bool needed = before != reported.latest_peer_progress.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
-    // The transfer has failed if next_index has not advanced: a successful transfer moves
-    // next_index past the snapshot.
+    // A successful transfer moves next_index past the snapshot. So the transfer has failed if
+    // next_index has not advanced.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
     if (needed && !has_failed) return;  // the peer reports a successful installation itself
     EventLine line = this->begin_line(EventKind::kSnapshot, reported);
@@ -514,7 +517,8 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroupState& re
 }
 
 // Copies the state of `raft` into `reported`. A "state" event does not include the lease and the
-// election timeout. So these two are reset, which gives each an event of its own.
+// election timeout. These two fields are reset instead, so that they look changed and are reported
+// in separate events.
 inline void EventWriter::copy_raft_state(ReportedGroupState& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
   reported.election_timeout_ms = 0;
@@ -628,8 +632,8 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
 
 // ---- The log
 
-// Writes events for compacted, truncated and appended entries. To find a truncation, it compares
-// terms: logs that agree on the term of an entry agree on all entries before it (§5.3).
+// Writes events for compacted, truncated and appended entries. A truncation is found by comparing
+// terms. Logs that agree on the term of an entry agree on all entries before it (§5.3).
 inline void EventWriter::report_log_changes(ReportedGroupState& reported, const raft::Raft& raft) {
   const raft::Log& log = raft.log();
   if (raft.first_index() > reported.first_index_on_disk) {

@@ -1,33 +1,34 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/forwarding.hpp - a follower sends client requests to the leader.
 //
-//   follower                  peer channel                       leader
+//   follower                     peer channel                       leader
 //
-//   forward_write() ───────── ForwardedRequest{id, operation} ─> timestamps and proposes the write
-//   waiter.on_done() <─────── ForwardedReply{id, outcome} ────── replies once it is applied
+//   forward_write() ──────────── ForwardedRequest{id, operation} ─> adds a timestamp, then proposes
+//   waiter.on_done() <────────── ForwardedReply{id, outcome} ────── applies the write and replies
 //
-//   request_read_index() ──── ForwardedRequest{id, after_id} ──> confirms that it leads (ReadIndex)
-//   waiter.on_read_allowed(), <── ForwardedReply{id, index, time} ── replies with its applied index
+//   request_read_index() ─────── ForwardedRequest{id, after_id} ──> confirms leadership (ReadIndex)
+//   waiter.on_read_allowed() <── ForwardedReply{id, index, time} ── replies with its applied index
 //   once `index` is applied
 //
-//   forward_read_to_leader() ───────── RpcRequest{id, body} ────────────> confirms that it leads (ReadIndex)
-//   waiter.on_done() <─────── RpcReply{id, body} ─────────────── executes the read and replies
+//   forward_read_to_leader() ─── RpcRequest{id, body} ────────────> confirms leadership (ReadIndex)
+//   waiter.on_done() <────────── RpcReply{id, body} ─────────────── executes the read and replies
 //
-// request_read_index() batches the reads of one loop iteration. forward_read_to_leader() is for a node that
-// has no replica of the group.
+// request_read_index() batches the reads of one loop iteration. forward_read_to_leader() is for a
+// node that has no replica of the group. Such a read is called a remote read.
 //
 // Guarantees: Requests of one node arrive in order or are lost, and are never sent twice. A leader
 //             accepts only requests that were sent to it in its current term. A write that was sent
-//             but not answered may have been applied; it fails with kOutcomeUnknown or kTimeout. A write
-//             that was refused or never sent was not applied. A read sees the earlier writes of its
-//             connection, answered or not.
-// Bounds:     For each group, a node has at most kMaxPendingRequests requests in flight, and about
-//             kMaxPendingSizeBytes. A leader accepts kMaxPendingRequests from each other node.
-//             Further requests are refused with kBusy. To avoid that, the owner holds back writes
-//             while should_delay_writes() is true.
+//             but not answered may have been applied; it fails with kOutcomeUnknown or kTimeout. A
+//             write that was refused or never sent was not applied. A read sees the earlier writes
+//             of its connection, answered or not.
+// Bounds:     For each group, a node has at most kMaxPendingRequests requests in flight. Together
+//             they hold up to about kMaxPendingSizeBytes. A leader accepts kMaxPendingRequests
+//             from each other node. Further requests are refused with kBusy. To avoid that, the
+//             owner holds back writes while should_delay_writes() is true.
 //             A leader executes remote reads only as fast as it can send their replies.
-//             While its log is full, a leader queues up to kMaxDelayedRequestBytes of requests, each for
-//             up to half its timeout. Beyond these limits, it refuses writes with kLogFull.
+//             While its log is full, a leader queues up to kMaxDelayedRequestBytes of requests.
+//             Each request waits for at most half the reply timeout. Beyond these limits, the
+//             leader refuses writes with kLogFull.
 // Threads:    the loop.
 // Needs:      cluster/replica.hpp, format/records.hpp. The owner sends the messages (Host).
 #ifndef SESHAT_CLUSTER_FORWARDING_HPP
@@ -61,19 +62,19 @@ class RequestForwarder {
   static constexpr std::size_t kMaxDelayedRequestBytes = 32U << 20;
   // A request's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
   static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
-  // How long a follower still waits for replies from the old leader after it has learned of a new
-  // leader. A deposed leader still answers the requests that it has received.
+  // After learning of a new leader, a follower waits this long for replies from the old leader. A
+  // deposed leader still answers the requests that it has received.
   static constexpr std::uint64_t kOldLeaderReplyTimeoutMs = 500;
 
   // Whether a message was queued for sending to a peer.
   enum class SendResult : std::uint8_t { kQueued, kNotSent, kTooLarge };
 
-  // The services that Forwarding needs from the node that owns it.
+  // The services that a node provides to its RequestForwarder.
   class Host {
    public:
     virtual SendResult send_forwarding_message(NodeId to, ForwardedMessage forwarded) = 0;
-    // Proposes a forwarded operation, with the same checks as for a local client. Returns its
-    // index. If it is refused, calls waiter.on_failed() and returns 0.
+    // Proposes a forwarded operation, with the same checks as for a local client. Returns the
+    // operation's log index. If the operation is refused, calls waiter.on_failed() and returns 0.
     virtual Index propose_forwarded_write(GroupId group, const std::string& operation,
                                           Waiter& waiter) = 0;
     // Returns whether this node accepts forwarded requests. Returns false during shutdown.
@@ -122,8 +123,8 @@ class RequestForwarder {
   // the write is refused, calls waiter.on_failed() and returns 0.
   std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
                               OperationType type = OperationType::kCommand);
-  // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable read.
-  // `after_id` is the id from forward_write() of a write that the read must see, or 0.
+  // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable
+  // read. `after_id` is the id from forward_write() of a write that the read must see, or 0.
   void request_read_index(GroupId group, std::uint64_t after_id, Waiter& waiter) {
     const bool follows_write = has_write_in_flight(after_id);
     ReadBatch& batch = unsent_read_batches_[{group, follows_write}];
@@ -163,14 +164,15 @@ class RequestForwarder {
   [[nodiscard]] bool has_write_in_flight(std::uint64_t up_to_id) const {
     return !in_flight_write_ids_.empty() && *in_flight_write_ids_.begin() <= up_to_id;
   }
-  // Returns the highest log index of a forwarded write that was answered. Once this node has
-  // applied that index, its state includes all answered writes.
+  // Returns the highest log index among the forwarded writes that the leader has answered. Once
+  // this node has applied that index, its state includes all answered writes.
   [[nodiscard]] Index last_answered_write_index(GroupId group) const {
     const auto answered = last_answered_write_index_.find(group);
     return answered == last_answered_write_index_.end() ? Index{} : answered->second;
   }
   // Returns whether further writes should wait because too many requests are in flight. If the
-  // leader is lost, all of them fail in one event loop iteration, so the limit is kept low.
+  // leader is lost, all these requests fail in one event loop iteration. The limit is low to keep
+  // that iteration short.
   [[nodiscard]] bool should_delay_writes(GroupId group) const {
     const auto load = in_flight_totals_.find(group);
     return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
@@ -208,7 +210,8 @@ class RequestForwarder {
   void on_leadership_changed(GroupId group);
   // Fails the forwarded requests that have timed out.
   void tick();
-  // Sends the reads batched in this loop iteration, and executes the remote reads of other nodes.
+  // Sends the reads that were batched in this loop iteration, and executes the remote reads of
+  // other nodes.
   void process_queued_reads() {
     for (auto& [key, batch] : std::exchange(unsent_read_batches_, {})) {
       send_read_batch(key.first, std::move(batch));
@@ -362,7 +365,7 @@ class RequestForwarder {
   // Starts or refuses a request that node `from` has forwarded. `rpc_kind` is set only for RPCs.
   void serve_incoming_request(NodeId from, const ForwardedRequest& request,
                               std::optional<EncodedMessageKind> rpc_kind);
-  // Executes the queued reads of nodes that have no replica.
+  // Executes the remote reads that other nodes have sent to this leader.
   void run_remote_reads();
   void complete_sent_request(SentRequest& request, ForwardedReply& reply);
   // Fails the waiters of `request`: a write with `write_refusal`, reads with `read_refusal`. An RPC
@@ -608,8 +611,8 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
 }
 
 // Fails the requests in flight for which `matches` is true. Writes fail with `write_refusal`; reads
-// fail with a timeout or a no-leader error. New requests that a waiter sends from its on_failed()
-// callback are not affected.
+// fail with a timeout or a no-leader error. A waiter may send new requests from its on_failed()
+// callback. Those requests are not affected.
 template <class Predicate>
 void RequestForwarder::fail_requests_if(Predicate matches, Refusal write_refusal) {
   const std::uint64_t last = last_request_id_;
@@ -659,7 +662,7 @@ inline void RequestForwarder::tick() {
 // ---- The leader ---------------------------------------------------------------------------------
 
 // Serves a forwarded request, or queues it while the log is full. A read that must see an earlier
-// write uses the same queue, so that it can't overtake the write.
+// write uses the same queue, so that the read can't overtake the write.
 inline void RequestForwarder::receive(NodeId from, const ForwardedRequest& request) {
   const bool is_ordered = !request.operation.empty() || request.after_id != 0;
   const bool is_full = replicas_.contains(request.group) && raft_of(request.group).log_is_full();

@@ -2,11 +2,12 @@
 // seshat/cluster/founding.hpp - how a node began: alone, as a founder of a cluster, or by joining
 // one.
 //
-//   first start    settings ──────────> Origin, written to disk before the node opens a port
-//   later starts   Origin + settings ─> reconcile_origin_with_settings(): the same Origin, a warning, or an error
+//   first start    settings ──────────────> NodeOrigin, written to disk before a port is opened
+//   later starts   NodeOrigin + settings ─> reconcile_origin_with_settings():
+//                                           the same NodeOrigin, a warning, or an error
 //
 // A node may be restarted with different settings: a founder without cluster.initial_members, or a
-// joining node without cluster.join_addr. Without the stored Origin, such a node would create a
+// joining node without cluster.join_addr. Without the stored NodeOrigin, such a node would create a
 // second cluster.
 // Guarantees: one cluster never becomes two, whatever the settings of a later start are.
 // Threads:    none inside.
@@ -83,16 +84,17 @@ struct ReconciledOrigin {
   return shards <= 1 ? hash : fnv1a("shards=" + std::to_string(shards), hash);
 }
 
-// Returns the Origin for a new data directory: whether the node founds a cluster or joins one. With
-// auto_join, a node counts as joining until it becomes a founder.
+// Returns the NodeOrigin for a new data directory: whether the node founds a cluster or joins one.
+// With auto_join, a node counts as joining until it becomes a founder.
 [[nodiscard]] inline NodeOrigin origin_from_settings(const FoundingSettings& settings) {
   if (settings.auto_join) return {{}, settings.initial_members.begin()->second};
   if (!settings.join_addr.empty()) return {{}, settings.join_addr};
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
   return {{{settings.id, settings.addr}}, {}};
 }
-// Returns how a restarted node was first started (its Origin), with its addresses updated from
-// `settings`. Contradictory settings cause an error, or a warning if the node is in a cluster.
+// Returns the stored NodeOrigin of a restarted node, with the addresses updated from `settings`.
+// Settings that contradict the first start cause an error. If the node already belongs to a
+// cluster, they cause only a warning.
 [[nodiscard]] Result<ReconciledOrigin> reconcile_origin_with_settings(
     const StoredFoundingState& stored, const FoundingSettings& settings);
 
@@ -116,7 +118,7 @@ inline std::string to_text(const NodeOrigin& origin) {
 }
 
 // Returns whether `settings` contradict how the node was first started. The only member of a
-// cluster may change its address, because no other node connects to it.
+// cluster may change its address, because it has no peers that use the address.
 inline bool settings_contradict_first_start(const NodeOrigin& origin,
                                             const FoundingSettings& settings) {
   if (!settings.join_addr.empty()) return !origin.has_join_address();

@@ -63,7 +63,8 @@ class ClusterJoiner {
   [[nodiscard]] const std::optional<ClusterMembership>& membership() const { return membership_; }
   // Returns the cluster's shard map. It is valid once this node has joined.
   [[nodiscard]] const ShardMap& shard_map() const { return shard_map_; }
-  // Returns why joining has failed for good and how to fix that, or nullopt if it has not failed.
+  // If joining has failed permanently, returns the reason and how to fix it. Otherwise returns
+  // nullopt.
   [[nodiscard]] const std::optional<std::string>& fatal_error() const { return fatal_error_; }
 
   // Returns the state of automatic founding, or null if cluster.auto_join is off.
@@ -163,7 +164,7 @@ class ClusterJoiner {
   std::uint64_t next_attempt_at_ms_ = 0;
   std::size_t attempt_count_ = 0;
   std::size_t tried_addr_count_ = 0;  // how many of member_addrs_ were asked in this attempt
-  std::size_t redirect_count_ = 0;    // redirects followed in this attempt
+  std::size_t redirect_count_ = 0;    // the number of redirects in this attempt
   // The shard map from the reply to the join request.
   ShardMap shard_map_;
   bool is_request_in_flight_ = false;

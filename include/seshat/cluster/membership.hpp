@@ -49,12 +49,12 @@ class Membership {
   };
 
   // Creates the membership state of the node `self`. `addresses` is cluster.initial_members,
-  // including this node, or is empty on a joining node.
+  // including this node. The map is empty on a joining node.
   Membership(LocalNodeInfo self, std::map<NodeId, std::string> addresses) : self_(std::move(self)) {
     set_founders(std::move(addresses));
   }
 
-  // Sets the founders' addresses and data directory ids, which come from resolve_origin().
+  // Sets the founders' addresses and data directory ids, which come from the node's NodeOrigin.
   void set_founders(std::map<NodeId, std::string> addresses,
                     std::map<NodeId, std::uint64_t> incarnations = {}) {
     founder_incarnations_ = std::move(incarnations);
@@ -63,8 +63,8 @@ class Membership {
   }
 
   // Keeps this node's recorded address ("a.example.com") if its current address is only the short
-  // form ("a"). Peers may be unable to resolve the short form. Call it if the address was guessed
-  // from the host name.
+  // form ("a"). Peers may be unable to resolve the short form. Call this function if the address
+  // was guessed from the host name.
   void keep_own_fully_qualified_addr() {
     const std::string recorded = peer_addr(self_.node_id);
     const std::optional<HostPort> before = split_host_port(recorded);
@@ -113,12 +113,11 @@ class Membership {
   }
   // Records that the peer that sent `hello` has refused this node.
   void on_refused_by_peer(const Hello& hello);
-  // Records that the peer `id` has accepted this node.
   void on_accepted_by_peer(NodeId id) { peers_that_refused_us_.erase(id); }
   void forget_peer(NodeId id) { peer_hellos_.erase(id); }
-  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder that
-  // has been stopped would still keep the others from founding the cluster. Call this once a second
-  // on a node without a log or a vote.
+  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder would
+  // prevent the founding of the cluster even after that founder was stopped. Call this once a
+  // second on a node without a log or a vote.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
   // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
   [[nodiscard]] bool peer_incarnation_matches(NodeId id, std::uint64_t incarnation) const {
@@ -132,7 +131,6 @@ class Membership {
   }
 
   // ---- the system group
-  // Sets the current membership record.
   void set_record(ClusterMembership record) {
     if (self_.cluster_id.empty()) self_.cluster_id = record.cluster_id;
     record_ = std::move(record);
@@ -192,8 +190,9 @@ class Membership {
   // Returns whether this node may vote in `group`. `has_voted` says whether this process has
   // already cast a vote while it was allowed to.
   [[nodiscard]] bool may_vote(GroupId group, bool has_voted) const;
-  // Returns a peer that keeps this new node from voting: the peer has data, or knows that this node
-  // once had data. Returns nullopt if there is no such peer, or once a membership record exists.
+  // Returns a peer that keeps this new node from voting. Such a peer has data, or knows that this
+  // node once had data. Returns nullopt if there is no such peer, or once a membership record
+  // exists.
   [[nodiscard]] std::optional<NodeId> peer_blocking_our_vote() const;
   // Returns whether the membership record lists this node with its current data directory.
   [[nodiscard]] bool is_self_recorded_as_member() const {
@@ -212,17 +211,17 @@ class Membership {
   }
 
   // ---- addresses
-  // Returns the address at which node `id` accepts peers, or "" if it is unknown.
+  // Returns the address at which node `id` accepts peers, or "" if the address is unknown.
   [[nodiscard]] std::string peer_addr(NodeId id) const {
     const auto known = member_addrs();
     const auto found = known.find(id);
     return found == known.end() ? std::string() : found->second;
   }
-  // Returns the address at which node `id` accepts clients, or "" if it is unknown.
+  // Returns the address at which node `id` accepts clients, or "" if the address is unknown.
   [[nodiscard]] std::string client_addr(NodeId id) const {
     return node_attribute(id, &Hello::client_addr, &NodeInfo::client_addr);
   }
-  // Returns the TLS port of node `id`, on the host of client_addr(), or 0 if it is unknown.
+  // Returns the TLS port of node `id`, on the host of client_addr(), or 0 if the port is unknown.
   [[nodiscard]] std::uint16_t client_tls_port(NodeId id) const {
     return node_attribute(id, &Hello::client_tls_port, &NodeInfo::client_tls_port);
   }
@@ -296,16 +295,16 @@ class Membership {
   [[nodiscard]] bool is_from_replaced_cluster(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
   }
-  // Returns whether the peer has a newer membership record of this cluster. A leader has accepted
-  // such a peer, and this node may depend on the peer for the newer record. So the membership
-  // checks are skipped.
+  // Returns whether the peer has a newer membership record of this cluster. The membership checks
+  // are skipped for such a peer. A leader has already accepted the peer, and this node may need to
+  // get the newer record from it.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !describe_cluster_mismatch(hello);
   }
-  // Restarts the timer after which a silent peer is forgotten. A peer that already has a cluster
-  // with the same founders is never forgotten. Otherwise this node could found a second cluster
-  // while that peer restarts.
+  // Restarts the timer after which a silent peer is forgotten. A peer is never forgotten if it
+  // already belongs to a cluster with the same founders. Otherwise this node could found a second
+  // cluster while that peer restarts.
   void reset_peer_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       peer_silence_secs_.erase(hello.node_id);
@@ -317,14 +316,13 @@ class Membership {
   // This node's own identity and addresses.
   LocalNodeInfo self_;
   bool joins_existing_cluster_ = false;  // this node joins a cluster instead of founding it
-  std::uint64_t membership_version_at_join_ =
-      0;  // the membership version at which this process joined
+  std::uint64_t membership_version_at_join_ = 0;
   std::map<NodeId, std::string> initial_members_;
   // The ids of the founders' data directories, as agreed through cluster.auto_join.
   std::map<NodeId, std::uint64_t> founder_incarnations_;
   std::map<NodeId, Hello> peer_hellos_;  // the last accepted handshake of each peer
-  std::set<NodeId>
-      peers_that_refused_us_;  // peers that refused this node and have not accepted it since
+  // A peer is erased when it accepts this node.
+  std::set<NodeId> peers_that_refused_us_;
   // How long each peer has been silent. forget_silent_peers() ignores peers that are not listed.
   std::map<NodeId, std::uint64_t> peer_silence_secs_;
   // The data directory ids of nodes that a shard recovery declared lost. These nodes are refused.
@@ -624,14 +622,15 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
 //
 // With a membership record:
 // - A node that is listed with its current data directory may vote in the system group. In a data
-//   group it may vote only after its promotion: if its id was used before, older log entries may
-//   name it as the only voter (ClusterChangeCoordinator::has_applied_latest_raft_configs).
+//   group, the node may vote only after its promotion. An earlier member may have had the same id,
+//   so old log entries may name that id as the only voter
+//   (ClusterChangeCoordinator::has_applied_latest_raft_configs).
 // - A node that is not listed may not vote. A leader exists and will add the node.
 //
 // Without a membership record:
-// - A node that joins a cluster may not vote; a leader will accept it.
+// - A node that joins a cluster may not vote. A leader exists and will accept the node.
 // - A founder may vote if it has data, or if all founders have agreed on its data directory id.
-// - A founder without data may vote unless a known peer has data or has refused it.
+// - A founder without data may vote unless a known peer has data or has refused this founder.
 inline bool Membership::may_vote(GroupId group, bool has_voted) const {
   if (record_) {
     const auto member = record_->members.find(self_.node_id);
@@ -649,9 +648,9 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
 inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
   if (record_) return std::nullopt;
   if (!peers_that_refused_us_.empty()) return *peers_that_refused_us_.begin();
-  // Allow voting if no founder (initial member) has a log entry. There has then never been a
-  // leader, so it is harmless if this node has forgotten a vote. Without this rule, a founder that
-  // voted early would forever keep later founders from voting.
+  // Allow voting if no founder (initial member) has a log entry. In that case there has never been
+  // a leader, so it is harmless if this node has forgotten a vote. Without this rule, a founder
+  // that voted early would forever keep later founders from voting.
   const bool had_no_leader =
       std::all_of(initial_members_.begin(), initial_members_.end(), [&](const auto& founder) {
         const auto peer = peer_hellos_.find(founder.first);

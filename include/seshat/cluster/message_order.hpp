@@ -110,7 +110,7 @@ class MessageReorderBuffer {
     std::uint64_t lost_message_number = 0;
   };
 
-  // Returns whether message `id` was handled or lost, so that no other message must wait for it.
+  // Returns whether message `id` was handled or lost, so that other messages need not wait for it.
   // Also true for the number 0, which means "no predecessor".
   [[nodiscard]] bool is_handled_or_lost(PubSubMessageId id) const {
     if (id.number == 0) return true;
@@ -118,7 +118,7 @@ class MessageReorderBuffer {
     return found != source_queues_.end() && (id.number <= found->second.last_handled_number ||
                                              id.number == found->second.lost_message_number);
   }
-  // Removes the first waiting message from the queue of `source`, and delivers it.
+  // Dequeues and delivers the first waiting message of `source`.
   void deliver_queue_head(NodeId node, SourceQueue& source) {
     const WaitingMessage first = std::move(source.queue.front());
     source.queue.pop_front();

@@ -38,8 +38,8 @@ inline constexpr std::string_view kSeparatesDatabasesErrorPrefix =
   return id;
 }
 
-// Assigns exactly `keys` to group `id`. Group 1, which is on every node, is listed in `map.shards`
-// while it has keys, and otherwise in `map.other_groups`.
+// Assigns exactly `keys` to group `id`. Group 1 is a special case, because it is on every node.
+// While group 1 has keys, it is listed in `map.shards`, and otherwise in `map.other_groups`.
 inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_t epoch) {
   if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
     map.shards.insert(map.shards.begin(), {id});
@@ -180,7 +180,8 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   return map;
 }
 
-// Returns whether the cluster has given up on shard `id`, because it had neither keys nor a leader.
+// Returns whether the cluster has given up on shard `id`, because the shard had neither keys nor a
+// leader.
 [[nodiscard]] inline bool is_shard_abandoned(const ShardMap& map, GroupId id) {
   const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
   return found != map.shards.end() && found->is_abandoned;
@@ -283,7 +284,7 @@ struct PlannerInputs {
   std::uint64_t epoch = 0;              // the epoch (version) that the changed shard map will have
   std::optional<AdminRequest> request;  // an operator's pending request, if any
   MoveReport report;                    // the latest progress report from the node that sends keys
-  // The number of the last key move that both its source and its destination have finished.
+  // Identifies the last key move that has finished on both the source and the destination shard.
   std::uint64_t finished_move_number = 0;
   std::function<bool(NodeId)> can_reach;
   std::function<NodeId(GroupId)> leader_of;

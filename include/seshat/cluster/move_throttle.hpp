@@ -3,14 +3,14 @@
 //
 //   │ work │ baseline: 800 ms │ work │ pause, work │ pause, work │ ... │ baseline │ ...
 //
-// The migration works for 200 ms at a time. The more time the clients have lost, the longer the
-// next pause is. The goal is that they keep 80% of their normal speed. Without clients, there are
-// no pauses. An operator can set a fixed rate instead.
+// The migration works for 200 ms at a time. The more this work slows the clients down, the longer
+// the next pause is. The goal is that clients keep 80% of their normal speed. Without clients,
+// there are no pauses. An operator can set a fixed rate instead.
 //
 // A short pause does not show the normal speed, because followers and RocksDB are still busy with
 // the copied rows. So that speed is measured only in long pauses, the baselines.
 //
-// Threads: one owner. It does no I/O, and reads no clock.
+// Threads: one owner. No I/O, no clock.
 #ifndef SESHAT_CLUSTER_MOVE_THROTTLE_HPP
 #define SESHAT_CLUSTER_MOVE_THROTTLE_HPP
 
@@ -23,7 +23,8 @@ namespace seshat {
 
 // Cumulative counters of the client traffic on a node.
 struct ClientActivity {
-  std::uint64_t requests = 0;    // local reads, plus log entries applied for any node's clients
+  // The number of local reads, plus the applied log entries from clients of any node.
+  std::uint64_t requests = 0;
   std::uint64_t replies = 0;     // replies sent to this node's clients
   std::uint64_t latency_us = 0;  // the total latency of `replies`
 };
@@ -33,7 +34,8 @@ class MoveThrottle {
  public:
   // Counts bytes that the key migration has sent, for the fixed rate limit of must_pause().
   void record_sent_bytes(std::uint64_t size_bytes) { bytes_since_rate_check_ += size_bytes; }
-  // Counts a log entry of the key migration itself, so that it is not mistaken for client traffic.
+  // Counts a log entry of the key migration itself, so that the entry is not mistaken for client
+  // traffic.
   void count_migration_log_entry() { ++migration_log_entry_count_; }
 
   // Returns whether the key migration must wait before it copies more data. `mb_per_sec` is a fixed
@@ -56,7 +58,7 @@ class MoveThrottle {
   // The fraction of their normal speed that clients should keep while keys move.
   static constexpr double kTargetClientSpeedRatio = 0.8;
 
-  // The client traffic in one period, or a decaying sum over several of them.
+  // The client traffic in one period, or a decaying sum over several periods.
   struct PeriodTraffic {
     double duration_ms = 0;
     double requests = 0;
@@ -95,7 +97,7 @@ class MoveThrottle {
   // Begins a period, which is either a baseline pause, or a shorter pause followed by work.
   void begin_measurement_period(std::uint64_t now_ms, const PeriodTraffic& ended) {
     std::uint64_t pause_ms = 0;
-    if (pause_ends_at_ms_ == period_ends_at_ms_) {  // the period had no work
+    if (pause_ends_at_ms_ == period_ends_at_ms_) {  // the ended period was a baseline pause
       baseline_traffic_.add(ended);
       periods_since_baseline_ = 0;
     } else if (ended.has_clients() || baseline_traffic_.has_clients()) {
@@ -109,19 +111,20 @@ class MoveThrottle {
   }
 
   // Returns the clients' speed in `period`, as a fraction of their normal speed. The measured
-  // latency misses the clients of other nodes, and the time that requests wait in a socket. So
-  // request rates are compared too.
+  // latency covers neither the clients of other nodes nor the time that requests wait in a socket.
+  // So request rates are compared too.
   [[nodiscard]] double relative_client_speed(const PeriodTraffic& period) const {
-    // The periods are too short to measure request rates below this value. Adding it to both rates
-    // damps that noise.
+    // The periods are too short to measure request rates below this value. Adding the value to both
+    // rates damps the measurement noise.
     constexpr double kNoiseRequestsPerSec = 50;
     return std::min(baseline_traffic_.round_trip_us() / period.round_trip_us(),
                     (period.requests_per_second() + kNoiseRequestsPerSec) /
                         (baseline_traffic_.requests_per_second() + kNoiseRequestsPerSec));
   }
 
-  // Returns how long to pause so that clients keep kTargetClientSpeedRatio. For example, if they have
-  // lost 100 ms in the period `ended`, the next period must last 500 ms.
+  // Returns how long to pause so that clients keep kTargetClientSpeedRatio. For example, suppose
+  // they have lost 100 ms in the period `ended`. The next period must then last 500 ms, so that the
+  // same loss is only 20%.
   [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& ended,
                                                      std::uint64_t worked_ms) const {
     const double lost_ms = ended.duration_ms * (1 - relative_client_speed(ended));

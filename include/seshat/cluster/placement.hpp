@@ -15,13 +15,13 @@
 // empty and gets no messages. The reports of step 4 tell such a node where to send requests.
 //
 // If a shard loses its majority for good, an operator can recover it from its last replica
-// (try_recover_as_sole_voter()). The shard map first bans the lost nodes, and names one survivor. Only then
-// does the survivor continue as the only voter.
+// (try_recover_as_sole_voter()). The shard map first bans the lost nodes, and names one survivor.
+// Only then does the survivor continue as the only voter.
 //
-// Guarantees: A node counts as removed from a shard only if a leader has committed the removal, and
-//             has committed at least as far as the node's log reaches. So the node has no entry
-//             that the shard still needs.
-//             A node leaves the cluster only when it is in no shard, and no shard can still add it.
+// Guarantees: A node counts as removed from a shard only after a leader has committed the removal.
+//             That leader must also have committed at least as far as the node's log reaches. So
+//             the node has no entry that the shard still needs.
+//             A node leaves the cluster only when no shard has that node or can still add it.
 // Threads:    the loop.
 // Needs:      cluster/membership.hpp, cluster/replica.hpp. No I/O.
 #ifndef SESHAT_CLUSTER_PLACEMENT_HPP
@@ -61,7 +61,7 @@ class Placement {
     const Membership& membership;
     const RoutingTable& routing;
     const Clock& clock;
-    std::function<bool(NodeId)> can_reach;  // also true for this node itself
+    std::function<bool(NodeId)> can_reach;  // returns true for this node itself
     PreferredLeaderEnforcer::NodeStatusLookup status_of;
     std::uint32_t replication_factor = 0;  // used only when a cluster is founded
     // How long a node may be unreachable before its replicas move to other nodes; 0: forever.
@@ -72,8 +72,8 @@ class Placement {
     std::map<GroupId, NodeId> leaders = {};  // the requested leader of each shard
     std::vector<NodeId> leaving = {};        // nodes that were asked to leave the cluster
     bool wants_sql = false;
-    std::optional<AdminRequest> key_move_request =
-        {};  // a request to reshard, move keys or cancel moves
+    // Reshard, move or cancel.
+    std::optional<AdminRequest> key_move_request = {};
   };
 
   explicit Placement(Dependencies environment)
@@ -101,8 +101,8 @@ class Placement {
   [[nodiscard]] bool is_node_leaving(NodeId node) const {
     return shard_map_ && contains_node(shard_map_->leaving, node);
   }
-  // Returns the shards that still have `node` as a member, or whose leader may still add it. Call
-  // it on the leader of the system group.
+  // Returns the shards that still have `node` as a member, or whose leader may still add `node`.
+  // Call this function on the leader of the system group.
   [[nodiscard]] std::vector<GroupId> shards_on_node(NodeId node) const {
     std::vector<GroupId> found;
     for (const ShardState& shard : shard_states_) {
@@ -119,9 +119,9 @@ class Placement {
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
-  // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer. The leaders of all
-  // groups must reach each other. So if this node is cut off from some peers, it picks a fully
-  // connected voter instead, if there is one.
+  // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer. The leaders
+  // of all groups must reach each other. So if this node is cut off from some peers, it picks a
+  // fully connected voter instead, if there is one.
   void transfer_to_preferred_leader(Replica& replica, bool is_unused) {
     if (!shard_map_) return;
     const GroupInfo* info =
@@ -153,7 +153,7 @@ class Placement {
   // node.leader_priority.
   [[nodiscard]] NodeId choose_leader_by_priority(const Replica& replica, NodeId preferred) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
-  // true if it did. Call it every tick while the shard has no leader.
+  // true on success. Call this function every tick while the shard has no leader.
   [[nodiscard]] bool try_recover_as_sole_voter(GroupId id);
 
   // ---- moves of keys (node/moves.hpp)
@@ -174,9 +174,9 @@ class Placement {
   // last call. If so, the caller should broadcast this node's status now, because peers wait for
   // these changes.
   [[nodiscard]] bool poll_own_status_changed();
-  // Recomputes this node's view of each shard. Returns the shards whose local_replica_generation() or
-  // leader_if_no_local_replica() has changed. Call it on every tick, after passing a peer's status to
-  // on_peer_status(), and when a connection ends.
+  // Recomputes this node's view of each shard. Returns the shards whose local_replica_generation()
+  // or leader_if_no_local_replica() has changed. Call it on every tick, after passing a peer's
+  // status to on_peer_status(), and when a connection ends.
   [[nodiscard]] std::vector<GroupId> refresh_shard_states();
 
   // ---- what this node knows, for any group
@@ -184,8 +184,8 @@ class Placement {
   [[nodiscard]] bool is_on_selected_nodes(GroupId group) const {
     return group.value < kMaxGroups && shard_states_by_id_[group.value] != nullptr;
   }
-  // Returns whether this node is partly partitioned: for several seconds, it has been unable to
-  // reach a node that one of its peers can reach.
+  // Returns whether this node is partially partitioned. That means: for several seconds, a peer has
+  // been able to reach a third node that this node can't reach.
   [[nodiscard]] bool is_self_partially_partitioned() const {
     return partitioned_since_ms_ &&
            dependencies_.clock.now_ms() >=
@@ -198,10 +198,11 @@ class Placement {
       return dependencies_.can_reach(other.first) && contains_node(other.second, node);
     });
   }
-  // Returns whether `node` has enough disk space. Returns true unless it has reported otherwise.
+  // Returns whether `node` has enough disk space. Returns true unless `node` has reported
+  // otherwise.
   [[nodiscard]] bool has_disk_space(NodeId node) const { return !low_disk_nodes_.contains(node); }
-  // Returns a number that changes each time this node gains a replica of `group`, or 0 while it has
-  // no replica.
+  // Returns a number that changes each time this node gains a replica of `group`, or 0 while this
+  // node has no replica.
   [[nodiscard]] std::uint64_t local_replica_generation(GroupId group) const {
     if (!is_on_selected_nodes(group)) return 1;
     return shard_state(group).has_replica ? shard_state(group).replicas_created : 0;
@@ -231,11 +232,12 @@ class Placement {
   static constexpr std::uint64_t kReconcileIntervalMs = 100;
   // The delay before a leadership transfer is retried. Each failed transfer delays writes.
   static constexpr std::uint64_t kLeaderTransferRetryIntervalMs = 3'000;
-  // How long a link must be down before is_self_partially_partitioned() reports a partial partition. All
-  // nodes notice a crash within this time, so a crash is not mistaken for a partition.
+  // How long a link must be down before is_self_partially_partitioned() reports a partial
+  // partition. All nodes notice a crash within this time, so a crash is not mistaken for a
+  // partition.
   static constexpr std::uint64_t kPartitionDetectionMs = 3'000;
-  // The value used instead of kPartitionDetectionMs in a cluster with one shard. It is longer because a
-  // partial partition makes no key of such a cluster unavailable.
+  // The value used instead of kPartitionDetectionMs in a cluster with one shard. This delay is
+  // longer because all keys of such a cluster stay available during a partial partition.
   static constexpr std::uint64_t kOneShardPartitionDetectionMs = 15'000;
   // A shard without keys is abandoned after it has had no leader for this long.
   static constexpr std::uint64_t kAbandonEmptyShardAfterMs = 10'000;
@@ -256,11 +258,12 @@ class Placement {
     bool last_leader_still_leads = false;
     raft::Configuration members;      // the committed configuration
     raft::Position members_position;  // the term and commit index reported with `members`
-    // How far the node that leads this shard has applied the system group's log. It is 0 during a
-    // membership change.
+    // How far the node that leads this shard has applied the system group's log. The value is 0
+    // during a membership change.
     Index leader_system_index;
     ShardUsage usage;
-    std::map<NodeId, ReplicaReport> replica_reports;  // nodes that say they have a replica
+    // Has an entry for each node that reports a replica.
+    std::map<NodeId, ReplicaReport> replica_reports;
     bool wants_recovery = false;
     // State computed by refresh_shard_states()
     bool has_replica = false;
@@ -312,14 +315,15 @@ class Placement {
   // Picks another voter that reports no broken links, or this node if there is none.
   [[nodiscard]] NodeId pick_fully_connected_voter(const Replica& replica) const;
   void detect_partial_partition();
-  // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for it.
+  // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for such a
+  // shard.
   [[nodiscard]] bool is_empty_and_leaderless(const ShardState& shard) const {
     return shard_map_ && leader(shard.id()) == NodeId{} &&
            !shard_map_entry(shard.id())->owns_keys();
   }
   void abandon_leaderless_empty_shards(ShardMap& map) const;
-  // Returns the empty shards that can't be reused, because they were abandoned or have neither a
-  // leader nor a quorum.
+  // Returns the empty shards that can't be reused. These are the abandoned shards, and the
+  // leaderless shards without a quorum.
   [[nodiscard]] std::set<GroupId> unusable_empty_shards() const;
   void update_placement(ShardMap& map, const OperatorOverrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
@@ -338,7 +342,7 @@ class Placement {
   PreferredLeaderEnforcer preferred_leader_enforcer_;
   LeaderPriorities leader_priorities_;
   std::map<GroupId, Replica*> replicas_;
-  std::deque<ShardState> shard_states_;  // shards that are replicated on chosen nodes, not on all
+  std::deque<ShardState> shard_states_;  // only the shards that are on selected nodes
   std::array<ShardState*, kMaxGroups> shard_states_by_id_{};
   std::set<NodeId> low_disk_nodes_;
   std::map<NodeId, std::vector<NodeId>> reachable_nodes_by_peer_;
@@ -390,8 +394,9 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
   return map;
 }
 
-// Marks shards without keys as abandoned once they have had no leader for kAbandonEmptyShardAfterMs.
-// Group ids are scarce, so a shard is abandoned only if it blocks a key move or a node's removal.
+// Marks shards without keys as abandoned once they have had no leader for
+// kAbandonEmptyShardAfterMs. Group ids are scarce, so a shard is abandoned only if it blocks a key
+// move or a node's removal.
 inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_on_selected_nodes(info.id) || !is_empty_and_leaderless(shard_state(info.id))) continue;
@@ -533,8 +538,8 @@ inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
 
 // ---- A lost majority ----------------------------------------------------------------------------
 
-// For each shard that has lost its majority, chooses the node that recovers the shard, and locks
-// out the lost nodes. Waits for reports from all remaining nodes, because any of them may have the
+// For each shard that has lost its majority, chooses the node that recovers the shard. Also bans
+// the lost nodes. Waits for reports from all remaining nodes, because any of them may have the
 // newest replica.
 inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const {
   for (GroupInfo& info : map.shards) {
@@ -635,9 +640,9 @@ inline NodeId Placement::choose_leader_by_priority(const Replica& replica, NodeI
   return best[replica.is_on_selected_nodes() ? replica.group().value % best.size() : 0];
 }
 
-// Returns a voter that is not partly partitioned, or this node if there is none. The choice rotates
-// every second, because a voter may lag too much to take over. A voter whose disk has recently
-// stalled is chosen only as a last resort.
+// Returns a voter that is not partially partitioned, or this node if there is none. The choice
+// rotates every second, because a voter may lag too much to take over. A voter whose disk has
+// recently stalled is chosen only as a last resort.
 inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) const {
   std::vector<NodeId> healthy_voters;
   NodeId last_choice = self_id();
@@ -657,7 +662,8 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
 }
 
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
-// `required` and it has applied the shard's configuration and the system group's log.
+// the index `required`. The member must also have applied the shard's configuration and the system
+// group's log.
 inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft, GroupId id,
                                                             Index required) const {
   std::vector<NodeId> ready = {self_id()};

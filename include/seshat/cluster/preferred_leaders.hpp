@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/preferred_leaders.hpp - spreads the leaders of many shards over the nodes.
 //
-//   replicas move ──> balance_preferred_leaders() ──> the shard map names each shard's preferred leader
-//   a non-preferred node leads ──> PreferredLeaderEnforcer::tick() ──> it transfers leadership
+//   replicas move ───────────────> balance_preferred_leaders() ──────> updates the shard map
+//   a non-preferred node leads ──> PreferredLeaderEnforcer::tick() ──> transfers leadership
 //
 // Balancing counts shards and ignores their load, because leaders that follow the load would move
 // back and forth. An operator can choose a preferred leader with `seshat transfer-leader ID
@@ -43,9 +43,9 @@ inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shar
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
 
-// Shifts the preferred leadership of one shard from the node `path.back()` to a node that is
-// preferred for at most `max_count` shards. If the two nodes share no shard, it shifts one shard at
-// each hop of a chain of nodes (an augmenting path). Returns whether it succeeded.
+// Makes the node `path.back()` the preferred leader of one shard fewer. A node that is preferred
+// for at most `max_count` shards gains one. If the two nodes share no shard, each node in a chain
+// passes one shard to the next (an augmenting path). Returns true on success.
 inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                                           std::ptrdiff_t max_count) {
   const NodeId from = path.back();
@@ -71,7 +71,7 @@ inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::v
 }  // namespace leaders_detail
 
 // Balances the preferred leaders over the nodes, with few changes. Afterwards each shard prefers
-// one of its replicas, and the numbers of shards per node differ by at most one, as far as the
+// one of its replicas. The nodes' shard counts then differ by at most one, as far as the
 // placement allows. Each shard must have at least one replica.
 inline void balance_preferred_leaders(std::vector<GroupInfo>& shards) {
   for (GroupInfo& shard : shards) {
@@ -149,7 +149,7 @@ class PreferredLeaderEnforcer {
 
   // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each
   // shard. `is_unused` means that no client has written to the shard, so a transfer disturbs
-  // nobody. `preference_epoch` is the shard map epoch in which an operator last chose the leader.
+  // nobody. `preferred_in` is the shard map epoch in which an operator last chose the leader.
   // `is_urgent` skips the waiting period, as an operator's request does.
   void tick(Replica& replica, NodeId preferred_node, bool is_unused, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
@@ -180,9 +180,9 @@ class PreferredLeaderEnforcer {
     // Delay the next attempt, in case this transfer fails.
     transfer = {preferred_node, preferred_in, now_ms, now_ms + kMinHealthyBeforeTransferMs};
   }
-  // Makes a newly preferred node wait kMinHealthyBeforeTransferMs before it gets the leadership. Call it before
-  // tick() if `preferred_node` was chosen by its priority, because the node may have just
-  // restarted.
+  // Makes a newly preferred node wait kMinHealthyBeforeTransferMs before it gets the leadership.
+  // Call this function before tick() if `preferred_node` was chosen by its priority. Such a node
+  // may have just restarted.
   void delay_transfer_to_new_target(GroupId group, NodeId preferred_node, std::uint64_t now_ms) {
     const auto found = transfers_.find(group);
     if (found != transfers_.end() && found->second.preferred_node != preferred_node)
@@ -201,8 +201,9 @@ class PreferredLeaderEnforcer {
     std::uint64_t preference_epoch = 0;
     std::uint64_t healthy_since_ms = 0;
     std::uint64_t next_check_at_ms = 0;
-    bool has_preference_changed = false;  // since the last transfer attempt
-    bool is_requested = false;            // an operator has requested the transfer
+    // The preferred node has changed since the last transfer attempt.
+    bool has_preference_changed = false;
+    bool is_requested = false;  // the transfer is urgent, or an operator has requested it
     // The index that the preferred node must have applied to count as caught up. It is an earlier
     // commit index, and is replaced by `next_required_index` every kMaxLagMs.
     std::optional<Index> required_index = {};
@@ -210,8 +211,8 @@ class PreferredLeaderEnforcer {
     std::uint64_t next_index_update_at_ms = 0;
   };
 
-  // Returns whether the preferred node can take over as leader: it must be a healthy, reachable
-  // voter that has applied nearly all committed entries.
+  // Returns whether the preferred node can take over as leader. The node must be a healthy,
+  // reachable voter that has applied nearly all committed entries.
   [[nodiscard]] bool is_preferred_node_ready(const Replica& replica, TransferState& transfer,
                                              std::uint64_t now_ms) const {
     const raft::Raft& raft = replica.raft();

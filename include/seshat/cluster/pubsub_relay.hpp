@@ -2,9 +2,11 @@
 // seshat/cluster/pubsub_relay.hpp - carries published messages to the subscribers of other nodes.
 //
 //   node 1                              node 2
-//   publish_to_peers() ────── Published ───────> receive(), deliver_received_messages() ─> LocalSubscribers
+//   publish_to_peers()
+//       └─────────── Published ───────> receive(), deliver_received_messages() ─> LocalSubscribers
 //
-//   query_peer_subscriber_counts() ── kCountRequest ───> LocalSubscribers::answer_subscriber_count_query()
+//   query_peer_subscriber_counts()
+//       └─────────── kCountRequest ───> LocalSubscribers::answer_subscriber_count_query()
 //   done(answers) <─ kCountReply ───────┘
 //
 //   stops sending <─ kPause ─────────── has no subscribers, but many messages arrive
@@ -17,7 +19,7 @@
 // resume within kResumeTimeoutMs. Messages are never stored or resent. They also stay in order
 // with the messages that scripts publish (cluster/message_order.hpp).
 // Cost:    above kMaxUnwantedMessagesPerSec, a node without subscribers asks its peers to pause.
-// Bounds:  those of the queues in peer/link.hpp.
+// Bounds:  the queue limits of peer/link.hpp apply.
 // Threads: the loop.
 // Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
 //          messages (Host).
@@ -48,7 +50,8 @@ class LocalSubscribers {
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
   virtual void deliver(bool is_sharded, std::string_view channel, std::string_view text) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
-  // Answers a peer's PubSubRelay::query_peer_subscriber_counts() with this node's subscriber counts.
+  // Answers a peer's PubSubRelay::query_peer_subscriber_counts() with this node's subscriber
+  // counts.
   [[nodiscard]] virtual std::string answer_subscriber_count_query(
       std::string_view /*request*/) const {
     return {};
@@ -113,9 +116,10 @@ class PubSubRelay {
   }
 
   // Sends a Pub/Sub message to all peers, except those that have asked this node to stop sending.
-  // Returns true if the caller must deliver it to the local subscribers now, or false if it is
-  // queued for later delivery. The message is ordered after those that scripts have published in
-  // `shard`. `shard` defaults to the shard in which a script published most recently.
+  // Returns true if the caller must deliver the message to the local subscribers now. Returns false
+  // if the message is queued for later delivery. The message is ordered after those that scripts
+  // have published in `shard`. `shard` defaults to the shard in which a script published most
+  // recently.
   bool publish_to_peers(bool is_sharded, std::string_view channel, std::string_view text,
                         GroupId shard = {});
 
@@ -139,8 +143,8 @@ class PubSubRelay {
                                     std::function<void(const Answers&)> done);
 
   // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
-  // Call it before a client subscribes. If it returns false, retry when poll_all_peers_resumed() is
-  // true.
+  // Call it before a client subscribes. If the result is false, retry when poll_all_peers_resumed()
+  // is true.
   [[nodiscard]] bool try_resume_all_peers();
   // Returns true if a failed call of try_resume_all_peers() would now succeed. Returns true only
   // once for each wait.
@@ -169,7 +173,8 @@ class PubSubRelay {
     undelivered_messages_.emplace_back(from, std::move(message));
     if (undelivered_messages_.size() > kMaxQueuedMessages) deliver_received_messages();
   }
-  // Stops waiting for messages and answers of `peer`. Call it when a stream to or from it ends.
+  // Stops waiting for messages and answers of `peer`. Call this when a stream to or from the peer
+  // ends.
   void on_peer_down(NodeId peer);
   // Handles timeouts, and repeats unanswered requests that ask peers to resume sending.
   void tick();
@@ -200,7 +205,7 @@ class PubSubRelay {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
   }
   // Returns the id of `sent` if it was sent recently, or else an empty id. An older message has
-  // already arrived or is lost, and a node that has just started would wait for it in vain.
+  // already arrived or is lost. A node that has just started would wait for such a message in vain.
   [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
                                                                            : PubSubMessageId{};
@@ -220,8 +225,8 @@ class PubSubRelay {
     }
     host_.send_pubsub_message(node, {PubSubMessageKind::kResume, paused.resume_request_number});
   }
-  // Asks `node` to stop sending Pub/Sub messages here, if too many have arrived without
-  // subscribers.
+  // Asks `node` to stop sending Pub/Sub messages here, if too many have arrived while this node had
+  // no subscribers.
   void request_pause_if_flooded(NodeId node) {
     const std::uint64_t now_ms = clock_.now_ms();
     if (!count_message_and_detect_flood(now_ms)) return;
@@ -232,7 +237,8 @@ class PubSubRelay {
     position->second = {now_ms};
     host_.send_pubsub_message(node, {PubSubMessageKind::kPause});
   }
-  // Counts a message that arrived without subscribers. Returns whether its sender should pause.
+  // Counts a message that arrived while this node had no subscribers. Returns whether the sender
+  // should pause.
   [[nodiscard]] bool count_message_and_detect_flood(std::uint64_t now_ms) {
     if (now_ms >= rate_window_start_ms_ + 1'000) {
       rate_window_start_ms_ = now_ms;
@@ -274,13 +280,14 @@ class PubSubRelay {
   // The last Pub/Sub message that a script has published in each shard.
   std::map<GroupId, SentMessage> last_script_messages_;
   GroupId last_script_message_group_ = kFirstDataGroup;
-  std::vector<std::pair<NodeId, Published>> undelivered_messages_;  // not yet delivered
+  std::vector<std::pair<NodeId, Published>> undelivered_messages_;
   std::set<NodeId> peers_that_requested_pause_;  // peers that want no messages from this node
   // The peers that this node has asked to stop sending Pub/Sub messages.
   std::map<NodeId, PausedPeer> peers_asked_to_pause_;
   std::map<std::uint64_t, PeerQuery> pending_queries_;
   std::uint64_t last_request_number_ = 0;
-  // The number of messages that arrived without subscribers in the current one-second window.
+  // How many messages have arrived in the current one-second window while this node had no
+  // subscribers.
   std::uint64_t unwanted_message_count_ = 0;
   std::uint64_t rate_window_start_ms_ = 0;
   std::optional<std::uint64_t> had_subscribers_at_ms_;  // when this node last had subscribers
@@ -397,10 +404,10 @@ inline void PubSubRelay::tick() {
   }
 }
 
-// Resets the state for a disconnected peer. The peer stays in `peers_asked_to_pause_`, because it may not
-// have noticed the disconnection and may still withhold its messages.
+// Resets the state for a disconnected peer. The peer stays in `peers_asked_to_pause_`, because it
+// may not have noticed the disconnection and may still withhold its messages.
 inline void PubSubRelay::on_peer_down(NodeId peer) {
-  deliver_received_messages();  // the peer's last messages still need its state
+  deliver_received_messages();  // must run before the peer's state is erased
   reorder_buffer_.flush_and_forget_node(peer);
   peers_that_requested_pause_.erase(peer);
   for (auto& [number, request] : pending_queries_) request.awaited_peers.erase(peer);

@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/raft_events.hpp - what happens in the Raft groups of a node, step by step.
 //
-//   Replica ──────────────── RaftEvent, messages ──> RaftListener
-//   Replica, Forwarding, ──────── RequestEvent ──────────^
-//   the server
+//   Replica ──────────────────────────────── RaftEvent, messages ──> RaftListener
+//   Replica, RequestForwarder, the server ── RequestEvent ───────────────^
 //
 // A listener sees every step of an entry: proposed, sent, written, on disk, committed, applied. It
 // also sees what a traced request waits for, and the Raft core's state after each step (for
@@ -27,8 +26,9 @@ namespace seshat {
 // An event in a Raft group, such as a commit, that a Replica reports to its RaftListener.
 struct RaftEvent {
   enum class Kind : std::uint8_t {
-    kProposed,       // the leader appended entry `last` to its log in memory
-    kWriting,        // disk write `write_id` of entries `first` to `last` has begun
+    kProposed,  // the leader appended entry `last` to its log in memory
+    // Entries `first` to `last` are being written to disk; `write_id` identifies the write.
+    kWriting,
     kSynced,         // the write `write_id` and all earlier ones are on disk
     kCommitted,      // entries `first` to `last` are committed
     kApplied,        // all entries up to `last` are applied
@@ -62,7 +62,7 @@ struct RequestEvent {
     kRequestReadIndex,   // a read asks the leader which entry this node must have applied
     kConfirmLeadership,  // a read waits for a majority to confirm that this node still leads
     kCatchUp,            // a read waits until this node has applied earlier writes
-    kExpire,  // a read has found an expired key, and waits for the log entry that removes it
+    kExpire,  // a read has found an expired key, and waits for the log entry that removes the key
     kReadMemory,
     kReadDisk,
     kReply,
@@ -74,14 +74,16 @@ struct RequestEvent {
   std::uint64_t trace_id = 0;  // the request's TraceHandle::id; 0: the request is not traced
   GroupId group = {};
   std::uint64_t round = 0;  // the heartbeat round, if `kind` is kConfirmed
-  // The trace steps in the leader's reply, or null. The pointer is valid only during on_request_event().
+  // The trace steps in the leader's reply, or null. The pointer is valid only during
+  // on_request_event().
   const std::vector<TraceStep>* steps = nullptr;
 };
 
 // An observer of the events, messages and requests in this node's Raft groups.
 class RaftListener {
  public:
-  // Whether the listener wants events. While it is false, only on_message_received() is called.
+  // Whether the listener wants events. While this flag is false, only on_message_received() is
+  // called.
   bool is_listening = false;
 
   virtual void on_raft_event(const RaftEvent& /*event*/) {}
@@ -91,10 +93,11 @@ class RaftListener {
   virtual void on_step(GroupId /*group*/, const raft::Raft& /*raft*/) {}
   // Called when `message` has arrived, before Raft handles it.
   virtual void on_message_received(GroupId group, const raft::Message& message) = 0;
-  // Called before `message` is sent. The listener may add timing data (raft::FollowerTimes) to it.
+  // Called before `message` is sent. The listener may add timing data (raft::FollowerTimes) to the
+  // message.
   virtual void before_message_sent(GroupId group, raft::Message& message) = 0;
   // Starts tracing a request that another node has forwarded to this leader. The sender wants the
-  // trace only if the request takes at least `min_duration_us`. A call of end_forwarded_trace() must follow.
+  // trace only if the request takes at least `min_us`. A call of end_forwarded_trace() must follow.
   [[nodiscard]] virtual TraceHandle begin_forwarded_trace(std::uint32_t /*min_us*/) { return {}; }
   // Ends the trace of a forwarded request and returns its steps. `index` is a write's log index.
   [[nodiscard]] virtual std::vector<TraceStep> end_forwarded_trace(const TraceHandle& /*request*/,

@@ -78,7 +78,7 @@ class Replica {
   // Calls waiter.on_read_allowed() as soon as can_read_now(after) is true.
   void start_linearizable_read(Index after, Waiter& waiter);
   // Calls waiter.on_read_allowed() as soon as this replica has applied all entries up to `index`. A
-  // follower uses it to serve a read, with an index that it got from the leader.
+  // follower serves reads this way, after getting `index` from the leader.
   void notify_reader_when_applied(Index index, Waiter& waiter);
 
   // ---- events
@@ -102,15 +102,15 @@ class Replica {
   void transfer_leadership_now(NodeId to = {}) {
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to);
   }
-  // Starts a leadership transfer to `to` in a way that clients should not notice. If a
-  // LeaderTransferHooks is set, the planner handles the request.
+  // Starts a leadership transfer to `to` in a way that clients should not notice. If
+  // LeaderTransferHooks are set, they handle the request.
   void request_leadership_transfer(NodeId to) {
     if (leader_transfer_hooks_.request) return leader_transfer_hooks_.request(to);
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to, true);
   }
   // Callbacks with which the Replica's owner prepares for a leadership transfer.
-  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership_now() when
-  // it is ready.
+  // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership_now()
+  // when it is ready.
   struct LeaderTransferHooks {
     // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
     std::function<void(NodeId)> request;
@@ -120,12 +120,11 @@ class Replica {
   void set_leader_transfer_hooks(LeaderTransferHooks planner) {
     leader_transfer_hooks_ = std::move(planner);
   }
-  // Returns whether this group's leadership transfers go through a LeaderTransferHooks.
   [[nodiscard]] bool has_leader_transfer_hooks() const {
     return leader_transfer_hooks_.request != nullptr;
   }
-  // Returns whether `node` is ready to become the group's leader. Always true without a
-  // LeaderTransferHooks.
+  // Returns whether `node` is ready to become the group's leader. Always true if no
+  // LeaderTransferHooks are set.
   [[nodiscard]] bool can_become_leader(NodeId node) const {
     return !has_leader_transfer_hooks() || leader_transfer_hooks_.can_take_over(node);
   }
@@ -140,7 +139,7 @@ class Replica {
   // Tells Raft that another group is writing to the same disk, so that Raft does not mistake the
   // delay for a stalled disk.
   void on_disk_write_by_other_group(std::size_t size_bytes) { raft_.expect_busy_disk(size_bytes); }
-  // Makes an idle leader write to its disk, so that it notices if the disk has stalled.
+  // Makes an idle leader write to its disk, so that the leader notices if the disk has stalled.
   void probe_disk_for_stall() { raft_.probe_disk(); }
   void on_log_write_synced(std::uint64_t write_id) {
     if (has_active_listener()) report_event(RaftEvent::Kind::kSynced, {}, {}, write_id);
@@ -181,8 +180,8 @@ class Replica {
     raft_.snapshot_ended(dependencies_.clock.now_ms(), peer, installed);
     report_raft_state();
   }
-  // Begins to install a snapshot. If it returns true, the owner must replace this group's log and
-  // state with the snapshot and then call on_snapshot_installed().
+  // Begins to install a snapshot. If the result is true, the owner must replace this group's log
+  // and state with the snapshot and then call on_snapshot_installed().
   [[nodiscard]] bool try_begin_snapshot_install(const raft::Snapshot& snapshot);
   // Begins to delete this replica after its removal from the group; see raft::Raft::begin_drop.
   [[nodiscard]] std::optional<raft::Snapshot> begin_replica_deletion() {
@@ -214,8 +213,8 @@ class Replica {
     raft_.limit_log(total.max_log_memory_size_bytes / parts, total.applied_tail_size_bytes / parts);
   }
   [[nodiscard]] bool has_lease() const { return raft_.has_lease(dependencies_.clock.now_ms()); }
-  // Returns whether a majority seems unreachable: this node stepped down for that reason, or it has
-  // seen no leader for longer than the maximum election timeout.
+  // Returns whether a majority seems unreachable. Either this node has stepped down for that
+  // reason, or it has seen no leader for longer than the maximum election timeout.
   [[nodiscard]] bool lacks_quorum() const {
     if (raft_.leader() != NodeId{}) return false;
     if (raft_.lost_quorum()) return true;
@@ -333,8 +332,8 @@ class Replica {
     }
   }
   void fail_timed_out_requests();
-  // Fails a proposal. The failure is counted in the statistics, unless it is only a redirect to the
-  // leader.
+  // Fails a proposal. The failure is counted in the statistics, unless the client is merely
+  // redirected to the leader.
   void fail_proposal(Waiter& proposal, Refusal refusal) {
     const bool is_redirect = refusal == Refusal::kNotLeader && raft_.leader() != NodeId{};
     if (!is_redirect) ++failed_proposal_count_;
@@ -351,9 +350,9 @@ class Replica {
       read.waiter->on_failed(read_refusal);
   }
   void handle_any_leadership_change();
-  // Returns whether this node has lost leadership since the last process_ready(). This includes a
-  // node that was elected, accepted a proposal and was deposed between two calls: another leader's
-  // entry may have replaced that proposal.
+  // Returns whether this node has lost leadership since the last process_ready(). A node may be
+  // elected, accept a proposal and be deposed, all between two calls. That counts too, because
+  // another leader's entry may have replaced the proposal.
   [[nodiscard]] bool has_lost_leadership() const {
     const bool leading = raft_.is_leader();
     if (was_leader_at_last_check_ && (!leading || raft_.current_term() != term_at_last_check_))
@@ -379,7 +378,7 @@ class Replica {
   // The leadership state at the end of the last process_ready()
   Term term_at_last_check_;
   NodeId leader_at_last_check_;
-  // The most recent known leader. It is kept while the group has no leader.
+  // Keeps its value while the group has no leader.
   NodeId last_known_leader_;
   bool was_leader_at_last_check_ = false;
 };
@@ -514,7 +513,7 @@ inline void Replica::fail_timed_out_requests() {
   // Iterate by position, because a waiter may propose again, which invalidates iterators.
   for (std::size_t i = 0;
        i < pending_proposals_.size() && pending_proposals_[i].deadline_ms <= now_ms; ++i) {
-    // The proposal stays in the queue, because it may still be applied.
+    // The proposal may still be applied, so it stays in the queue.
     Waiter* waiter = std::exchange(pending_proposals_[i].waiter, nullptr);
     if (waiter != nullptr) fail_proposal(*waiter, Refusal::kTimeout);
   }

@@ -7,8 +7,8 @@
 //                                 the same number of replicas on each node
 //
 // Balancing counts replicas, and ignores their size and load. A replica moves only to a node with
-// at least two fewer replicas, or to a zone with fewer replicas of its shard. So it never moves
-// back and forth. A node with a full disk gets a replica only if no other node can take it.
+// at least two fewer replicas, or to a zone with fewer replicas of the same shard. So a replica
+// never moves back and forth. A node with a full disk gets a replica only as a last resort.
 //
 // Threads: any. Needs: format/records.hpp.
 #ifndef SESHAT_CLUSTER_REPLICA_CHOICE_HPP
@@ -26,7 +26,8 @@ namespace seshat {
 
 // A node on which replicas can be placed.
 struct ReplicaHost {
-  std::string zone = {};  // the failure domain, such as a rack; empty: a zone of its own
+  // The failure domain, such as a rack; if empty, the node shares a zone with no other node.
+  std::string zone = {};
   bool is_reachable = true;
   bool has_disk_space = true;
 };

@@ -25,8 +25,8 @@ namespace seshat {
 class LogStore {
  public:
   virtual ~LogStore() = default;
-  // Starts to write `write` to disk. Replica::on_synced(write.id) is called once it is durable. The
-  // writes of one group complete in order.
+  // Starts to write `write` to disk. Replica::on_log_write_synced(write.id) is called once the
+  // write is durable. The writes of one group complete in order.
   virtual void append(GroupId group, raft::Write write) = 0;
   // Starts to read log entries from disk. The entries are passed to Replica::on_entries_fetched().
   virtual void fetch(GroupId group, raft::Fetch fetch) = 0;
@@ -45,16 +45,19 @@ class SnapshotSender {
  public:
   virtual ~SnapshotSender() = default;
   // Sends `peer` a snapshot of the group as soon as one is available. Reports the transfer's start
-  // to Replica::on_snapshot_transfer_started() and its end to Replica::on_snapshot_transfer_ended().
+  // to Replica::on_snapshot_transfer_started() and its end to
+  // Replica::on_snapshot_transfer_ended().
   virtual void send_snapshot(GroupId group, NodeId peer) = 0;
 };
 
-// The result of applying one entry. Its enum values are in the peer protocol: never change them.
+// The result of applying one entry. The enum values below are part of the peer protocol: never
+// change them.
 struct Outcome {
   enum class Kind : std::uint8_t {
     kOk = 0,
     kInteger = 1,
-    // The result is in `reply`, as RESP3. For a transaction, `reply` has all its commands' replies.
+    // The result is in `reply`, as RESP3. For a transaction, `reply` holds the replies of all
+    // commands.
     kReply = 2,
     kNone = 3,      // a transaction was not executed, because a watched key has changed
     kTooLarge = 4,  // a transaction was not executed, because it would exceed a Limit
@@ -156,7 +159,7 @@ class Applier {
   // an Outcome for each applied entry. The replica passes the remaining entries in a later call.
   virtual void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) = 0;
   // Applies all `entries` synchronously and returns their outcomes, if that takes little time and
-  // no disk access. Otherwise it does nothing and returns nullopt.
+  // no disk access. Otherwise does nothing and returns nullopt.
   [[nodiscard]] virtual std::optional<std::vector<Outcome>> apply_now(
       GroupId /*group*/, const std::vector<raft::Entry>& /*entries*/,
       const AwaitedEntries& /*awaited*/) {
@@ -173,7 +176,7 @@ enum class Refusal : std::uint8_t {
   kNoQuorum = 2,         // nothing was appended: a majority of the group is out of reach
   kLogFull = 3,          // nothing was appended: the log in memory is full
   kDiskFailed = 4,       // nothing was appended: the disk has failed, and this node is stopping
-  kTimeout = 5,          // not committed in time; the write may still take effect
+  kTimeout = 5,          // the entry was not committed in time; the write may still take effect
   kOutcomeUnknown = 6,   // leadership, disk or connection was lost; the write may still take effect
   kBusy = 7,             // nothing was appended: too many requests wait for the leader's answer
   kReplyTooLarge = 8,    // the request was executed, but its reply is too large to send
@@ -185,9 +188,9 @@ enum class Refusal : std::uint8_t {
   return refusal == Refusal::kOutcomeUnknown || refusal == Refusal::kTimeout;
 }
 
-// Receives the result of one request. Exactly one of on_done(), on_read_allowed() and on_failed() is
-// called, once, perhaps before propose() or read() returns. The Waiter must live until that call.
-// The callback may start new proposals and reads.
+// Receives the result of one request. Exactly one of on_done(), on_read_allowed() and on_failed()
+// is called, once, perhaps before propose() or start_linearizable_read() returns. The Waiter must
+// live until that call. The callback may start new proposals and reads.
 class Waiter {
  public:
   // Called when the proposal has been committed and applied.

@@ -7,8 +7,8 @@
 //   follower  offered ──> (rows arrive) ──> received ──> Raft, then the disk ──> installed
 //
 // A log is compacted every snapshot_interval_entries, or when all logs together reach
-// snapshot_interval_bytes (a tenth of that while disk space is low). If large entries fill a log
-// within seconds, it is compacted sooner.
+// snapshot_interval_bytes. While disk space is low, a tenth of that size is enough. A log is
+// compacted sooner if large entries fill it within seconds.
 //
 // An entry can be deleted when it is applied here and no reachable member needs it
 // (Raft::compactable_index). If the log exceeds max_log_size_bytes, entries are deleted even if a
@@ -23,7 +23,7 @@
 //             runs short, release_unused_snapshots() is called, or the node stops.
 // Limits:     a follower needs a second snapshot if, during the transfer, the log grows by more
 //             than the size of the first snapshot.
-// Threads:    the loop. Callbacks from the store and the peers return to the loop through `post`.
+// Threads:    the loop. `post_to_loop` moves the callbacks of the store and the peers to the loop.
 // Needs:      cluster/replica.hpp, cluster/membership.hpp, cluster/snapshot_io.hpp.
 #ifndef SESHAT_CLUSTER_SNAPSHOT_EXCHANGE_HPP
 #define SESHAT_CLUSTER_SNAPSHOT_EXCHANGE_HPP
@@ -61,7 +61,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t snapshot_interval_entries = 10'000;
     std::uint64_t snapshot_interval_bytes = 100'000'000;
     std::uint64_t max_log_size_bytes = 500'000'000;
-    std::uint64_t max_bytes_per_second = 0;  // for each transfer; 0: no limit
+    std::uint64_t max_bytes_per_second = 0;  // rate limit of each snapshot transfer; 0: no limit
   };
   // The services that SnapshotExchange depends on.
   struct Dependencies {
@@ -118,8 +118,9 @@ class SnapshotExchange final : public SnapshotSender {
   void on_receive_failed(GroupId group, const std::shared_ptr<SnapshotWriter>& writer,
                          const std::string& reason);
   void on_snapshot_installed(GroupId group);
-  // Deletes the local keys and log of a shard from which this node was removed, by installing an
-  // empty snapshot. Call it every tick, because the deletion may be delayed or fail.
+  // Deletes the local keys and log of a shard after this node was removed from the shard. The
+  // deletion works by installing an empty snapshot. Call this function every tick, because the
+  // deletion may be delayed or fail.
   void try_delete_local_replica(GroupId group);
   // Returns whether this node is receiving or installing a snapshot of the group.
   [[nodiscard]] bool has_incoming_snapshot(GroupId group) const {
@@ -128,8 +129,8 @@ class SnapshotExchange final : public SnapshotSender {
 
  private:
   // Applied changes must be flushed to disk before their log entries can be compacted. A flush is
-  // forced once more than kSnapshotIntervalsBeforeFlush * snapshot_interval_entries entries wait for
-  // compaction. Flushing late is cheaper, because newer changes overwrite older ones in memory.
+  // forced once more than kSnapshotIntervalsBeforeFlush * snapshot_interval_entries entries wait
+  // for compaction. Flushing late is cheaper, because newer changes overwrite older ones in memory.
   static constexpr std::uint64_t kSnapshotIntervalsBeforeFlush = 8;
   static constexpr std::uint64_t kRetryDelayMs = 1'000;
   static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
@@ -145,8 +146,8 @@ class SnapshotExchange final : public SnapshotSender {
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // when to retry a failed transfer
   };
-  // Lets the log exceed its size limit while a member that was sent a snapshot still needs the
-  // entries after that snapshot.
+  // A member that was sent a snapshot also needs the entries after that snapshot. A LogRetention
+  // lets the log exceed its size limit to keep those entries.
   struct LogRetention {
     std::uint64_t size_bytes = 0;  // size of the snapshot
     std::uint64_t last_reachable_at_ms = 0;
@@ -179,7 +180,7 @@ class SnapshotExchange final : public SnapshotSender {
       if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
       outgoing_transfers_.erase(route);
       find_replica(route.first)
-          ->on_snapshot_transfer_ended(route.second, {});  // Raft may ask again
+          ->on_snapshot_transfer_ended(route.second, {});  // Raft may now request a new transfer
     }
   }
   // Discards idle incoming snapshots that are no longer needed or have timed out.
@@ -197,9 +198,10 @@ class SnapshotExchange final : public SnapshotSender {
 
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
   void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns whether large entries fill the log quickly: within a second of the last compaction,
-  // more than early_compaction_threshold_bytes() can be removed again. Compacting such a log at once lets
-  // RocksDB drop the entries from memory instead of writing them to disk again.
+  // Returns whether large entries fill the log quickly. That is the case if more than
+  // early_compaction_threshold_bytes() become removable within a second of the last compaction.
+  // Compacting such a log at once lets RocksDB drop the entries from memory instead of writing them
+  // to disk again.
   [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log,
                                             Index compactable) const {
     const auto compacted_at = last_compaction_at_ms_.find(group);
@@ -232,7 +234,7 @@ class SnapshotExchange final : public SnapshotSender {
     }
     return options_.max_log_size_bytes + (dependencies_.store.disk_low() ? 0 : held_bytes);
   }
-  // Stops keeping extra log entries for the snapshot receivers that no longer need them.
+  // Erases each LogRetention whose peer no longer needs the extra log entries.
   void expire_log_retentions() {
     for (auto at = log_retentions_.begin(); at != log_retentions_.end();) {
       at = renew_log_retention_if_needed(at->first, at->second) ? std::next(at)
@@ -241,7 +243,7 @@ class SnapshotExchange final : public SnapshotSender {
   }
   // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
   // sent a snapshot. AppendEntries needs the term of the peer's last entry. So the extra entries
-  // are kept while compacting to max_log_size_bytes would delete that entry.
+  // are kept for as long as a compaction to max_log_size_bytes would delete that entry.
   [[nodiscard]] bool renew_log_retention_if_needed(GroupAndPeer route, LogRetention& hold) const {
     const raft::Raft& raft = find_replica(route.first)->raft();
     const auto peer = peer_status(route);
@@ -305,8 +307,8 @@ class SnapshotExchange final : public SnapshotSender {
     if (is_snapshot_pinned(group, index)) pinned_snapshots_.erase(group);
     dependencies_.store.remove_snapshot(group, index);
   }
-  // Returns whether an administrator has requested the snapshot at `index`, so that it must be
-  // kept.
+  // Returns whether an administrator has requested the snapshot at `index`. Such a snapshot is kept
+  // even if it is unused.
   [[nodiscard]] bool is_snapshot_pinned(GroupId group, Index index) const {
     const auto kept = pinned_snapshots_.find(group);
     return kept != pinned_snapshots_.end() && kept->second == index;
@@ -343,8 +345,8 @@ class SnapshotExchange final : public SnapshotSender {
   // Starts to receive the offered snapshot, discarding the group's earlier incoming snapshot.
   void start_receiving_snapshot(const SnapshotOffer& offer,
                                 std::function<void(SnapshotOfferDecision)> answer);
-  // Discards the group's incoming snapshot. The store destroys its writer on another thread,
-  // because deleting the files may take time.
+  // Discards the group's incoming snapshot. The store destroys the snapshot's writer on another
+  // thread, because deleting the files may take time.
   void drop_incoming_snapshot(GroupId group) {
     const auto incoming = incoming_transfers_.find(group);
     if (incoming == incoming_transfers_.end()) return;
@@ -364,14 +366,15 @@ class SnapshotExchange final : public SnapshotSender {
   Dependencies dependencies_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  std::map<GroupId, Index> requested_compaction_indexes_;  // last index requested for compaction
+  // Each log was last asked to be compacted up to this index.
+  std::map<GroupId, Index> requested_compaction_indexes_;
   std::map<GroupId, std::uint64_t> last_compaction_at_ms_;
 
   std::uint64_t next_transfer_attempt_id_ = 1;
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
   // The peers that were sent a snapshot, and for which the later log entries are kept.
   std::map<GroupAndPeer, LogRetention> log_retentions_;
-  std::map<GroupAndPeer, std::uint64_t> transfer_failure_counts_;  // since the last success
+  std::map<GroupAndPeer, std::uint64_t> transfer_failure_counts_;  // reset by a success
   std::map<GroupId, std::set<NodeId>> peers_awaiting_snapshot_;
   std::multiset<GroupId> groups_building_snapshot_;
   std::map<GroupId, Index> pinned_snapshots_;  // snapshots that an administrator requested
@@ -435,8 +438,8 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
   }
   to = std::min(to, log.durable_applied_index);
   if (to <= cut) return;
-  // Compact only if that removes snapshot_interval_entries, or if the log exceeds `share_bytes` and
-  // at least a tenth of that size is freed.
+  // Removing fewer than snapshot_interval_entries is worthwhile only if the log exceeds
+  // `share_bytes`. The compaction must then free at least a tenth of `share_bytes`.
   if (to - cut < options_.snapshot_interval_entries) {
     const SnapshotStore& store = dependencies_.store;
     if (log.size_bytes <= share_bytes) return;
@@ -452,7 +455,7 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 
 // Sends the newest snapshot to `peer`. Replication continues after the snapshot's last entry, so a
 // new snapshot is built first if the log no longer has that entry. No snapshot is built for an
-// unreachable member, because it would take disk space until the member returns.
+// unreachable member, because the snapshot would take disk space until the member returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (dependencies_.transport == nullptr) return;
   const GroupAndPeer route{group, peer};
@@ -753,7 +756,7 @@ inline void SnapshotExchange::on_receive_failed(GroupId group,
   drop_incoming_snapshot(group);
 }
 
-// ---- Dropping a replica -------------------------------------------------------------------------
+// ---- Deleting a replica -------------------------------------------------------------------------
 
 inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
   // Discard an interrupted snapshot transfer, because no leader resumes it for a removed node. Keep

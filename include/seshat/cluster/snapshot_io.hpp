@@ -55,8 +55,8 @@ class SnapshotStore {
   using BuildCallback = std::function<void(Result<SnapshotMetadata>)>;
   using OpenCallback = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;
   using ReceiveCallback = std::function<void(Result<std::shared_ptr<SnapshotWriter>>)>;
-  // Builds a snapshot of the group, and stores `membership` in it. The new snapshot replaces the
-  // previous one, unless the previous one is equally recent.
+  // Builds a snapshot of the group, and stores `membership` in the snapshot. The new snapshot
+  // replaces the previous one, unless the previous one is equally recent.
   virtual void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) = 0;
   // Returns the group's newest snapshot, which may date from before a restart.
   [[nodiscard]] virtual std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const = 0;
@@ -66,10 +66,10 @@ class SnapshotStore {
   virtual void remove_snapshot(GroupId group, Index index) = 0;
   // Prepares to store an incoming snapshot. `done` gets the writer for its rows, or an error.
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
-  // Replaces the group's state and log with the snapshot, after all earlier appends and applies,
-  // and then calls on_snapshot_installed(). The writer must come from receive_snapshot(), and its finish()
-  // must have succeeded. Until on_snapshot_installed(), the caller may append only hard state to the group,
-  // and must not apply entries or install another snapshot.
+  // Replaces the group's state and log with the snapshot, once all earlier appends and applies have
+  // finished. Then calls on_snapshot_installed(). The writer must come from receive_snapshot(), and
+  // its finish() must have succeeded. Until on_snapshot_installed(), the caller may append only
+  // hard state to the group, and must not apply entries or install another snapshot.
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) = 0;
   // Destroys a snapshot writer and deletes the rows it has received, on a thread that may block.
   virtual void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) = 0;
@@ -79,7 +79,7 @@ class SnapshotStore {
 
 // The receiver's answer to a snapshot offer. If the receiver accepts (kContinue), the sender
 // resumes after writer->last_key(). If the receiver already has the data (kInstalled), `reply` has
-// its log index. If the receiver refuses (kRefused), `reply` has the reason.
+// the receiver's commit index. If the receiver refuses (kRefused), `reply` has the reason.
 struct SnapshotOfferDecision {
   SnapshotReply reply;
   std::shared_ptr<SnapshotWriter> writer = {};
@@ -91,13 +91,13 @@ struct SnapshotTransferOptions {
 };
 
 struct SnapshotProgress {
-  std::uint64_t sent_bytes = 0;           // bytes sent over all connections of this transfer
-  std::uint64_t connection_attempts = 0;  // number of connection attempts
-  bool is_snapshot_unreadable =
-      false;  // whether reading the snapshot failed, so a retry is useless
+  std::uint64_t sent_bytes = 0;  // bytes sent over all connections of this transfer
+  std::uint64_t connection_attempts = 0;
+  // If true, a retry with this snapshot is useless.
+  bool is_snapshot_unreadable = false;
 };
 
-// The transfer of one snapshot to one node. Any thread may use it.
+// The transfer of one snapshot to one node. Any thread may use this object.
 class SnapshotTransfer {
  public:
   virtual ~SnapshotTransfer() = default;
@@ -113,8 +113,8 @@ class SnapshotTransport {
   virtual ~SnapshotTransport() = default;
   // Sends the snapshot that `reader` reads to the node at `addr`. Reconnects if necessary. Once the
   // node has installed the snapshot, `done` receives the snapshot's index. The transfer fails if
-  // the node refuses it, if it stalls, or if cancel() is called. `done` is called once, on any
-  // thread, perhaps before this returns.
+  // it stalls, if the node refuses the snapshot, or if cancel() is called. `done` is called once,
+  // on any thread, perhaps before this returns.
   virtual std::shared_ptr<SnapshotTransfer> send_snapshot(
       const std::string& addr, const SnapshotOffer& offer, std::shared_ptr<SnapshotReader> reader,
       SnapshotTransferOptions options, std::function<void(Result<Index>)> done) = 0;

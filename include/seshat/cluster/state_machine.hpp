@@ -24,7 +24,7 @@ struct ApplyOptions {
   // The entries whose replies a client waits for. Replies of other entries are not kept.
   AwaitedEntries awaited = {};
   // The size limit for the replies and rows of one batch. The batch ends with the entry that
-  // exceeds it.
+  // exceeds the limit.
   std::uint64_t max_batch_bytes = 8U << 20;
   // Whether the calling thread must not be held up. If true, apply() fails instead of doing slow
   // work or exceeding max_batch_bytes.
@@ -36,7 +36,7 @@ class StateMachine {
  public:
   virtual ~StateMachine() = default;
   // Applies `entries`, which follow the last applied entry, and returns an Outcome for each applied
-  // entry. It may stop early, but applies at least one entry. After an error, the state is
+  // entry. The call may stop early, but applies at least one entry. After an error, the state is
   // unchanged and the batch must be discarded. Errors are the same on every replica, except those
   // caused by a failed disk read or by ApplyOptions::is_urgent.
   [[nodiscard]] virtual Result<std::vector<Outcome>> apply(Batch& batch,
@@ -51,8 +51,8 @@ class StateMachine {
   [[nodiscard]] virtual Result<MachineState> restore(const OrderedMap& map) = 0;
   // Notifies the state machine that readers can now see what was applied.
   virtual void on_batch_visible() {}
-  // Returns the keys of the rows that applying `entries` will probably read, for prefetching. It
-  // may be called while apply() is reading a row.
+  // Returns the keys of the rows that apply() will probably read for `entries`. This function may
+  // be called while apply() is reading a row.
   [[nodiscard]] virtual std::vector<std::string> rows_to_prefetch(
       const std::vector<raft::Entry>& /*entries*/) const {
     return {};

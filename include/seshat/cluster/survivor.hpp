@@ -38,13 +38,13 @@ struct SurvivingNode {
 
   NodeIdentity identity;
   std::map<GroupId, Group> groups;  // all groups on the node's disk
-  // The metadata of this node's PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it
-  // has no files.
+  // The metadata of this node's PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if the
+  // node has no such files.
   std::string sql_metadata = {};
 };
 
-// The data that is lost when a cluster is rebuilt from one surviving node, in addition to the most
-// recent writes of each group.
+// The data that is lost when a cluster is rebuilt from one surviving node. The most recent writes
+// of each group may be lost too, but are not listed here.
 struct RecoveryLosses {
   // How much of the SQL database is lost.
   enum class SqlLossExtent : std::uint8_t {
@@ -58,16 +58,14 @@ struct RecoveryLosses {
     std::vector<GroupId> lost_shards;  // shards that have lost the command's changes
   };
 
-  KeySet keys;  // slots and databases that no shard has completely
+  KeySet keys;  // the lost slots and databases: no shard has a complete copy of them
   // The shards that own lost keys and have no replica on this node.
   std::vector<GroupId> missing_shards;
   // Keys that have moved to another shard. This node has only their values from before the move.
   KeySet outdated_keys;
-  // The multi-shard commands that survived only in part.
   std::vector<PartlyLostCommand> partly_lost_commands;
   SqlLossExtent sql = SqlLossExtent::kNothing;
 
-  // Returns whether the loss may include old data, in addition to the most recent writes.
   [[nodiscard]] bool loses_more_than_recent_writes() const {
     return !keys.empty() || !outdated_keys.empty() || sql != SqlLossExtent::kNothing;
   }
@@ -88,8 +86,8 @@ struct RecoveryPlan {
   // For each group that is not in `recovered_groups`, a log entry to append. This entry commits all
   // earlier entries of the group.
   std::map<GroupId, raft::Entry> entries_to_append;
-  // The new metadata of the PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if it does
-  // not change.
+  // The new metadata of the PostgreSQL files (an encoded sql::LocalCopyMetadata); empty if the
+  // metadata does not change.
   std::string sql_metadata;
   RecoveryLosses losses;
   std::vector<GroupId> lagging_shards;  // shards that missed the end of a key move between shards

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/topology.hpp - the cluster as one node sees it: nodes, shards, members.
 //
-// node.hpp fills it in; CLUSTER, HELLO and SESHAT.STATUS show it to clients.
+// node.hpp fills in these structs; CLUSTER, HELLO and SESHAT.STATUS show them to clients.
 //
 // Threads: none inside. Time is given in milliseconds of the loop's clock.
 #ifndef SESHAT_CLUSTER_TOPOLOGY_HPP
@@ -41,8 +41,8 @@ struct ClusterNode {
 struct ClusterShard {
   std::vector<SlotRange> slots;
   // The shard's leader, or its last known leader during an election; 0 if none was ever known.
-  // Redis also keeps listing a failed master, because clients that find no node for a slot forget
-  // the cluster.
+  // Redis also keeps listing a failed master. If a slot had no node, clients would discard their
+  // map of the cluster.
   NodeId leader;
   bool has_leader = false;  // whether the shard has a leader now
   std::vector<NodeId> replicas;
@@ -135,7 +135,7 @@ struct Topology {
 // What this node knows about one member of the cluster.
 struct MemberStatus {
   NodeInfo info;
-  bool connected = false;  // whether the member is this node or is connected to it
+  bool connected = false;  // whether this node is connected to the member; true if `is_self`
   bool is_self = false;
   std::optional<NodeStatus> status = {};  // the member's last report; nullopt: none has arrived
   std::uint64_t status_age_ms = 0;
@@ -146,8 +146,8 @@ struct ClusterStatus {
   std::vector<MemberStatus> members;
 };
 
-// Returns the applied index that `node` last reported for `shard`, or 0. Clients see it as Redis'
-// replication offset.
+// Returns the applied index that `node` last reported for `shard`, or 0. Clients see this index as
+// Redis' replication offset.
 [[nodiscard]] inline std::uint64_t replication_offset(const ClusterStatus& cluster, NodeId node,
                                                       GroupId shard) {
   for (const MemberStatus& member : cluster.members) {
@@ -161,8 +161,9 @@ struct ClusterStatus {
 
 // ---- What a node has heard from its peers -------------------------------------------------------
 
-// The last status report of each peer, and the last logged reason why a connection with the peer
-// was refused. Network::is_connected() tells which peers are connected.
+// Stores each peer's last status report. Also remembers why the peer's last connection was refused,
+// so that the same reason is not logged again. Network::is_connected() tells which peers are
+// connected.
 class PeerStatuses {
  public:
   struct StatusReport {
@@ -215,7 +216,7 @@ class PeerStatuses {
     const PeerState* state = find(node);
     return state != nullptr && state->report ? &*state->report : nullptr;
   }
-  // Returns the last status of `node`, or nullopt if there is none or it is older than
+  // Returns the last status of `node`, or nullopt if no status has arrived in the last
   // kMaxStatusAgeMs.
   [[nodiscard]] std::optional<NodeStatus> recent_status_of(NodeId node,
                                                            std::uint64_t now_ms) const {
@@ -240,7 +241,7 @@ class PeerStatuses {
   }
 
   std::map<NodeId, std::string> peer_addrs_;
-  std::map<NodeId, PeerState> peer_states_;  // has an entry for each dialed peer
+  std::map<NodeId, PeerState> peer_states_;  // has an entry for each peer in `peer_addrs_`
   // For each node that is not a member, the last logged reason why its connection was refused.
   std::map<NodeId, std::string> non_member_refusal_reasons_;
 };

@@ -50,8 +50,8 @@ enum class ElementOrder : std::uint8_t {
   kKey,       // by the bytes of the element's key; for streams
 };
 
-// The header of a large collection. It is stored as the value of the collection's Redis key, and
-// locates the collection's pages.
+// The header of a large collection. The header is stored as the value of the collection's Redis
+// key, and locates the collection's pages.
 struct TreeHeader {
   CollectionId id;
   // The page numbers that are available for new pages.
@@ -160,13 +160,13 @@ class Collection {
   [[nodiscard]] std::string_view last_found_value() {
     return tree_ ? tree_->last_found_value() : last_found_value_;
   }
-  // Calls visit(element) for `count` elements from rank `first` on, until it returns false. An
-  // element is valid only during its callback. Returns false if a row can't be read.
+  // Calls visit(element) for `count` elements from rank `first` on, until the callback returns
+  // false. An element is valid only during its callback. Returns false if a row can't be read.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
-  // Visits about `count` elements from `cursor` on, in hash order, or fewer if they are large.
-  // Returns the next cursor, or 0 at the end. As in Redis, a full scan visits every element that
-  // exists throughout the scan.
+  // Visits about `count` elements from `cursor` on, in hash order. Visits fewer if the elements are
+  // large. Returns the next cursor, or 0 at the end. As in Redis, a full scan visits every element
+  // that exists throughout the scan.
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit);
 
@@ -182,7 +182,7 @@ class Collection {
   // put_all() returns how many elements are new, and erase_all() how many were erased.
   std::uint64_t put_all(std::span<const Element> elements);
   std::uint64_t erase_all(std::span<const std::string_view> keys);
-  void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // lists only
+  void insert_all_at(std::uint64_t rank, std::span<const std::string_view> values);  // for lists
 
   // Returns a sorted set's tree from members to scores, or null if the set is packed into one row.
   [[nodiscard]] Tree* member_to_score_tree() {
@@ -202,9 +202,10 @@ class Collection {
              IdAllocator new_id);
   // Creates tree_ from header_, and also member_to_score_tree_ for a sorted set.
   void open_trees();
-  // Converts the collection from a single row to a tree of pages, if it exceeds kMaxPackedCollectionBytes.
+  // Converts the collection from a single row to a tree of pages, if the row exceeds
+  // kMaxPackedCollectionBytes.
   void convert_to_tree_if_large();
-  // Converts the collection from a tree back to a single row, if it is small enough.
+  // If the collection is small enough, converts it from a tree back to a single row.
   void pack_if_small();
   // Returns `key` as the tree stores it: prefixed with its hash if the collection is ordered by
   // hash.
@@ -225,7 +226,7 @@ class Collection {
   // A copy of the stored value: either the packed elements or the header of a tree.
   std::string stored_value_;
   bool is_damaged_ = false;
-  bool is_over_work_budget_ = false;  // whether the request has exceeded its work budget
+  bool is_over_work_budget_ = false;
   // Whether a change may have made the tree small enough to be packed into one row.
   bool may_have_shrunk_ = false;
   // Whether this object created the tree, so that no stored value refers to the tree's pages yet.
@@ -233,7 +234,8 @@ class Collection {
   // The next four fields are used while the collection is packed into one row.
   Page packed_page_;
   std::size_t packed_size_bytes_ = 0;
-  std::forward_list<std::string> owned_strings_;  // keys and values added to `packed_page_`
+  // Owns the keys and values that were added to `packed_page_`.
+  std::forward_list<std::string> owned_strings_;
   std::string_view last_found_value_;
   // The remaining fields are used while the collection is a tree of pages. header_.metadata is also
   // used while the collection is packed.
@@ -262,7 +264,8 @@ inline std::string_view consume_metadata_prefix(std::string_view& data) {
   return head;
 }
 
-// Appends a collection's metadata (`head`) with its tag byte and length, unless it is empty.
+// Appends a collection's metadata (`head`) with its tag byte and length. Does nothing if `head` is
+// empty.
 inline void append_metadata(std::string& out, std::string_view head) {
   if (head.empty()) return;
   out += kMetadataTag;
@@ -385,9 +388,9 @@ inline void Collection::convert_to_tree_if_large() {
   owned_strings_.clear();
 }
 
-// Packs a tree back into one row if it is small enough. The tree's pages become garbage. If the
-// stored value refers to the pages, the caller drops them when it replaces that value. Otherwise
-// this function drops them.
+// Packs a tree back into one row if the tree is small enough. The tree's pages become garbage. If
+// the stored value refers to the pages, the caller drops them when it replaces that value.
+// Otherwise this function drops them.
 inline void Collection::pack_if_small() {
   if (size() > kMinTreeCollectionBytes / 2 || failed()) return;
   Page page;

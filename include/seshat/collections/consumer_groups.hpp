@@ -91,7 +91,6 @@ class ConsumerGroup {
     const std::string_view number = key.substr(std::min<std::size_t>(1, key.size()), 4);
     return static_cast<std::uint32_t>(read_big_endian(number));
   }
-  // Returns the id of the last entry that was delivered.
   [[nodiscard]] const StreamId& last_delivered_id() const { return last_delivered_id_; }
   [[nodiscard]] const EntriesRead& entries_read() const { return entries_read_; }
   // Stores the group's last delivered id and entries-read counter. Creates the group if needed.
@@ -105,7 +104,7 @@ class ConsumerGroup {
     return Consumer::decode(stream_collection_.last_found_value());
   }
   // Creates the consumer if needed, records that it was seen at `now_ms`, and returns its number.
-  // `active_at_ms` is when the consumer last received an entry; 0 keeps the stored time.
+  // `active_ms` is when the consumer last received an entry; 0 keeps the stored time.
   std::uint32_t add_or_touch_consumer(std::string_view name, std::uint64_t now_ms,
                                       std::uint64_t active_ms = 0);
   // Erases a consumer and its pending entries. Returns the number of these entries.
@@ -117,7 +116,7 @@ class ConsumerGroup {
     if (!stream_collection_.find(key_prefix(kConsumerName, consumer)).found) return {};
     return std::string(stream_collection_.last_found_value());
   }
-  // Calls visit(name, consumer) for each consumer, until it returns false.
+  // Calls visit(name, consumer) for each consumer, until the callback returns false.
   template <class Visit>
   void visit_consumers(Visit visit);
 
@@ -129,8 +128,8 @@ class ConsumerGroup {
     return PendingEntry::decode(stream_collection_.last_found_value());
   }
   [[nodiscard]] std::uint64_t pending_count(ConsumerFilter consumer = {});
-  // Calls visit(id, entry) for the pending entries with ids from `first` to `last`, until it
-  // returns false. visit() may read the stream, but must not change it.
+  // Calls visit(id, entry) for the pending entries with ids from `first` to `last`, until the
+  // callback returns false. visit() may read the stream, but must not change it.
   template <class Visit>
   void visit_pending_entries(const StreamId& first, const StreamId& last, ConsumerFilter consumer,
                              Visit visit, Direction direction = Direction::kForward);
@@ -138,7 +137,8 @@ class ConsumerGroup {
   // Records the entries `ids` as pending for `consumer`, and removes them from any other consumer.
   // The ids must ascend.
   void record_delivery(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
-  // Adds or changes one pending entry. `before` must be the current result of find_pending_entry(id).
+  // Adds or changes one pending entry. `before` must be the current result of
+  // find_pending_entry(id).
   void put_pending_entry(const StreamId& id, const PendingEntry& entry,
                          const std::optional<PendingEntry>& before) {
     stream_collection_.put(record_key(id), entry.encoded());
@@ -198,7 +198,8 @@ class ConsumerGroup {
   EntriesRead entries_read_;
 };
 
-// Calls visit(name) for each consumer group of a stream, sorted by name, until it returns false.
+// Calls visit(name) for each consumer group of a stream, sorted by name, until the callback returns
+// false.
 template <class Visit>
 void visit_consumer_group_names(Stream& stream, Visit visit) {
   const Stream::Range groups = stream.range_with_prefix({Stream::kConsumerGroupKeyPrefix});

@@ -8,7 +8,8 @@
 //
 //   metadata:  first-ms  last-ms  the sorted set      the times are varints; see FieldExpiryTimes
 //
-// An expired field is treated as absent, but stays stored until remove_some_expired_fields() removes it.
+// An expired field is treated as absent, but stays stored until remove_some_expired_fields()
+// removes it.
 //
 // Errors:  after the last call, check failed(); see collections/page_rows.hpp.
 // Threads: as PageRows.
@@ -30,7 +31,8 @@
 
 namespace seshat::collections {
 
-// The latest expiry time that a field can have, as in Redis. A double represents it exactly.
+// The latest expiry time that a field can have, as in Redis. A double represents this value
+// exactly.
 inline constexpr std::uint64_t kLatestFieldExpiryTimeMs = (1ULL << 46) - 1;
 
 struct FieldExpiryTimes {
@@ -118,7 +120,8 @@ class Hash {
   }
   // Returns the value of the field that find() has just found.
   [[nodiscard]] std::string_view last_found_value() { return fields_.last_found_value(); }
-  // Calls visit(field) for `count` unexpired fields, whose ranks begin at `first`.
+  // Calls visit(field) for `count` unexpired fields, from rank `first` on. Ranks count only
+  // unexpired fields.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     if (count == 0) return !failed();
@@ -186,8 +189,8 @@ class Hash {
     expiry_times_->put(field, static_cast<double>(std::min(*at_ms, kLatestFieldExpiryTimeMs)),
                        expiry_times_->score(field));
   }
-  // Sets the expiry times of distinct fields that have none yet, much faster than
-  // set_field_expiry().
+  // Sets many expiry times, much faster than set_field_expiry(). The fields must be distinct, and
+  // must have no expiry time yet.
   void add_field_expiries(std::span<const SortedSet::ScoredMember> times) {
     if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
     expiry_times_->add_all(times);
@@ -247,8 +250,8 @@ class Hash {
                       live_count_before_each_expired_.begin());
   }
 
-  // Collects the ranks of all unexpired fields in live_field_ranks_, and returns true. Returns false
-  // instead if the search is not allowed, or if skipping the expired fields is cheaper.
+  // Collects the ranks of all unexpired fields in live_field_ranks_, and returns true. Returns
+  // false instead if the search is not allowed, or if skipping the expired fields is cheaper.
   bool try_collect_live_field_ranks() {
     constexpr std::uint64_t kMinExpiredToLiveRatio = 32;
     if (!may_jump_to_live_fields_ || expired_field_count_ <= kMinExpiredToLiveRatio * size() ||
@@ -289,13 +292,13 @@ class Hash {
   Batch* const batch_ = nullptr;
   const Collection::IdAllocator allocate_id_;
   std::unique_ptr<SortedSet> expiry_times_;
-  std::uint64_t expired_field_count_ =
-      0;  // number of fields that have expired but are still stored
+  // These fields are still stored.
+  std::uint64_t expired_field_count_ = 0;
   // For each expired field, the number of unexpired fields before it in fields_.
   std::vector<std::uint64_t> live_count_before_each_expired_;
   // Whether visit() may search for the unexpired fields instead of skipping each expired one.
   bool may_jump_to_live_fields_ = false;
-  // The ranks in fields_ of the unexpired fields; empty until try_collect_live_field_ranks() fills it.
+  // The ranks in fields_ of the unexpired fields; filled by try_collect_live_field_ranks().
   std::vector<std::uint64_t> live_field_ranks_;
 };
 

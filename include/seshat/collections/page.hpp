@@ -32,21 +32,19 @@ namespace seshat::collections {
 // Size thresholds of the page layout. They decide which rows are written, so they must be the same
 // on all replicas. Changing one requires a new version of the record format.
 inline constexpr std::size_t kPageSplitThresholdBytes = 2048;  // a larger page is split in two
-inline constexpr std::size_t kPageMergeThresholdBytes =
-    512;  // a smaller page may be merged with a sibling
-inline constexpr std::size_t kMaxMergedPageBytes =
-    1536;  // the largest page that a merge may produce
+inline constexpr std::size_t kPageMergeThresholdBytes = 512;   // a smaller page may be merged
+inline constexpr std::size_t kMaxMergedPageBytes = 1536;
 inline constexpr std::size_t kMaxInlineElementBytes = 512;  // a larger element has a row of its own
-inline constexpr std::size_t kInlineKeyPrefixBytes = 128;   // for the key of a large element
-inline constexpr std::size_t kMaxPackedCollectionBytes =
-    4096;  // a larger collection becomes a tree
-inline constexpr std::size_t kMinTreeCollectionBytes =
-    1024;  // a smaller tree is packed into one row
+// How much of a large element's key is stored in the leaf.
+inline constexpr std::size_t kInlineKeyPrefixBytes = 128;
+inline constexpr std::size_t kMaxPackedCollectionBytes = 4096;  // a larger one becomes a tree
+inline constexpr std::size_t kMinTreeCollectionBytes = 1024;    // a smaller one is packed again
 
 // An entry of a B+ tree page: an element in a leaf, or a child pointer in an inner page. The string
 // views point into the page's bytes or, for new and changed entries, into buffers of the caller.
 struct Entry {
-  std::string_view key = {};    // an element's key (only a prefix if large), or a child's separator
+  // An element's key (only a prefix if the key is long), or a child's separator.
+  std::string_view key = {};
   std::string_view value = {};  // empty if the value is in an overflow row
   std::uint64_t row = 0;        // a child's page, or a large element's overflow row; otherwise 0
   std::uint64_t count = 1;      // number of elements in a child's subtree; 1 for an element
@@ -75,7 +73,7 @@ struct Page {
 
 [[nodiscard]] std::size_t size_bytes(const Entry& entry, bool is_leaf);
 void encode(const Page& page, std::string& out);
-// Decodes `bytes` into `page`. Returns false if they are damaged.
+// Decodes `bytes` into `page`. Returns false if the bytes are damaged.
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
 // Overwrites the element count of `child` in `bytes`, the encoded page from which `child` was
 // decoded. Returns false and changes nothing if the new count needs a varint of a different length.
@@ -84,7 +82,8 @@ void encode(const Page& page, std::string& out);
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
-// Returns the size of `number` as a varint. It equals (bits + 6) / 7, without the slow division.
+// Returns the size of `number` as a varint. The formula equals (bits + 6) / 7, without the slow
+// division.
 [[nodiscard]] constexpr std::size_t varint_size_bytes(std::uint64_t number) {
   return (static_cast<std::size_t>(std::bit_width(number | 1)) * 9 + 64) / 64;
 }
@@ -255,7 +254,8 @@ inline void encode(const Page& page, std::string& out) {
 
 // Decodes `bytes` into `page`. gnu::flatten keeps the ByteReader in registers, even with -O1.
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
-  constexpr std::size_t kInitialEntryCapacity = 12;  // minimum size of `entries`; small is cheaper
+  // Kept small, because resize() initializes each entry.
+  constexpr std::size_t kInitialEntryCapacity = 12;
   ByteReader in(bytes);
   const std::string_view level = in.read_bytes(1);
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());

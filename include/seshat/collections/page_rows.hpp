@@ -46,7 +46,8 @@ inline constexpr std::size_t kRowKeyPrefixBytes = 15;
 // (kPageRowPrefix) or garbage markers (kGarbageMarkerPrefix).
 [[nodiscard]] std::string row_key_prefix(char prefix, const CollectionId& id);
 void append_page_number(std::string& key, std::uint64_t page);
-// Returns the row key of a page (with kPageRowPrefix) or of its garbage marker (with kGarbageMarkerPrefix).
+// Returns the row key of a page (with kPageRowPrefix) or of its garbage marker (with
+// kGarbageMarkerPrefix).
 [[nodiscard]] inline std::string page_key(char prefix, const CollectionId& id, std::uint64_t page) {
   std::string key = row_key_prefix(prefix, id);
   append_page_number(key, page);
@@ -75,10 +76,9 @@ struct PageAllocator {
 
 // The costs of processing one element. They count against a request's work budget, in addition to
 // the bytes read. A cost of 1 is the time to read one byte (base/budget.hpp).
-inline constexpr std::uint64_t kWorkPerElementDecode =
-    10;  // cost of decoding or encoding an element
-inline constexpr std::uint64_t kWorkPerElementVisit = 50;  // cost of visiting an element
-inline constexpr std::uint64_t kWorkPerElementSort = 600;  // cost of hashing and sorting an element
+inline constexpr std::uint64_t kWorkPerElementDecode = 10;  // also charged for encoding
+inline constexpr std::uint64_t kWorkPerElementVisit = 50;
+inline constexpr std::uint64_t kWorkPerElementSort = 600;  // includes hashing the element
 
 // Reads and writes the rows that store the pages of one large collection.
 class PageRows {
@@ -159,7 +159,7 @@ class PageRows {
 // markers. Once the marker is in RocksDB, each node removes the pages by itself, outside the log.
 // Replicas do so at different times. That is harmless, because no command reads these pages.
 
-// The rows of deleted collection pages that one call of find_garbage_rows() has found.
+// The result of one call of find_garbage_rows().
 struct GarbageRows {
   std::vector<std::string> rows;  // keys of the rows to remove
   // Whether `rows` has all remaining rows, ending with the garbage marker. If false, call

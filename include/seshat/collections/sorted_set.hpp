@@ -70,9 +70,11 @@ class SortedSet {
     std::uint64_t rank;
     double score;
   };
-  // Returns a member's rank and score. In a large set, it costs one more search than score().
+  // Returns a member's rank and score. In a large set, this call costs one more search than
+  // score().
   [[nodiscard]] std::optional<RankAndScore> rank_and_score(std::string_view member);
-  // Returns how many members come before this score, or before this score and member.
+  // Returns how many members have a score below `score`. Also counts the members that have exactly
+  // that score and sort before `member`.
   [[nodiscard]] std::uint64_t count_scores_below(double score, std::string_view member = {}) {
     return elements_.find(encode_score_and_member(score, member)).rank;
   }
@@ -81,7 +83,8 @@ class SortedSet {
     if (score == std::numeric_limits<double>::infinity()) return size();
     return count_scores_below(std::nextafter(score, std::numeric_limits<double>::infinity()));
   }
-  // Calls visit(member, score) for `count` members from rank `first` on, until it returns false.
+  // Calls visit(member, score) for `count` members from rank `first` on, until the callback returns
+  // false.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit) {
     return elements_.visit(first, count, direction, [&](const Element& element) {
@@ -89,8 +92,8 @@ class SortedSet {
       return visit(member_of(element), score_of(element));
     });
   }
-  // Calls visit(member, score) for all members, until it returns false. A large set is visited in
-  // hash order, which makes it fast to look up the members in other large sets.
+  // Calls visit(member, score) for all members, until the callback returns false. A large set is
+  // visited in hash order, which makes it fast to look up the members in other large sets.
   template <class Visit>
   bool visit_unordered(Visit visit);
   // Calls visit(member, score) for about `count` members from `cursor` on, as ZSCAN does. Returns
@@ -114,8 +117,8 @@ class SortedSet {
       members->erase(Collection::hash_prefixed_key(member));
     return true;
   }
-  // Erases `count` members from rank `first` on. It costs O(log n) for each erased member, or for
-  // each remaining member if fewer remain.
+  // Erases `count` members from rank `first` on. The cost is O(log n) for each erased member. If
+  // most members are erased, the cost is O(log n) for each remaining member instead.
   void erase_range(std::uint64_t first, std::uint64_t count);
   // Limits erase_range() to about 16 MB of members in memory at a time. The limit affects which
   // pages are written, so either all replicas must call this function, or none.
@@ -124,8 +127,8 @@ class SortedSet {
  private:
   // How many members erase_range() reads into memory at a time.
   static constexpr std::uint64_t kMaxMembersPerEraseStep = 65'536;
-  // remove_range_from_member_tree() removes a range of members from the member-to-score tree, and add_range_to_member_tree()
-  // adds a range. Both return how many members they processed, which may be fewer than `count`.
+  // The next two functions update the member-to-score tree for `count` members from rank `first`
+  // on. Both return how many members they processed, which may be fewer than `count`.
   std::uint64_t remove_range_from_member_tree(std::uint64_t first, std::uint64_t count);
   std::uint64_t add_range_to_member_tree(std::uint64_t first, std::uint64_t count);
   // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).

@@ -63,7 +63,7 @@ inline constexpr StreamId kMaxStreamId{std::numeric_limits<std::uint64_t>::max()
   return std::to_string(id.time_ms) + "-" + std::to_string(id.sequence);
 }
 
-// A reader for the fields and values of a stream entry, which alternate.
+// Reads the contents of a stream entry in order: field, value, field, value, and so on.
 class StreamEntryFields {
  public:
   explicit StreamEntryFields(std::string_view value)
@@ -94,8 +94,7 @@ class Stream {
     StreamId max_deleted_id = {};     // the highest id that XDEL has removed
     std::uint64_t entries_added = 0;  // number of entries ever added
     std::uint64_t length = 0;
-    std::uint32_t next_group_or_consumer_number =
-        1;  // id for the next consumer group or consumer that is created
+    std::uint32_t next_group_or_consumer_number = 1;
 
     friend bool operator==(const Metadata&, const Metadata&) = default;
   };
@@ -152,7 +151,7 @@ class Stream {
     const std::uint64_t to = after_last ? lower_bound_position(*after_last) : metadata_.length;
     return {from, to - std::min(from, to)};
   }
-  // Calls visit(id, fields) for each entry in `range`, until it returns false.
+  // Calls visit(id, fields) for each entry in `range`, until the callback returns false.
   template <class Visit>
   bool visit(const Range& range, Direction direction, Visit visit) {
     return elements_.visit(consumer_group_record_count() + range.first, range.count, direction,
@@ -193,8 +192,8 @@ class Stream {
   // Returns how many entries were ever added with this id or a lower one, or nullopt if unknown.
   [[nodiscard]] std::optional<std::uint64_t> entries_added_up_to(const StreamId& id);
 
-  // Calls visit(element) for the stored records of all consumer groups (groups, consumers, pending
-  // entries), from position `first` on, until visit() returns false.
+  // Calls visit(element) for the stored records of consumer groups, consumers and pending entries.
+  // Starts at position `first`, and stops when the callback returns false.
   template <class Visit>
   bool visit_consumer_group_records(std::uint64_t first, Visit visit) {
     return elements_.visit(
@@ -212,7 +211,7 @@ class Stream {
     return {first, end - std::min(first, end)};
   }
   static constexpr char kConsumerGroupKeyPrefix = '\x01';
-  // The first key byte of a consumer group's consumers and pending entries.
+  // The keys of consumers and pending entries begin with this byte.
   static constexpr char kConsumerStateKeyPrefix = '\x02';
   static constexpr char kEntryKeyPrefix = '\x03';
   static constexpr std::size_t kIdBytes = 16;
@@ -302,7 +301,8 @@ inline StreamId Stream::id_at(std::uint64_t position) {
 }
 
 // Returns how many entries were ever added up to `id`, or nullopt if that is unknown. The results
-// match those of Redis. Redis stores the stream's first id, whereas this function looks it up.
+// match those of Redis. Unlike Redis, Seshat does not store the stream's first id, so this function
+// looks that id up.
 inline std::optional<std::uint64_t> Stream::entries_added_up_to(const StreamId& id) {
   if (metadata_.entries_added == 0) return 0;
   if (metadata_.length == 0 && id <= metadata_.last_id) return metadata_.entries_added;

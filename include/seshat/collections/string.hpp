@@ -87,7 +87,7 @@ class String {
     return changed_value_ ? *changed_value_ : stored_value_;
   }
   void read_page(std::uint64_t page, std::string& bytes);
-  // Returns a page, and caches it because one BITFIELD command may use it thousands of times.
+  // Loads a page through the cache. One BITFIELD command may use the same page thousands of times.
   LoadedPage& load_page(std::uint64_t page) {
     const auto [at, is_new] = cached_pages_.try_emplace(page);
     if (is_new) read_page(page, at->second.bytes);
@@ -105,7 +105,8 @@ class String {
   std::optional<std::string> changed_value_;
   // The remaining fields are used while the string is split into pages.
   std::optional<TreeHeader> header_;
-  std::uint64_t stored_size_bytes_ = 0;  // size before any change; pages beyond it have no rows yet
+  // The string's size before any change; pages beyond that size have no rows yet.
+  std::uint64_t stored_size_bytes_ = 0;
   std::map<std::uint64_t, LoadedPage> cached_pages_;
   bool is_changed_ = false;
   std::uint64_t bytes_read_ = 0;
@@ -128,8 +129,8 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
 }
 
 // Reads a page into `bytes`, which is left empty for an all-zero page that has no row. Zeros that
-// are not stored still count against the request's work budget, because a small request can ask for
-// megabytes of zeros.
+// are not stored still count against the request's work budget. Otherwise a small request could
+// read megabytes of zeros for free.
 inline void String::read_page(std::uint64_t page, std::string& bytes) {
   Lookup lookup = read_status_;
   if (lookup == Lookup::kFound) {

@@ -6,8 +6,8 @@
 //   [ apple=1, fig=2, ... ]      [ pear=7, ... ]         leaves: elements in order
 //
 // Elements are ordered by their keys, byte by byte, or by position alone (a list, whose keys are
-// empty). Each can be found by its key or by its rank, which counts from 0. To find or change an
-// element takes O(log n) pages, and so does removing a range.
+// empty). An element can be found by its key or by its rank, which counts from 0. Finding or
+// changing an element touches O(log n) pages, and so does removing a range.
 //
 // Guarantees: The same operations give the same rows, on every machine.
 // Errors:     see collections/page_rows.hpp. If a row can't be read, results are 0 or false, and
@@ -50,7 +50,7 @@ enum class Direction : std::uint8_t { kForward, kBackward };
 // A B+ tree that stores each page in one row, and finds elements by key or by rank.
 class Tree {
  public:
-  // Opens a tree. `rows` and `root` must outlive the tree, which updates `root` when it changes.
+  // Opens a tree. `rows` and `root` must outlive the tree. Changes to the tree also update `root`.
   Tree(PageRows& rows, TreeRoot& root);
   ~Tree();
   Tree(const Tree&) = delete;
@@ -63,12 +63,14 @@ class Tree {
     std::uint64_t rank = 0;  // rank of the first element whose key is not less than the search key
     bool found = false;      // whether an element has exactly the search key
   };
-  // Looks up a key. value() then returns a view of its value, valid until the tree is used again.
+  // Looks up a key. last_found_value() then returns a view of the key's value. The view is valid
+  // until the tree is used again.
   [[nodiscard]] SearchResult find(std::string_view key);
   [[nodiscard]] std::string_view last_found_value() { return found_element().value; }
 
-  // Calls visit(element) for `count` elements from rank `first` on, until it returns false.
-  // kBackward visits the same elements in reverse order. Returns false if a row can't be read.
+  // Calls visit(element) for `count` elements from rank `first` on, until the callback returns
+  // false. kBackward visits the same elements in reverse order. Returns false if a row can't be
+  // read.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
 
@@ -90,8 +92,7 @@ class Tree {
 
  private:
   static constexpr std::size_t kMaxLevels = 40;
-  static constexpr std::size_t kMinChildrenToSplitInnerPage =
-      4;  // a smaller inner page is not split
+  static constexpr std::size_t kMinChildrenToSplitInnerPage = 4;
 
   // One page on the search path from the root to a leaf.
   struct PathNode {
@@ -99,7 +100,8 @@ class Tree {
     std::string bytes = {};
     Page page = {};
     std::size_t entry_index = 0;  // index of the entry in `page` that the search path goes through
-    // Whether `bytes` is the current encoding of `page`. Only load_page_into_path() sets it to true.
+    // Whether `bytes` is the current encoding of `page`. Only load_page_into_path() sets this flag
+    // to true.
     bool is_encoding_current = false;
   };
 
@@ -119,25 +121,25 @@ class Tree {
     search_path_.reserve(kMaxLevels);
     return search_path_.emplace_back();
   }
-  // Reads page `number` into search_path_[level]. If the page is a leaf, removes the deeper levels from
-  // search_path_. Returns false on failure.
+  // Reads page `number` into search_path_[level]. If the page is a leaf, removes the deeper levels
+  // from search_path_. Returns false on failure.
   bool load_page_into_path(std::size_t level, std::uint64_t number);
   // Reads and decodes page `number` into `node`. Returns false on failure.
   bool read_page(std::uint64_t number, PathNode& node);
   bool decode_page(PathNode& node);
-  // Encodes the node's page if necessary, and writes it to its row.
+  // Encodes the node's page if necessary, and writes the page's row.
   void write_page(PathNode& node);
   // Compares the entry's key with `key`, like strcmp().
   [[nodiscard]] int compare_key(const Entry& entry, std::string_view key);
-  // Finds `key` from the root, and sets search_path_, search_position_rank_ and last_search_found_key_. Returns false if a read
-  // fails.
+  // Finds `key` from the root, and sets search_path_, search_position_rank_ and
+  // last_search_found_key_. Returns false if a read fails.
   bool descend_to_key(std::string_view key);
   void find_in_leaf(std::string_view key);
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
   bool seek(std::string_view key);
   bool descend_to_rank(std::uint64_t rank);
-  // Returns the element that the last search found, or an empty element if it found none or a read
-  // failed.
+  // Returns the element that the last search found. Returns an empty element if the search found
+  // nothing, or if a read failed.
   [[nodiscard]] Element found_element();
   // Returns the full key and value of `entry`. A large element is read from its overflow row and
   // assembled in `storage`.
@@ -166,8 +168,8 @@ class Tree {
   [[nodiscard]] std::size_t erase_in_leaf(std::span<const std::string_view> keys,
                                           std::uint64_t& erased);
 
-  // Writes the changed leaf at the end of search_path_, and updates its ancestors. Splits and merges pages
-  // if needed. `added` is the change in the number of elements.
+  // Writes the changed leaf at the end of search_path_, and updates its ancestors. Splits and
+  // merges pages if needed. `added` is the change in the number of elements.
   void write_leaf_and_rebalance(std::int64_t added, bool check_all = false);
   static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.entry_index];
@@ -176,7 +178,8 @@ class Tree {
     child.count = count;
   }
   void remove_empty_page(std::size_t level);
-  // Splits the page search_path_[level] in two. `changed` is the position of the entry that made it grow.
+  // Splits the page search_path_[level] in two. `changed` is the position of the entry that made
+  // the page grow.
   void split_page(std::size_t level, std::size_t changed);
   // Returns the position at which to split the page at `level` of the search path.
   [[nodiscard]] std::size_t choose_split_index(std::size_t level, std::size_t changed) const;
@@ -197,15 +200,14 @@ class Tree {
 
   PageRows& page_rows_;
   TreeRoot& root_;
-  std::vector<PathNode>
-      search_path_;  // root-to-leaf path; reallocating it invalidates views of its pages
+  // Root first; must not reallocate, as views point into it.
+  std::vector<PathNode> search_path_;
   // The position in the tree, counted in elements, that search_path_ points at.
   std::uint64_t search_position_rank_ = 0;
-  // Whether the last search has found its key.
   bool last_search_found_key_ = false;
-  bool can_reuse_search_path_ = false;  // whether search_path_ is still that of the last find()
-  std::forward_list<std::string>
-      new_separator_keys_;  // separator keys created by the current change
+  bool can_reuse_search_path_ = false;  // whether search_path_ is unchanged since the last find()
+  // Created by the current change.
+  std::forward_list<std::string> new_separator_keys_;
   std::string page_buffer_;
   std::string element_buffer_;   // holds an element that was read from its overflow row
   std::string compare_buffer_;   // holds a large element while its key is compared
@@ -250,8 +252,9 @@ inline bool Tree::decode_page(PathNode& node) {
   return page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
 }
 
-// Reads page `number` into search_path_[level]. The page is read even if the last search left it there,
-// because every replica must charge the same reads to a log entry's work budget.
+// Reads page `number` into search_path_[level]. The page is read even if search_path_ still holds
+// it from the last search. Otherwise replicas could charge different reads to the same log entry's
+// work budget.
 inline bool Tree::load_page_into_path(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)page_rows_.fail();
   if (!page_rows_.read(number, page_buffer_)) return false;
@@ -315,8 +318,8 @@ inline bool Tree::descend_to_key(std::string_view key) {
   return search_path_.empty() || page_rows_.fail();
 }
 
-// Searches the current leaf for `key`, sets last_search_found_key_, and adds the position in the leaf to
-// search_position_rank_.
+// Searches the current leaf for `key`, sets last_search_found_key_, and adds the position in the
+// leaf to search_position_rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
   PathNode& leaf = search_path_.back();
   const std::vector<Entry>& entries = leaf.page.entries;
@@ -328,7 +331,7 @@ inline void Tree::find_in_leaf(std::string_view key) {
   last_search_found_key_ = at != entries.end() && compare_key(*at, key) == 0;
 }
 
-// Searches for `key`. It reuses the leaf of the preceding find() if possible, so ascending searches
+// Searches for `key`. Reuses the leaf of the preceding find() if possible. So ascending searches
 // read each leaf once, and a change after find() needs no read.
 inline bool Tree::seek(std::string_view key) {
   if (!std::exchange(can_reuse_search_path_, false) || search_path_.empty())
@@ -405,7 +408,8 @@ bool Tree::visit_subtree(std::uint64_t number, std::uint64_t first, std::uint64_
   if (is_leaf && !page_rows_.try_charge_work(count * kWorkPerElementVisit)) return false;
   const bool forward = direction == Direction::kForward;
   const std::uint64_t end = first + count;
-  std::uint64_t before = forward ? 0 : node.page.element_count();  // elements left of `entry`
+  // The number of elements in this subtree that come before `entry`.
+  std::uint64_t before = forward ? 0 : node.page.element_count();
   std::string storage;
   for (std::size_t i = 0; i < entries.size(); ++i) {
     const Entry& entry = entries[forward ? i : entries.size() - 1 - i];
@@ -425,7 +429,8 @@ bool Tree::visit_subtree(std::uint64_t number, std::uint64_t first, std::uint64_
 
 // ---- Changing -----------------------------------------------------------------------------------
 
-// Builds a leaf entry. Writes a large element to the overflow row `row` (0: allocates a new row).
+// Builds a leaf entry. Writes a large element to the overflow row `row`, or to a new row if `row`
+// is 0.
 inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
                                    std::uint64_t row) {
   if (key.size() + value.size() <= kMaxInlineElementBytes) {
@@ -654,8 +659,8 @@ inline void Tree::remove_empty_page(std::size_t level) {
 }
 
 // Returns the position at which to split a page. That is normally the middle. If an entry was added
-// at either end of the tree, the split is made at that end instead. So a list that grows by pushes
-// has full pages, not half-empty ones.
+// at either end of the tree, the split is made at that end instead. So repeated LPUSH or RPUSH
+// commands produce full pages, not half-empty ones.
 inline std::size_t Tree::choose_split_index(std::size_t level, std::size_t changed) const {
   const Page& page = search_path_[level].page;
   const std::size_t size = page.entries.size();
@@ -717,15 +722,16 @@ inline std::string_view Tree::make_separator_key(const Entry& left, const Entry&
   return new_separator_keys_.emplace_front(high.substr(0, common + 1));
 }
 
-// Merges a small page with a sibling if both are small enough, and returns whether it did. To avoid
-// reading a large sibling, the sibling's size is first estimated from its element count.
+// Merges a small page with a sibling if both are small enough. Returns whether they were merged. To
+// avoid reading a large sibling, the sibling's size is first estimated from its element count.
 inline bool Tree::try_merge_with_sibling(std::size_t level) {
   PathNode& node = search_path_[level];
   PathNode& parent = search_path_[level - 1];
   std::vector<Entry>& siblings = parent.page.entries;
   if (siblings.size() < 2) return false;
   const bool is_last = parent.entry_index + 1 == siblings.size();
-  const std::size_t at = is_last ? parent.entry_index - 1 : parent.entry_index;  // the left page
+  // The index of the left one of the two pages to merge.
+  const std::size_t at = is_last ? parent.entry_index - 1 : parent.entry_index;
   const Entry& other = siblings[is_last ? at : at + 1];
   const std::size_t size = node.page.size_bytes();
   const std::uint64_t room = (kMaxMergedPageBytes - size) * node.page.element_count();

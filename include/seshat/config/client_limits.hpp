@@ -33,8 +33,7 @@ struct OutputBufferLimit {
 
 struct OutputBufferLimits {
   OutputBufferLimit normal;
-  OutputBufferLimit pubsub{32U << 20, 8U << 20,
-                           60};  // Redis' default, which bounds slow subscribers
+  OutputBufferLimit pubsub{32U << 20, 8U << 20, 60};  // Redis' default
 };
 
 // Parses "100", "64kb" or "1G" into bytes. As in Redis, kb, mb and gb are powers of two, and k, m

@@ -37,7 +37,8 @@ namespace seshat {
 // The TLS certificates and secrets that a node has loaded.
 struct Credentials {
   std::shared_ptr<const tls::Context> client_tls_context;  // for Redis clients; null: no TLS
-  // The TLS context for SQL clients, or null without TLS. It does not ask for client certificates.
+  // The TLS context for SQL clients, or null without TLS. SQL clients are not asked for a
+  // certificate.
   std::shared_ptr<const tls::Context> sql_tls_context;
   // A hash of the TLS files and options for clients. A reload uses it to detect changes.
   std::uint64_t client_tls_hash = 0;
@@ -108,13 +109,13 @@ class CredentialsLoader {
             "[peer_tls]. If only nodes can reach this port, set cluster.private_network = true"));
   }
   // Returns whether the data directory holds a database, or can't be inspected. store/data_dir.hpp
-  // describes its layout.
+  // describes the directory's layout.
   [[nodiscard]] bool may_have_existing_database() const {
     std::error_code error;
     return std::filesystem::exists(config_.node.data_dir + "/rocksdb/CURRENT", error) || error;
   }
 
-  // Reports an error if the data directory is a file, or its path leads through one. Other problems
+  // Reports an error if the data directory or one of its parents is a file. Other problems
   // are ignored here because they may be temporary, such as a disk that is not mounted yet.
   void check_data_dir() {
     std::error_code error;
@@ -168,8 +169,8 @@ class CredentialsLoader {
     credentials_.sql_tls_context = context;
   }
 
-  // Loads the certificates for TLS between nodes. They are checked with OpenSSL first, because
-  // gRPC's own error messages say little.
+  // Loads the certificates for TLS between nodes. The files are checked with OpenSSL first, because
+  // gRPC's own error messages are vague.
   void load_peer_tls() {
     const Config::PeerTls& tls = config_.peer_tls;
     std::int64_t expires_at_secs = 0;
@@ -222,7 +223,8 @@ class CredentialsLoader {
     warn_if_others_can_read(key, path);
   }
 
-  // Returns a Problem for the setting `key`, with the file, variable or flag that set it.
+  // Returns a diagnostic for the setting `key`. The diagnostic names the file, variable or flag
+  // that set the value.
   [[nodiscard]] ConfigDiagnostic make_problem(const std::string& key, std::string value,
                                               std::string what) const {
     const auto location = command_line_.locations.find(key);

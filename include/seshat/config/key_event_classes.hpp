@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/key_event_classes.hpp - parses notify-keyspace-events, in the format of Redis.
 //
-//   "KEA"    both kinds of channels, all classes of events
-//   "Ex"     __keyevent@0__:expired alone
+//   "KEA"    all classes of events, on both the __keyspace and the __keyevent channels
+//   "Ex"     only expirations, on the channel __keyevent@0__:expired
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_CONFIG_KEY_EVENT_CLASSES_HPP
@@ -78,8 +78,8 @@ inline constexpr KeyEventClasses kAllClasses =
   return classes;
 }
 
-// Returns the letters for `classes`, in the order in which Redis shows them. Like Redis, it omits
-// "n" if it shows "A".
+// Returns the letters for `classes`, in the order in which Redis shows them. As in Redis, "n" is
+// omitted if the result contains "A".
 [[nodiscard]] inline std::string format_key_event_classes(KeyEventClasses classes) {
   std::string letters;
   if ((classes & key_event_detail::kAllClasses) == key_event_detail::kAllClasses) {

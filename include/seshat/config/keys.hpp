@@ -8,8 +8,8 @@
 // the flags. To add a setting, add a field to Config, a row to kSettingDefinitions, and a line to
 // seshat.toml.example.
 //
-// Threads: a Config is a plain value, and does not change after the start.
-// See:     config/rules.hpp for rules between settings, config.hpp for reading them.
+// Threads: a Config is a plain value, and does not change after startup.
+// See:     config/rules.hpp for rules across settings, and config.hpp for how settings are read.
 #ifndef SESHAT_CONFIG_KEYS_HPP
 #define SESHAT_CONFIG_KEYS_HPP
 
@@ -52,7 +52,6 @@ using DialOverrides = std::map<std::uint64_t, std::string>;
 // reported as out of range.
 using Value = std::variant<std::int64_t, bool, std::string, Members, DialOverrides>;
 
-// The type of a setting's value.
 enum class SettingType : std::uint8_t {
   kInteger,
   kBoolean,
@@ -64,7 +63,7 @@ enum class SettingType : std::uint8_t {
   kOutputLimit,    // output buffer limits: "normal 256mb 64mb 60"
   kKeyEvents,      // letters of notify-keyspace-events: "KEA"
   kMembers,
-  kDialOverrides,  // a table from member id to the address to connect to
+  kDialOverrides,  // a table that maps each member's id to an alternative address
 };
 
 // The definition of one setting. `get` and `set` access the setting's field in a Config. `set`
@@ -215,7 +214,6 @@ constexpr SettingDefinition define_optional_text(std::string_view path, std::str
   return key;
 }
 
-// Defines a text setting whose value is secret, such as a password.
 template <auto kField>
 constexpr SettingDefinition define_secret(std::string_view path, std::string_view comment) {
   SettingDefinition key = define_optional_text<kField>(path, comment);

@@ -69,8 +69,8 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 // The result of reading the configuration again.
 struct ReloadResult {
   Config effective_config;  // the configuration that is in effect after the reload
-  std::vector<const config::SettingDefinition*>
-      changed_settings;  // settings whose new values are in `live`
+  // Applied by the reload.
+  std::vector<const config::SettingDefinition*> changed_settings;
   std::vector<const config::SettingDefinition*> settings_needing_restart;
 };
 
@@ -84,16 +84,17 @@ struct ReloadResult {
 
 namespace live_settings_detail {
 
-// Returns `limit_bytes`, raised if needed to three times the largest request; 0 (no limit) stays 0.
-// The factor 3 allows for a growing buffer, which may be twice as large as its contents.
+// Returns `limit_bytes`, raised if needed to three times the largest request. A limit of 0
+// (unlimited) stays 0. The factor 3 allows for a growing buffer, which may be twice as large as its
+// contents.
 inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint64_t limit_bytes) {
   return limit_bytes == 0 ? 0 : std::max(limit_bytes, 3 * config.limits.max_request_size_bytes);
 }
 
 }  // namespace live_settings_detail
 
-// Returns the memory limit for all clients together, or 0 for no limit. It is always enough to
-// receive the largest request.
+// Returns the memory limit for all clients together, or 0 for no limit. The limit is always high
+// enough to receive the largest request.
 [[nodiscard]] inline std::uint64_t max_total_client_memory_bytes(const Config& config) {
   const std::uint64_t total_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const std::string& text = config.limits.maxmemory_clients;
@@ -103,7 +104,7 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
   return live_settings_detail::raise_limit_to_fit_request(config, limit_bytes);
 }
 
-// Returns the limits for data that waits to be sent to one client. A hard limit for normal clients
+// Returns the limits on one client's unsent replies. A hard limit for normal clients
 // is raised to at least three times the largest request.
 [[nodiscard]] inline OutputBufferLimits output_buffer_limits(const Config& config) {
   OutputBufferLimits limits =
@@ -227,7 +228,8 @@ inline std::optional<config::Value> parse_config_set_value(const config::Setting
   return std::nullopt;
 }
 
-// Checks changed size limits for keys, values and requests. Returns an error text, or "".
+// Validates the size limits for keys, values and requests, if any limit has changed. Returns an
+// error text, or "".
 inline std::string check_size_limits(const Config& before, const Config& updated) {
   const auto sizes_of = [](const Config::Limits& limits) {
     return std::array{limits.max_key_size_bytes, limits.max_value_size_bytes,
@@ -244,7 +246,8 @@ inline std::string check_size_limits(const Config& before, const Config& updated
          " bytes";
 }
 
-// Returns whether a setting has this name, including secrets, which CONFIG GET does not show.
+// Returns whether a setting with this name exists. Secret settings count too, although CONFIG GET
+// hides them.
 inline bool is_known_setting(std::string_view name, const Config& config) {
   if (config::find_setting(name) != nullptr) return true;
   const auto settings = all_settings(config, config);

@@ -7,7 +7,7 @@
 //     block cache       RocksDB's blocks, with indexes and filters
 //     write buffers     RocksDB's memtables, for all column families
 //     write-behind      applied data that is not in RocksDB yet (store/write_buffer.hpp)
-//     Raft log          entries of one group in memory
+//     Raft log          the in-memory entries of one Raft group
 //     clients           requests and unsent replies
 //
 // On a large machine, only the shares of the caches and the clients keep growing. The others are
@@ -67,7 +67,7 @@ struct MemoryBudget {
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }
 
-// Returns the number of threads for short reads that wait for the disk. Each thread may hold one
+// Returns how many threads serve short reads from disk. Each thread may hold one
 // megabyte plus a value of the largest size, and all threads share an eighth of `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t reader_thread_count(std::uint64_t memory_mb,
                                                           std::uint64_t max_value_size_bytes) {

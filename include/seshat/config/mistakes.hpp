@@ -2,7 +2,7 @@
 // seshat/config/mistakes.hpp - explains typical mistakes in settings, flags and subcommands.
 //
 //   suggest_name("lease", names)         did you mean lease_ms?
-//   advice_for_unknown_flag("--port")            use --client-addr HOST:PORT, ...
+//   advice_for_unknown_flag("--port")    use --client-addr HOST:PORT, ...
 //   advice_for_missing_quotes(text, 2)   a string needs quotes: client_addr = "127.0.0.1:6379"
 //   find_misplaced_character(text)       (finds input on which the TOML parser would crash)
 //
@@ -68,8 +68,8 @@ inline constexpr std::size_t kMaxSuggestionLength = 64;
   return "known are " + join_strings(candidates, ", ");
 }
 
-// Returns a suggestion for an unknown "section.name": the same name in another section, a similar
-// name in this section, or all names in this section.
+// Returns a suggestion for an unknown "section.name". Prefers the same name in another section,
+// then a similar name in this section. If neither exists, lists all names in this section.
 [[nodiscard]] inline std::string suggest_setting(std::string_view section, std::string_view name) {
   std::vector<std::string> in_section;
   for (const SettingDefinition& key : setting_definitions()) {
@@ -127,8 +127,9 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 
 [[nodiscard]] inline bool is_ascii(char c) { return static_cast<unsigned char>(c) < 0x80; }
 
-// Returns the position after the TOML string that begins at `start`. In a triple-quoted string, it
-// stops early at a non-ASCII character after a backslash, which toml++ can't read.
+// Returns the position after the TOML string that begins at `start`. In a triple-quoted string,
+// toml++ can't read a non-ASCII character after a backslash. If there is such a character, returns
+// its position instead.
 [[nodiscard]] inline std::size_t find_toml_string_end(std::string_view text, std::size_t start) {
   const char quote = text[start];
   const std::string triple_quote(3, quote);
@@ -165,11 +166,13 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          !shape.ends_with("00");
 }
 
-// Returns the position of the first mistake that would crash toml++, or npos. Up to version 3.4,
-// toml++ fails an assertion on a section without a name ("[.raft]", marzer/tomlplusplus#301), a '}'
-// where a list expects a value ("[{...}, }]"), and a date without its time ("2026-01-01T:"). Many
-// non-ASCII letters cause undefined behavior, so only ASCII is accepted outside of strings and
-// comments.
+// Returns the position of the first mistake that would crash toml++, or npos.
+// Up to version 3.4, toml++ fails an assertion on:
+//   [.raft]         a section without a name (marzer/tomlplusplus#301)
+//   [{...}, }]      a '}' where a list expects a value
+//   2026-01-01T:    a date with a malformed time
+// Many non-ASCII letters cause undefined behavior in toml++, so only ASCII is accepted outside of
+// strings and comments.
 [[nodiscard]] inline std::size_t find_misplaced_character(std::string_view text) {
   std::size_t depth = 0;
   // The last character that is neither blank nor in a comment. A newline counts only outside of

@@ -36,7 +36,7 @@ struct OpenFileBudget {
   std::size_t store = 0;
   std::size_t peers = 0;            // connections from and to other nodes
   std::size_t http = 0;             // HTTP connections
-  std::size_t closing_clients = 0;  // refused or quitting clients that are still connected
+  std::size_t closing_clients = 0;  // connections that are closing after a refusal or QUIT
   std::size_t sql = 0;              // connections from SQL clients and to the PostgreSQL server
   // The file descriptors that remain for Redis client connections.
   std::size_t clients = 0;
@@ -57,8 +57,8 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
   return 16 + 4 * config.node.threads + (config.listens_for_peers() ? 10 : 0);
 }
 
-// Returns how many file descriptors to reserve for SQL. A SQL connection uses two descriptors, and
-// a third if it reads Redis keys.
+// Returns how many file descriptors to reserve for SQL. A SQL connection uses two descriptors, or
+// three if it reads Redis keys.
 [[nodiscard]] inline std::size_t sql_descriptor_count(const Config& config) {
   return config.sql.enabled ? 4 * config.sql.max_connections + 256 : 0;
 }
@@ -89,7 +89,7 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 }
 
 // Raises the process's limit of open files to serve `clients` connections, as far as the system
-// allows. Returns how many of these clients fit.
+// allows. Returns how many of these connections the resulting limit permits.
 [[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
                                                             std::size_t clients) {
   raise_open_file_limit(file_shares_detail::base_descriptor_count(config) +

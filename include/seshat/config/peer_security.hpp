@@ -3,7 +3,7 @@
 //
 // Nodes use TLS, a shared secret, both, or neither; all nodes must make the same choice.
 // config/credentials.hpp reads the files, and peer/credentials.hpp passes their contents to gRPC.
-// Credentials can be replaced at run time. Only new streams use the new ones.
+// Credentials can be replaced at run time. Streams that are already open keep the old credentials.
 //
 // Threads: PeerSecurity is a plain value; any thread may use ReloadablePeerSecurity.
 // Copy:    this file alone; it needs only the standard library.
@@ -27,8 +27,8 @@ struct PeerSecurity {
   // The name that a peer's certificate must contain when this node connects to the peer. If empty,
   // the peer's host name is used.
   std::string server_name;
-  // The cluster's shared secrets. This node sends the first one with every call, and accepts calls
-  // with any of them. If the list is empty, calls that carry a secret are refused.
+  // The cluster's shared secrets. This node sends the first secret with every call, and accepts any
+  // secret in the list. If the list is empty, calls that carry a secret are refused.
   std::vector<std::string> secrets;
 
   [[nodiscard]] bool has_tls() const { return !certificate.empty(); }
@@ -45,7 +45,7 @@ struct HttpsCredentials {
   friend bool operator==(const HttpsCredentials&, const HttpsCredentials&) = default;
 };
 
-// Holds the current credentials, which new streams and calls use.
+// Holds the current credentials for new gRPC streams and calls.
 class ReloadablePeerSecurity {
  public:
   explicit ReloadablePeerSecurity(PeerSecurity first) { set(std::move(first)); }

@@ -6,7 +6,7 @@
 //
 //   defaults  <  profile  <  settings that are given explicitly
 //
-// An explicit setting that cancels the profile gets a warning (config/rules.hpp).
+// An explicit setting that undoes the profile's effect causes a warning (config/rules.hpp).
 // When a request exceeds a limit that the profile would raise, the error suggests the profile.
 //
 // Threads: any.
@@ -28,9 +28,9 @@ struct ProfileSetting {
   std::string_view choice = {};
 };
 
-// The minimum for the request size limit in the "applications" profile. It fits two values of the
-// maximum size. A node with much memory gets a higher limit, because client libraries send a whole
-// batch of jobs as one command or transaction.
+// The minimum for the request size limit in the "applications" profile. Such a request can hold two
+// values of the maximum size. A node with more memory gets a higher limit, because client libraries
+// send a whole batch of jobs as one command or transaction.
 inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
 // Returns the default request size limit of the "applications" profile: 1/16 of the memory, but
 // between 32 and 256 MB.

@@ -6,8 +6,8 @@
 //   derive_memory_settings()   derives the sizes of caches and logs from storage.memory_mb
 //   fill_derived_settings()    derives the advertised addresses from other settings
 //
-// A configuration without errors is safe to run. A leader's lease ends before its followers may
-// vote again, no election starts between two heartbeats, and a founding node is itself a member.
+// A configuration without errors is safe to run. For example, a leader's lease ends before its
+// followers may vote again, and no election starts between two heartbeats.
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_CONFIG_RULES_HPP
@@ -41,15 +41,15 @@ struct RuleViolation {
   // The other setting that the rule involves, if any. The rule is not reported if either setting
   // could not be parsed.
   std::string related_key;
-  std::string value;  // the setting's value, for the message; empty: the message omits it
+  std::string value;  // the setting's value, for the message; empty: no value is shown
   std::string what;   // what is wrong, and what is valid
 };
 
 // The paths of settings that were set explicitly.
 using ExplicitlySetKeys = std::set<std::string, std::less<>>;
 
-// A rule between two integer settings: `left` must be at most `percent` percent of `right`, or less
-// than that if `is_strict` is set.
+// A rule between two integer settings: `left` must be at most `percent` percent of `right`. If
+// `is_strict` is set, `left` must stay below that bound.
 struct RatioRule {
   std::string_view left;
   std::string_view right;
@@ -100,7 +100,6 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
 
 namespace detail {
 
-// Returns the value that a configuration profile (node.profile) assigns to the setting.
 [[nodiscard]] inline Value profile_setting_value(const ProfileSetting& setting) {
   if (setting.choice.empty()) return static_cast<std::int64_t>(setting.number);
   return std::string(setting.choice);
@@ -119,7 +118,6 @@ class ConfigValidator {
   ConfigValidator(const Config& config, const ExplicitlySetKeys& given)
       : config_(config), explicitly_set_keys_(given) {}
 
-  // Checks all rules, and returns those that the configuration violates.
   [[nodiscard]] std::vector<RuleViolation> check_all_rules() {
     for (const RatioRule& limit : kRatioRules) check_ratio_rule(limit);
     check_profile_overrides();
@@ -552,9 +550,8 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
 }
 
 // Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb, unless they
-// were set explicitly. If storage.memory_mb has its default, explicit sizes that do not fit are
-// lowered, so that old configurations still work on small machines. Returns a warning for each
-// lowered size.
+// were set explicitly. If storage.memory_mb is not set, also lowers explicit sizes that do not fit.
+// This keeps old configurations working on small machines. Returns a warning for each lowered size.
 [[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
     Config& config, const ExplicitlySetKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
@@ -612,7 +609,8 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
 
 namespace detail {
 
-// Returns `address` with a wildcard host replaced by `host_name`, so that others can connect to it.
+// Returns `address` with a wildcard host replaced by `host_name`, because nobody can connect to a
+// wildcard address.
 [[nodiscard]] inline std::string replace_wildcard_host(const std::string& address,
                                                        std::string_view host_name) {
   const std::optional<HostPort> parts = split_host_port(address);
@@ -622,7 +620,7 @@ namespace detail {
 
 }  // namespace detail
 
-// Fills settings that follow from others:
+// Fills in the settings that are derived from other settings:
 //   bootstrap              false for a node that joins a cluster
 //   advertise_addr         this node's address in initial_members, otherwise internal_addr
 //   advertise_client_addr  client_addr; with client.tls_only, its host and the TLS port

@@ -77,7 +77,7 @@ inline constexpr auto kUnsupportedSettingPrefixes =
          {"wal_receiver_", "replicas get their WAL from Raft"}});
 
 // Parses the value of a tcp_* setting, and returns it in PostgreSQL's unit for that setting.
-// Returns nullopt if it is invalid. The node applies these settings itself, because it owns the
+// Returns nullopt for an invalid value. The node applies these settings itself, because it owns the
 // client sockets.
 [[nodiscard]] inline std::optional<int> parse_tcp_setting(std::string_view name,
                                                           std::string_view value) {

@@ -62,11 +62,11 @@ struct Config {
     std::string client_addr = "127.0.0.1:6379";
     std::string internal_addr;  // address on which to listen for peers; empty: do not listen
     std::string data_dir = "./seshat-data";
-    std::string advertise_addr;         // address that peers dial; empty: not listening
+    std::string advertise_addr;         // address that peers connect to; empty: no peer port
     std::string advertise_client_addr;  // address for client redirects; always set after loading
     std::uint64_t threads = default_thread_count();
     Profile profile = Profile::kDefault;  // a preset of defaults (config/profile.hpp)
-    std::string zone;  // failure domain, such as a rack; empty: a zone of its own
+    std::string zone;  // failure domain, such as a rack; empty: this node is its own zone
     std::uint64_t leader_priority = kDefaultLeaderPriority;
     // Whether advertise_addr was derived from the host name. Users can't set this field.
     bool is_advertise_addr_guessed = false;
@@ -79,11 +79,12 @@ struct Config {
     std::uint64_t replication_factor = 3;  // replicas of each shard, at most one per node
     std::uint64_t shards = 1;              // number of shards of a new cluster
     std::string join_addr;                 // a member of the cluster to join; empty: do not join
-    bool auto_join = false;  // a node without data chooses to create or join a cluster
+    bool auto_join = false;  // if true, an empty node decides whether to create or join a cluster
     bool auto_promote = true;
     bool auto_upgrade = true;
-    std::uint64_t replace_after_secs = 0;  // wait before replacing a dead node's replicas; 0: never
-    std::uint64_t move_mb_per_sec = 0;     // speed of moving keys between shards; 0: adaptive
+    // Delay until a dead node's replicas are replaced; 0: never.
+    std::uint64_t replace_after_secs = 0;
+    std::uint64_t move_mb_per_sec = 0;          // speed of moving keys between shards; 0: adaptive
     std::map<std::uint64_t, std::string> dial;  // local overrides of member addresses, by id
     std::string secret;                         // authenticates nodes; see also secret_file
     std::string secret_file;                    // file with the shared secrets, one per line
@@ -96,7 +97,7 @@ struct Config {
     std::string cert_file;
     std::string key_file;
     std::string ca_file;
-    std::string server_name;  // name in every node's certificate; empty: the dialed host
+    std::string server_name;  // name expected in a peer's certificate; empty: the peer's host name
     friend bool operator==(const PeerTls&, const PeerTls&) = default;
   } peer_tls;
 
@@ -120,7 +121,7 @@ struct Config {
     ReportedServerMode mode = ReportedServerMode::kAuto;
     FollowerReadMode follower_reads = FollowerReadMode::kLinearizable;
     UnknownOutcomePolicy on_unknown_outcome = UnknownOutcomePolicy::kError;
-    std::string master_names = "mymaster";  // masters that SENTINEL lists, separated by commas
+    std::string master_names = "mymaster";  // comma-separated names for SENTINEL MASTERS
     std::string requirepass;                // empty: no password
     std::string acl_file;                   // file with ACL users of this node only; empty: none
     bool protected_mode = true;
@@ -142,13 +143,14 @@ struct Config {
 
   struct Admin {
     std::string http_addr = "127.0.0.1:9090";  // empty: no HTTP endpoint
-    std::string advertise_http_addr;           // address for browsers; by default from http_addr
-    bool tls = false;                          // serve HTTPS with client.tls_cert_file
-    std::string page_addr;  // a live page served from this address may read /events
+    // Address for browsers; empty: derived from http_addr.
+    std::string advertise_http_addr;
+    bool tls = false;       // serve HTTPS with client.tls_cert_file
+    std::string page_addr;  // address of another web server whose pages may read /events
     // Whether the user has set http_addr or advertise_http_addr. This field is not a setting.
     bool has_explicit_addr = false;
 
-    // Returns whether the HTTP endpoint may use the next free port if its own is taken.
+    // Returns whether the HTTP endpoint may use the next free port if the default port is taken.
     [[nodiscard]] bool can_use_fallback_port() const {
       return !has_explicit_addr && http_addr == Admin().http_addr;
     }
@@ -161,14 +163,15 @@ struct Config {
   struct Sql {
     bool enabled = false;
     std::string addr = "127.0.0.1:5432";
-    std::string replica_addr;  // address for reading this node's PostgreSQL; empty: none
+    // Address for read-only queries on this node's PostgreSQL; empty: none.
+    std::string replica_addr;
     // Whether SQL clients may or must use TLS. The certificate and key come from
     // client.tls_cert_file and client.tls_key_file.
     SqlTlsMode tls = SqlTlsMode::kNo;
     std::uint64_t max_connections = 100;
     std::uint64_t max_replica_delay_ms = 1000;
     std::string archive_dir;   // directory that archives PostgreSQL's WAL; empty: no archive
-    std::string postgres_dir;  // directory of PostgreSQL's programs; empty: search for it
+    std::string postgres_dir;  // directory of PostgreSQL's programs; empty: found automatically
     // The OS user that runs PostgreSQL. If empty, "postgres" is tried first, and then "nobody".
     std::string user;
     std::string settings;      // PostgreSQL settings, as "name = value; name = value"
@@ -189,7 +192,7 @@ struct Config {
 
   struct Trace {
     std::uint64_t one_in = 0;          // trace one in this many requests; 0: none
-    std::uint64_t slower_than_ms = 0;  // trace requests that take this long; 0: off
+    std::uint64_t slower_than_ms = 0;  // trace requests that take at least this long; 0: off
     std::string otlp_addr;             // OpenTelemetry collector; empty: no export
     friend bool operator==(const Trace&, const Trace&) = default;
   } trace;
@@ -213,22 +216,22 @@ struct Config {
   } limits;
 
   struct Storage {
-    // Memory for the whole process. It sets the defaults of the cache sizes and the log's memory.
+    // Memory for the whole process. The default sizes of the caches and the in-memory Raft log are
+    // derived from this value.
     std::uint64_t memory_mb = default_memory_mb();
     std::uint64_t row_cache_mb = memory_budget(memory_mb).row_cache_mb;
     std::uint64_t block_cache_mb = memory_budget(memory_mb).block_cache_mb;
     friend bool operator==(const Storage&, const Storage&) = default;
   } storage;
 
-  // Returns whether this node opens a port for other nodes. A single-node cluster may open it too,
-  // so that new nodes can join.
+  // Returns whether this node opens a port for other nodes. A single-node cluster may open this
+  // port too, so that new nodes can join.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
   // Returns the request size that all nodes accept, even those with less memory or older releases.
   [[nodiscard]] std::uint64_t cluster_max_request_bytes() const {
     if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
     return std::max(config::kMinProfileRequestLimitBytes, limits.max_value_size_bytes);
   }
-  // Returns whether nodes use TLS with each other.
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
   // Returns whether the Redis or HTTP port uses TLS, so that client.tls_auth_clients applies.
   [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }

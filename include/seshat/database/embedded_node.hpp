@@ -6,7 +6,7 @@
 // src/library/database.cpp compiles this once, for the library `seshat`.
 //
 // Guarantees: each callback is called exactly once, even if the node fails or is closed.
-// Bounds:     operations in flight use at most kMaxInFlightBytes. Further ones fail with kBusy.
+// Bounds:     operations in flight use at most kMaxInFlightBytes. The excess fails with kBusy.
 // Threads:    any thread may call execute().
 #ifndef SESHAT_DATABASE_EMBEDDED_NODE_HPP
 #define SESHAT_DATABASE_EMBEDDED_NODE_HPP
@@ -147,7 +147,8 @@ class EmbeddedNode final : public Database::Node {
  private:
   static constexpr std::size_t kMaxInFlightBytes = 256U << 20;
 
-  // An operation in progress. If the server drops it, its callback gets an error.
+  // An operation in progress. If the server destroys the operation without replying, the callback
+  // gets an error.
   class Operation {
    public:
     Operation(EmbeddedNode& node, std::size_t request_bytes, Done done)
@@ -171,8 +172,8 @@ class EmbeddedNode final : public Database::Node {
   EmbeddedNode(Settings settings, std::function<void(const std::string&)> on_failure)
       : settings_(std::move(settings)), on_failure_(std::move(on_failure)) {}
 
-  // Runs the server until it stops, then destroys it. The destruction happens outside the lock,
-  // because it calls the callbacks of the remaining operations.
+  // Runs the server until it stops, then destroys it. The lock is released first, because the
+  // server's destructor calls the callbacks of the remaining operations.
   void run_server() {
     name_this_thread("seshat");
     const Result<void> ended = server_->run();

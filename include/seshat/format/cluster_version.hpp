@@ -5,8 +5,8 @@
 //   reports its newest    rises once all        stamped by    keeps highest    commands read
 //   supported version     members are upgraded  the leader    applied stamp    the version here
 //
-// The log contains commands, not their effects, so all nodes must execute a command alike. Any
-// change to a command's writes, reply or step count must therefore depend on this version:
+// The log contains commands, not their effects, so all nodes must execute a command identically.
+// Any change to a command's writes, reply or step count must therefore depend on this version:
 //
 //   if (keys.cluster_version() >= ClusterVersion::k1_1) ...
 //
@@ -30,8 +30,8 @@ enum class ClusterVersion : std::uint8_t {
 };
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
-// have the feature. Nodes of release 1.0 send their operation format version in the same field: 4
-// without Lua, and 5 with Lua. The bits are chosen to match these two values.
+// have the feature. Nodes of release 1.0 send their operation format version instead of this bit
+// set: 4 without Lua, and 5 with Lua. The bits are chosen so that 4 and 5 keep their meaning.
 using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
 inline constexpr Capabilities kCanRunCommands = 4;  // set in every build

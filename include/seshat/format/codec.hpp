@@ -2,7 +2,7 @@
 // seshat/format/codec.hpp - converts records and operations to bytes and back.
 //
 // The format is Protocol Buffers, defined in proto/seshat.proto. nanopb converts most records
-// (format/protobuf.hpp). The records that every request needs use a faster encoder
+// (format/protobuf.hpp). Records on the hot path of requests use a faster encoder
 // (format/fields.hpp), and describe() lists their fields. peer/codec.hpp encodes peer messages.
 //
 // A log entry with two bytes of data:
@@ -49,7 +49,7 @@ inline constexpr std::size_t kMaxNodesInRaftConfiguration = 1024;
 // The space that is reserved for the numeric fields of an encoded value or operation.
 inline constexpr std::size_t kRecordOverheadBytes = 64;
 
-// Passes each field of `configuration` to the visitor `field`, which encodes or decodes it.
+// Passes each field of `configuration` to the visitor `field`, which is an encoder or a decoder.
 void describe(auto& field, Is<raft::Configuration> auto& configuration) {
   proto::RaftConfiguration::describe(field, configuration, kMaxNodesInRaftConfiguration);
 }
@@ -90,9 +90,9 @@ inline Error damaged_record_error(const char* record, const char* why) {
   return Error{std::string(record) + " is damaged: " + why};
 }
 
-// Returns the error for a record that is too new or damaged, or nullopt if it is valid. `ok` says
-// whether it was parsed. The version is the first field, so a newer version is recognized even if
-// the other fields cannot be read.
+// Returns the error for a record that is too new or damaged, or nullopt if it is valid. `ok` is
+// true if parsing succeeded. The version is the first field, so a newer version is recognized even
+// if the other fields cannot be read.
 inline std::optional<Error> check_decoded_record(const char* name, std::uint32_t version, bool ok,
                                                  std::uint32_t newest = kNewestRecordVersion) {
   if (version > newest) {
@@ -130,7 +130,7 @@ inline std::uint32_t record_version_of(const raft::Entry& entry) {
   return entry.type == raft::EntryType::kConfigChange ? kRaftConfigRecordVersion : 1;
 }
 
-// One stored row of the Raft log, for encoding: an entry and any later entries written with it.
+// One row of the stored Raft log, ready for encoding. A row holds one or more consecutive entries.
 struct LogEntryRow {
   const raft::Entry& entry;
   std::uint32_t version = record_version_of(entry);
@@ -151,7 +151,7 @@ void describe(auto& field, const LogEntryRow& row) {
   field(6, row.followed_by);
 }
 
-// Wraps a log entry in a LogEntryRow, the form in which entries in a list are encoded.
+// Wraps a log entry in a LogEntryRow, so that the entry can be encoded as a list element.
 template <class Out>
 LogEntryRow record_to_encode(const raft::Entry& entry, const FieldWriter<Out>& /*by*/) {
   return {entry};
@@ -195,7 +195,7 @@ inline Result<raft::Entry> entry_from_fields(const DecodedEntryFields& fields,
 }  // namespace detail
 
 // Appends `entry` to `out` as a VersionedLogEntry. Releases that know only record versions below
-// `min_version` will refuse it.
+// `min_version` will refuse the entry.
 inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t min_version = 1) {
   append_record(out, LogEntryRow{entry, std::max(record_version_of(entry), min_version)},
                 entry.size_bytes());
@@ -272,7 +272,7 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
 }
 
 // The index and state of one Redis database in an encoded MachineState. The encoding omits a
-// database that is empty and still has its initial storage number (DatabaseState::number).
+// database that is still in its initial state (format/databases.hpp).
 struct DatabaseStateWithIndex {
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   DatabaseState state;
@@ -307,7 +307,7 @@ void describe(auto& field, const MachineState& state) {
   field(18, state.imported_database);
 }
 
-// A MachineState with its databases as a list, which is how they are stored.
+// The stored form of a MachineState, in which the databases are a list.
 struct MachineStateFields : MachineState {
   std::vector<DatabaseStateWithIndex> databases;
 };

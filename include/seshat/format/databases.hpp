@@ -36,14 +36,14 @@ struct DatabaseState {
 };
 
 // The states of all Redis databases of a Raft group. This object is copied for each batch of log
-// entries, so it must be small: a database with an index of 16 or more takes memory only once it is
-// used.
+// entries, so it must be small. Databases 16 and above therefore take no memory until their first
+// use.
 class DatabaseStates {
  public:
   DatabaseStates() {
     for (std::uint32_t i = 0; i < kStandardDatabaseCount; ++i) standard_databases_[i].number = i;
   }
-  // Returns the number that identifies `database` in row keys until it is first flushed or swapped.
+  // Returns the storage number that `database` has before its first FLUSHDB or SWAPDB.
   [[nodiscard]] static constexpr std::uint32_t initial_storage_number(std::uint32_t database) {
     return database < kStandardDatabaseCount ? database : kExtraStorageNumberBase + database;
   }
@@ -91,7 +91,7 @@ class DatabaseStates {
   }
 
  private:
-  // The initial storage number of an ExtraDatabase is this base plus its index.
+  // The initial storage number of an ExtraDatabase is this base plus the database's index.
   static constexpr std::uint32_t kExtraStorageNumberBase = 1U << 31;
 
   // The index and state of a Redis database whose index is 16 or higher.
@@ -99,8 +99,6 @@ class DatabaseStates {
     std::uint32_t database;
     DatabaseState state;
   };
-  // Returns the state of a database whose index is kStandardDatabaseCount or higher. Creates the
-  // state on first use.
   [[nodiscard]] DatabaseState& find_or_add_extra_database(std::uint32_t database) {
     const auto found =
         std::ranges::lower_bound(extra_databases_, database, {}, &ExtraDatabase::database);
@@ -109,7 +107,7 @@ class DatabaseStates {
   }
 
   std::array<DatabaseState, kStandardDatabaseCount> standard_databases_;
-  std::vector<ExtraDatabase> extra_databases_;  // only those in use, sorted by index
+  std::vector<ExtraDatabase> extra_databases_;  // only the databases in use, sorted by index
 };
 
 }  // namespace seshat

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/fields.hpp - the fast encoder, for the records on the path of each request.
 //
-// With nanopb, these records would take 70 % of the time of a SET. All other records do use nanopb
-// (format/protobuf.hpp).
+// Encoding and decoding these records with nanopb would take 70 % of the time of a SET. All other
+// records use nanopb (format/protobuf.hpp).
 //
 //   void describe(auto& field, Is<Point> auto& point) {     in namespace seshat::codec
 //     field(1, point.x);
@@ -11,10 +11,10 @@
 //   append_record(out, point);                              writes x and name
 //   if (!read_record(bytes, point)) return damaged;         sets x and name
 //
-// The numbers and types of the fields are those of proto/seshat.proto, and describe() names them in
-// ascending order. The bytes are Protocol Buffers (format/wire.hpp): numbers that are 0 and empty
-// texts are left out, and unknown fields are skipped. Records inside of a record have their own
-// describe(). A std::string_view that was read refers to the input.
+// proto/seshat.proto defines the field numbers and types. describe() lists the fields in ascending
+// order, and a nested record has its own describe(). The encoding is Protocol Buffers
+// (format/wire.hpp). The writer omits zeros and empty strings, and the reader skips unknown fields.
+// A decoded std::string_view points into the input.
 //
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_FIELDS_HPP
@@ -50,7 +50,7 @@ inline constexpr std::size_t kNoSizeLimit = std::numeric_limits<std::size_t>::ma
 template <class Record>
 void append_record(std::string& out, const Record& record, std::size_t size_hint = 0);
 // Decodes `bytes` into `record`, and the record's version field into `version`. Returns false if
-// the bytes are incomplete or invalid. Fields that the bytes do not contain keep their values.
+// the bytes are incomplete or invalid. A field that is missing from the input keeps its value.
 template <class Record>
 [[nodiscard]] bool read_record_and_version(std::string_view bytes, Record&& record,
                                            std::uint32_t& version);
@@ -143,8 +143,8 @@ class FieldReader {
  public:
   explicit FieldReader(std::string_view bytes) : wire_reader_(bytes) { advance_to_next_field(); }
 
-  // Reads `field` into `value` if it comes next in the input. If the input has its fields in
-  // ascending order, one call of describe() reads them all.
+  // If the next field in the input has the number `field`, reads that field into `value`. If the
+  // input has its fields in ascending order, one call of describe() reads them all.
   template <class T>
   void operator()(std::uint32_t field, T& value, std::size_t max_size = kNoSizeLimit) {
     while (next_field_number_ == field) {
@@ -166,7 +166,7 @@ class FieldReader {
   void version(std::uint32_t /*value*/) { (*this)(1, version_); }
   [[nodiscard]] std::uint32_t version() const { return version_; }
 
-  // Reads all fields. Returns whether the bytes are complete and valid.
+  // Returns whether the input is complete and valid.
   template <class Record>
   [[nodiscard]] bool read_all_fields(Record& record) {
     while (next_field_number_ != 0) {
@@ -182,12 +182,10 @@ class FieldReader {
   // The value that an enum field gets if the decoded number does not fit in a byte.
   static constexpr std::uint32_t kUnknownEnumValue = 0xff;
 
-  // Advances `next_field_number_` to the next field in the input, or to 0 at the end.
   void advance_to_next_field() {
     next_field_number_ = wire_reader_.next() ? wire_reader_.field_number() : 0;
   }
 
-  // Decodes the current field into `value`.
   template <class T>
   void read_field_value(T& value, std::size_t max_size) {
     if constexpr (std::is_enum_v<T>) {

@@ -26,8 +26,8 @@ using KeyUnit = std::uint32_t;
 inline constexpr KeyUnit kKeyUnitCount = kSlotCount + kMaxDatabases;
 using KeyUnitBitset = std::bitset<kKeyUnitCount>;
 
-// Returns the unit in which a key is assigned to a shard: its slot in database 0, or else its whole
-// database.
+// Returns the unit that contains a key. In database 0, the unit is the key's slot. Every other
+// database is a single unit.
 [[nodiscard]] constexpr KeyUnit key_unit_of(std::uint32_t database, Slot slot) {
   return database == 0 ? slot : kSlotCount + database;
 }

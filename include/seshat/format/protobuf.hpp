@@ -43,8 +43,8 @@ struct MapEntry {
   Value value;
 };
 
-// Fills nanopb's struct from a C++ record, and encodes the struct. In Writer, DecodedFieldCopier and
-// Reader, the template parameter `Message` is void for fields that are not nested messages.
+// Fills nanopb's struct from a C++ record, and encodes the struct. Throughout this file, the
+// template parameter `Message` is void for fields that are not nested messages.
 struct MessageWriter {
   // Serializes `record` to `out` as a `Message`, with the nanopb function `encode`.
   template <class Message>
@@ -143,8 +143,8 @@ inline bool read_input_stream_bytes(pb_istream_t* in, pb_byte_t* out, std::size_
   return true;
 }
 
-// Decodes a protobuf message into a C++ struct. Before calling pb_decode(), it sets the callbacks
-// that read strings and lists.
+// Decodes a protobuf message into a C++ struct. Strings and lists are read by callbacks, which are
+// installed before pb_decode() runs.
 struct MessageReader {
   // Decodes one protobuf message from `in` into `record`. Returns false if the input is invalid.
   template <class Message>
@@ -157,8 +157,8 @@ struct MessageReader {
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
-  // expected. To detect that case, it checks the stream's callback: for a number, nanopb passes a
-  // temporary stream that does not use read_input_stream_bytes().
+  // expected. For a number, nanopb passes a temporary stream with a different callback, so
+  // comparing the callback detects this case.
   template <class Message, class T>
   static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {
@@ -228,8 +228,8 @@ template <class Message>
 }
 
 // Decodes `bytes` into `record`, which must be default-constructed. Returns false if the bytes are
-// incomplete or invalid; `record` then has the fields before the damage. Any std::string_view in
-// the record refers to `bytes`.
+// incomplete or invalid. `record` then holds the fields that were read before the error. Any
+// std::string_view in the record refers to `bytes`.
 template <class Message>
 [[nodiscard]] bool decode(std::string_view bytes, auto& record) {
   pb_istream_t in =

@@ -3,7 +3,7 @@
 // do not call the class Raft.
 //
 // raft.hpp has to stay one file, so that it can be copied. To shorten rebuilds, the Makefile
-// extracts its first part, which defines these types. A change to the algorithm then recompiles
+// extracts the part of raft.hpp that defines these types. A change to the algorithm then recompiles
 // only the code that uses the class Raft. Other build systems include all of raft.hpp.
 #ifndef SESHAT_FORMAT_RAFT_TYPES_HPP
 #define SESHAT_FORMAT_RAFT_TYPES_HPP

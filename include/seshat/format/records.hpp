@@ -62,7 +62,7 @@ inline constexpr std::uint32_t kMaxPeerProtocolVersion = 7;
 inline constexpr std::uint32_t kLargeMessageProtocolVersion = 7;
 
 // The two groups that every cluster has. Group 0 stores the members and the shard map, and group 1
-// the ACL users. The ShardMap says which other groups exist, and which groups have the keys.
+// stores the ACL users. The ShardMap says which other groups exist, and which groups have the keys.
 inline constexpr GroupId kSystemGroup{0};
 inline constexpr GroupId kFirstDataGroup{1};
 inline constexpr std::uint32_t kMaxShards = 32;
@@ -86,7 +86,7 @@ enum class ValueType : std::uint8_t {
 }
 
 // A key's value with its metadata. `data` is a string, or an encoded collection
-// (collections/collection.hpp). It is a view of the bytes that were decoded or will be encoded.
+// (collections/collection.hpp). `data` points into the bytes that were decoded or will be encoded.
 struct StoredValue {
   ValueType type = ValueType::kString;
   std::string_view data;
@@ -113,15 +113,17 @@ struct MachineState {
   Index last_creation = {};
   Index creation_before_flush = {};
   DatabaseStates databases = {};
-  // The storage number that the next flushed database gets.
+  // The next unused storage number. Such a number identifies a database in row keys, and each flush
+  // assigns a new one (format/databases.hpp).
   std::uint32_t next_database_number = kStandardDatabaseCount;
-  // Whether this node has deleted the shard's keys because its replica moved to another node (see
-  // raft::Raft::is_empty).
+  // Whether this node has deleted the shard's keys because the replica moved to another node.
   bool is_dropped = false;
-  bool is_importing = false;            // an import is running (kv/commands/import.hpp)
-  std::uint64_t purged_rows = 0;        // rows deleted to clean up after key moves between shards
+  bool is_importing = false;  // an import is running (kv/commands/import.hpp)
+  // Number of leftover rows deleted after moving keys between shards.
+  std::uint64_t purged_rows = 0;
   ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry
-  std::uint32_t imported_database = 0;  // since 1.1: the import's target database plus 1; 0: all
+  // Since 1.1: 1 + the index of the database being imported; 0: all databases.
+  std::uint32_t imported_database = 0;
 
   [[nodiscard]] bool is_importing_all_databases() const {
     return is_importing && imported_database == 0;
@@ -136,8 +138,8 @@ struct MachineState {
 // The key of the row that stores the MachineState of a data group.
 inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
 
-// Returns whether `state.databases` must be stored: a database other than 0 has keys, or any
-// database was flushed or swapped. It avoids branches, because every write calls it.
+// Returns whether `state.databases` must be stored. This is the case if a database other than 0 has
+// keys, and after any flush or swap. The code avoids branches, because it runs for every write.
 [[nodiscard]] inline bool must_store_database_states(const MachineState& state) {
   std::uint64_t changes = state.next_database_number ^ kStandardDatabaseCount;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
@@ -146,8 +148,9 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
   return changes != 0;
 }
 
-// Returns a database's storage number and its key counts. The counts of database 0 are computed as
-// the totals minus the other databases, so that a write to database 0 updates only the totals.
+// Returns the state of one database. The counts of database 0 are computed as
+// the totals minus the counts of the other databases. A write to database 0 therefore updates only
+// the totals.
 [[nodiscard]] inline DatabaseState database_state_of(const MachineState& state,
                                                      std::uint32_t database) {
   if (database != 0) return state.databases[database];
@@ -175,7 +178,7 @@ enum class OperationType : std::uint8_t {
   kCommand = 16,         // runs one Redis command; arguments: its name and its arguments
   kTransaction = 17,     // runs a MULTI/EXEC block; arguments: see kv/transaction.hpp
   kRemoveExpired = 18,   // deletes expired keys; arguments: see kv/expiry.hpp
-  // A transaction that runs, stores or removes scripts, or one such command outside of MULTI.
+  // A transaction or single command that involves scripts, such as EVAL or SCRIPT LOAD.
   kScripts = 19,
   kOutbox = 20,         // runs commands that SQL transactions have queued (kv/outbox.hpp)
   kOutboxScripts = 21,  // like kOutbox, but the commands include scripts
@@ -223,12 +226,12 @@ enum class OperationType : std::uint8_t {
 // Identifies a published message (cluster/message_order.hpp).
 struct PubSubMessageId {
   NodeId source = {};        // the publishing node, or script_publisher_id() for a script's message
-  std::uint64_t number = 0;  // the node's sequence number, or the log index; 0: no message
+  std::uint64_t number = 0;  // the node's sequence number, or a script's log index; 0: no message
 
   friend bool operator==(const PubSubMessageId&, const PubSubMessageId&) = default;
 };
-// Returns the pseudo node id that is the PubSubMessageId::source of Pub/Sub messages from scripts in
-// `group`. No real node has this id.
+// Returns the pseudo node id under which scripts in `group` publish messages. No real node has this
+// id.
 [[nodiscard]] constexpr NodeId script_publisher_id(GroupId group) {
   return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
 }
@@ -241,7 +244,8 @@ struct KeyScope {
     kDatabase = 1,  // the keys of the selected database
     kSlot = 2,      // the keys of `slot` in database 0
     kNone = 3,
-    kEachSlot = 4,  // in database 0: the slot of each script's first key; in others: like kDatabase
+    // Each script may use the slot of its first key; outside database 0, same as kDatabase.
+    kEachSlot = 4,
   };
   Kind kind = Kind::kAll;
   Slot slot = 0;
@@ -256,8 +260,8 @@ enum class DiskSpaceState : std::uint8_t {
   kFull = 2,     // no script may add data
 };
 
-// The content of a log entry. It contains everything that its result depends on: applying it uses
-// no clock and no setting of the node. The arguments are views of bytes that the caller owns.
+// The content of a log entry. An operation carries its own time and limits, so its result never
+// depends on a node's clock or settings. The arguments are views of bytes that the caller owns.
 struct Operation {
   OperationType type = OperationType::kSet;
   std::uint64_t time_ms = 0;  // milliseconds since 1970, by the leader's clock
@@ -268,24 +272,25 @@ struct Operation {
   std::uint64_t max_transaction_size_bytes = 0;
   // The size limit for keys that scripts create.
   std::uint64_t max_key_size_bytes = 0;
-  // The ACL rules for the operation's scripts (Permissions::text()); empty: no restrictions.
+  // The ACL rules for the operation's scripts (kv/permissions.hpp); empty: no restrictions.
   std::string_view permissions = {};
   std::uint32_t database = 0;  // the database in which a kCommand runs
-  // Whether this is a retry of a blocking command, such as BLPOP, that found nothing before.
+  // Whether this is a retry of a blocking command, such as BLPOP, whose earlier attempt found no
+  // data.
   bool has_waited = false;
-  // The work limit in Lua instructions, taken from the leader's setting max_steps_per_write. If it
-  // is 0, kDefaultMaxSteps applies.
+  // The work limit in Lua instructions, taken from the leader's setting max_steps_per_write. 0
+  // means kDefaultMaxSteps.
   std::uint64_t max_steps = 0;
   // Keeps Pub/Sub messages in order: subscribers must receive the message with this id before any
   // message that this entry's scripts publish.
   PubSubMessageId after_message = {};
-  // The memory limit for each script; 0 means 256 MB. Since 1.1, it also limits the entry's
-  // changes. The leader uses the smallest limits.max_memory_per_write_mb among the nodes whose
-  // setting it knows.
+  // The memory limit for each script; 0 means 256 MB. Since 1.1, the same limit applies to the
+  // memory for the entry's writes. The leader uses the smallest limits.max_memory_per_write_mb that
+  // any node has reported.
   std::uint64_t max_memory_bytes = 0;
   // The keys that the operation's scripts may use.
   KeyScope scope = {};
-  bool is_monitored = false;  // whether to report the commands that scripts call, for MONITOR
+  bool is_monitored = false;  // whether commands called by scripts are reported to MONITOR
   // The next four fields are 0 in a cluster that has always had one shard
   // (kv/shards/access_state.hpp).
   std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
@@ -324,7 +329,7 @@ struct NodeInfo {
   friend bool operator==(const NodeInfo&, const NodeInfo&) = default;
 };
 
-// The cluster's replicated membership record: its id, its members and some cluster-wide state.
+// The replicated membership record: the cluster's id, the members and some cluster-wide state.
 struct ClusterMembership {
   std::string cluster_id;  // 32 hex digits, chosen by the first leader
   std::map<NodeId, NodeInfo> members;
@@ -352,14 +357,15 @@ struct ClusterMembership {
 // What a Raft group replicates: Redis keys, the cluster's metadata, or PostgreSQL's WAL.
 enum class GroupKind : std::uint8_t { kData = 0, kSystem = 1, kSql = 2 };
 
-// One Raft group's entry in the shard map: the keys that it owns, and where its replicas are.
+// One Raft group's entry in the shard map: the group's keys and the locations of its replicas.
 struct GroupInfo {
   GroupId id;
   std::vector<SlotRange> slots = {};  // the slots of database 0 that the group owns
   std::vector<NodeId> replicas = {};  // the nodes that should have a replica, sorted
   NodeId preferred_leader = {};       // the node that should lead the group; 0: no preference
   GroupKind kind = GroupKind::kData;
-  // Whether only chosen nodes have a replica (cluster/placement.hpp), instead of all members.
+  // If true, only selected nodes have a replica (cluster/placement.hpp). If false, every member has
+  // one.
   bool is_placed = false;
   std::vector<std::uint32_t> databases = {};  // the databases other than 0 that the group owns
   std::uint64_t preferred_in = 0;  // ShardMap::epoch when an operator last chose the leader
@@ -416,11 +422,12 @@ struct MovePlan {
 struct ShardMap {
   std::vector<GroupInfo> shards;  // the groups that have keys, and emptied groups kept for reuse
   std::uint32_t replication_factor = 0;
-  std::vector<NodeId> leaving = {};  // nodes that leave as soon as they have no replicas
+  std::vector<NodeId> leaving = {};  // nodes that will leave the cluster once they hold no replicas
 
-  std::uint64_t epoch = 0;  // the map's version: the index of the log entry that recorded it
+  std::uint64_t epoch = 0;  // the map's version: the log index at which the map was stored
   std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
-  std::vector<std::uint64_t> fenced = {};  // data directory ids of lost nodes, which are locked out
+  // Data directory ids of nodes that were declared lost and may not return.
+  std::vector<std::uint64_t> fenced = {};
   // The last epoch in which keys moved to another shard or script_key_scope_of() changed.
   std::uint64_t routing_epoch = 0;
   // The last epoch that changed which keys a script may use together (script_key_scope_of()).
@@ -435,7 +442,8 @@ struct ShardMap {
   friend bool operator==(const ShardMap&, const ShardMap&) = default;
 };
 
-// Describes a snapshot. It is stored next to the snapshot on disk, and sent before its rows.
+// Describes a snapshot. This record is stored next to the snapshot on disk, and is sent before the
+// snapshot's rows.
 struct SnapshotMetadata {
   GroupId group;
   raft::Snapshot snapshot;
@@ -457,8 +465,6 @@ struct NodeOrigin {
   // (cluster/auto_join.hpp). Added in release 1.1.
   std::map<NodeId, std::uint64_t> incarnations = {};
 
-  // Returns whether this record says how the node entered its cluster: by founding or by joining
-  // it.
   [[nodiscard]] bool has_founded_or_joined() const {
     return !founders.empty() || !join_addr.empty();
   }
@@ -467,7 +473,7 @@ struct NodeOrigin {
   friend bool operator==(const NodeOrigin&, const NodeOrigin&) = default;
 };
 
-// Identifies a data directory. It is written before the node opens a port.
+// Identifies a data directory. This record is written before the node opens a port.
 struct NodeIdentity {
   NodeId id;
   std::uint64_t incarnation = 0;  // random id of the data directory
@@ -477,7 +483,7 @@ struct NodeIdentity {
   bool removed = false;  // whether the node was removed from its cluster
   // The newest version of Seshat that has opened the directory.
   std::string written_by = {};
-  std::uint32_t shards = 0;  // the number of shards if this node founds the cluster; 0: one
+  std::uint32_t shards = 0;  // the number of shards if this node founds the cluster; 0 means 1
   std::vector<GroupId> recovers = {};  // shards this node may take over (`seshat recover --shards`)
 
   std::uint32_t version = 1;
@@ -495,11 +501,11 @@ struct Hello {
   std::uint64_t members_hash = 0;  // hash of initial_members, compared while there is no cluster id
   NodeId node_id;
   std::uint64_t incarnation = 0;  // random id of the sender's data directory
-  bool empty = false;             // the node has neither a log nor a vote: it is new, or wiped
+  bool empty = false;             // the node has neither a log nor a vote (a new or wiped node)
   bool log_is_empty = false;      // the node has no log entries, but may have voted
   std::string client_addr;
   std::string addr;                      // the sender's address for other nodes
-  std::uint64_t membership_version = 0;  // version of the sender's member list; 0: it has none
+  std::uint64_t membership_version = 0;  // version of the sender's member list; 0: no list yet
   std::uint32_t max_record_version = kNewestRecordVersion;
   Capabilities capabilities = kThisBuildCapabilities;
   std::uint16_t client_tls_port = 0;  // the TLS port for clients; 0: none
@@ -532,8 +538,8 @@ struct PeerMessage {
   raft::Message message;
 };
 
-// A hash of what the log entries from `first` to `last` have written on a node. It must be equal on
-// all nodes with the same version; see kv/state_digests.hpp.
+// A hash of what the log entries from `first` to `last` have written on a node. The hash must be
+// equal on all nodes with the same version; see kv/state_digests.hpp.
 struct StateDigest {
   Index first;
   Index last;
@@ -566,18 +572,17 @@ struct GroupStatus {
   bool restoring = false;                 // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
   bool has_forgotten = false;  // the replica lost acknowledged entries and is catching up
-  // The shard's Raft configuration and usage. Only the leader sends them, and only if the shard is
-  // replicated on selected nodes instead of on all (GroupInfo::is_placed). `members` is omitted
-  // during a membership change.
+  // The shard's Raft configuration and usage. Only the leader sends these two fields, and only if
+  // GroupInfo::is_placed is set. `members` is omitted during a membership change.
   std::optional<raft::Configuration> members = {};
   std::optional<ShardUsage> usage = {};
   // Whether the node has no replica of the group. Such a node uses the next two fields to ask the
   // leader for reports of key changes (node/shard_reports.hpp).
   bool lacks_replica = false;
-  bool wants_gained_keys = false;   // report keys that gain elements, for blocked clients
-  bool wants_changed_keys = false;  // report all changed keys, for client-side caching
+  bool wants_gained_keys = false;   // asks which keys gained elements, to wake blocked clients
+  bool wants_changed_keys = false;  // asks which keys changed, for client-side caching
   bool wants_recovery = false;      // the majority is lost, and this node asks to be the only voter
-  std::uint64_t received_move = 0;  // id of the last key move whose rows have all arrived here
+  std::uint64_t received_move = 0;  // id of the last Move for which the node has received all rows
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
@@ -595,7 +600,8 @@ struct MoveReport {
   friend bool operator==(const MoveReport&, const MoveReport&) = default;
 };
 
-// The status that each node regularly sends to all others. It also shows that the node is alive.
+// The status that each node regularly sends to all others. The status also serves as a sign that
+// the node is alive.
 struct NodeStatus {
   bool disk_low = false;     // less than min_free_disk_mb is free
   std::string version = {};  // the Seshat release that the node runs
@@ -606,7 +612,7 @@ struct NodeStatus {
   std::optional<MoveReport> move = {};
   // The remaining fields were added in release 1.1.
   std::vector<NodeId> reached = {};  // the voters that the node can reach
-  bool has_cut_link = false;  // the node can't reach some node that one of its peers can reach
+  bool has_cut_link = false;         // some member is reachable from a peer, but not from this node
   std::uint64_t move_room_bytes = 0;  // disk space available for keys that move here; 0: unknown
   std::uint32_t leader_priority = 0;  // the setting node.leader_priority; 0: the default
 
@@ -643,8 +649,10 @@ struct ForwardedRequest {
 // The leader's reply to a client request that another node has forwarded.
 struct ForwardedReply {
   std::uint64_t id = 0;
-  std::uint32_t refusal = 0;  // why the leader refused (Refusal, cluster/replica.hpp); 0: success
-  Index index;                // a write's log index, or the index to apply before a read
+  // Why the leader refused (Refusal, cluster/replica_io.hpp); 0: success.
+  std::uint32_t refusal = 0;
+  // For a write: its log index; for a read: the index that must be applied first.
+  Index index;
   std::uint64_t time_ms = 0;  // for a read: the leader's time
   std::uint32_t outcome = 0;  // for a write: its Outcome::Kind
   std::int64_t integer = 0;   // for a write: its result, if that is an integer
@@ -664,7 +672,8 @@ using ForwardedMessage = std::variant<ForwardedRequest, ForwardedReply>;
 enum class PubSubMessageKind : std::uint8_t {
   kMessage = 0,       // PUBLISH
   kShardMessage = 1,  // SPUBLISH
-  kPause = 2,         // the sender has no subscribers: send it no messages
+  // Asks the receiver to stop relaying messages, because the sender has no subscribers.
+  kPause = 2,
   kResume = 3,        // the sender wants messages again, and waits for kResumed
   kResumed = 4,       // answers kResume: all messages are sent from now on
   kCountRequest = 5,  // asks for the receiver's subscriber counts (server/commands/pubsub.hpp)
@@ -674,10 +683,11 @@ enum class PubSubMessageKind : std::uint8_t {
 // A Pub/Sub message or control message from one node to another.
 struct Published {
   PubSubMessageKind kind = PubSubMessageKind::kMessage;
-  std::uint64_t number = 0;  // a message's sequence number, or the id of a request and its reply
+  std::uint64_t number = 0;  // a message's sequence number; in a request or reply, the request's id
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
-  // Subscribers must first receive the messages that scripts published in this log entry.
+  // The index of a log entry whose scripts published messages. Subscribers must receive those
+  // messages before this one.
   Index after_entry = {};
   GroupId after_group = {};  // the group whose log contains `after_entry`
   friend bool operator==(const Published&, const Published&) = default;
@@ -731,7 +741,7 @@ struct Frame {
   // Client requests that the sender forwards to the leader.
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
-  bool heard = false;  // the sender got data from the receiver since its last frame
+  bool heard = false;  // since sending its previous frame, the sender has heard from the receiver
   // If not 0, this frame has a single message with a body of this size. The body is too large for
   // one frame, and follows in the `piece` of later frames.
   std::uint64_t body_size_bytes = 0;
@@ -741,8 +751,9 @@ struct Frame {
   // Messages whose bodies are already serialized, such as remote reads and backup requests.
   std::vector<EncodedMessage> encoded = {};
   // The remaining fields were added in release 1.1. They are 0 if unused.
-  std::uint64_t stream_token = 0;   // ties a heartbeat connection to its stream (heartbeats.hpp)
-  std::uint64_t status_number = 0;  // orders `status` across the main and heartbeat connections
+  std::uint64_t stream_token = 0;  // ties a heartbeat connection to its stream (heartbeats.hpp)
+  // Sequence number of `status`, shared by the main and heartbeat connections.
+  std::uint64_t status_number = 0;
   std::uint64_t sent_bytes = 0;  // the sender's byte count, for flow control (peer/send_window.hpp)
   std::uint64_t delivered_bytes = 0;  // the peer's `sent_bytes`, echoed as an acknowledgement
 };
@@ -757,7 +768,7 @@ enum class AdminAction : std::uint8_t {
   kSnapshot = 4,        // build a snapshot of all groups on the receiving node
   kPreferLeader = 5,    // make `node` the preferred leader of `shard`
   kReshard = 6,         // divide all keys among `shards` shards
-  kMove = 7,            // move `keys` to `shard`, or to a new shard if that is 0
+  kMove = 7,            // move `keys` to `shard`, or to a new shard if `shard` is 0
   kCancelMoves = 8,
   kCompact = 9,  // free the disk space of deleted data on the local node; never sent to a peer
   kRecordBackup = 10,  // since 1.1: record that the backup taken at `backup_ms` is complete
@@ -825,7 +836,7 @@ struct CallRequest {
 struct CallReply {
   CallStatus status = CallStatus::kRefused;
   std::string reason = {};       // an explanation for users
-  std::string leader_addr = {};  // with kNotLeader, the leader's address for other nodes
+  std::string leader_addr = {};  // kNotLeader: the leader's address for other nodes
   std::string client_addr = {};  // kNotLeader: the leader's address for clients
   std::optional<ClusterMembership> membership = {};  // the member list, for a joining node
   std::optional<ShardMap> map = {};                  // the shard map, for a joining node

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/releases.hpp - the format versions of each release, and which data it can read.
 //
-//   can_read_data_written_by("1.0.0", "1.1.0")     false: 1.1.0 writes newer records and operations
+//   can_read_data_written_by("1.0.0", "1.1.0")   false: 1.1.0 writes newer records and operations
 //
 // Whenever a format changes, the release number must change, too (version.hpp). The static_assert
 // and tests/unit/format/releases_test.cpp fail otherwise.

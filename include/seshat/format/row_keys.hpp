@@ -21,7 +21,7 @@
 //   70 ...                                        users; see kv/users.hpp
 //   78 ...                                        state of the SQL outbox; see kv/outbox.hpp
 //   79                                            progress of an import; see kv/commands/import.hpp
-//   7a, 7b ..., 7c                                ownership and locks; see kv/shards/access_state.hpp
+//   7a, 7b ..., 7c                                ownership, locks; see kv/shards/access_state.hpp
 //
 //   "foo" (slot 12182) is stored at  10  2f 96  75 18 fe d9 d5 77  66 6f 6f
 //
@@ -48,8 +48,9 @@
 
 namespace seshat {
 
-// The first byte of a row key, which says what the row stores. Keys with a "WithDatabase" prefix
-// also contain the database's storage number; the others imply number 0.
+// The first byte of a row key, which says what the row stores. Row keys with one of the two
+// kDatabase prefixes also contain the database's storage number. The other two prefixes imply
+// number 0.
 inline constexpr char kValueRowPrefix = '\x10';
 inline constexpr char kDatabaseValueRowPrefix = '\x11';
 inline constexpr char kExpiryRowPrefix = '\x20';
@@ -61,8 +62,8 @@ inline constexpr std::string_view kImportProgressRowKey = "\x79";
 inline constexpr std::size_t kValueRowKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.
 inline constexpr std::size_t kExpiryRowKeyHeaderBytes = 17;
-// The size of two fields that a row key has only if its storage number is not 0: the reserved field
-// CC and the storage number DD.
+// The combined size of the fields CC and DD in the table above. A row key omits both fields if its
+// storage number is 0.
 inline constexpr std::size_t kDatabaseFieldsBytes = 8;
 
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
@@ -90,7 +91,7 @@ inline void build_value_row_key(std::uint32_t number, Slot slot, std::string_vie
 
 struct ValueRowKeyParts {
   std::uint32_t slot_copy = 0;       // reserved for several copies of a slot; always 0 today
-  std::uint32_t storage_number = 0;  // the storage number (DatabaseState::number)
+  std::uint32_t storage_number = 0;  // identifies the database (format/databases.hpp)
   std::uint64_t slot_and_hash = 0;   // determines the order of a database's rows
   std::string_view key;
 };
@@ -124,8 +125,8 @@ struct ValueRowKeyParts {
   return row.append(bytes, 2);
 }
 
-// Writes to `out` the expiry index key for the value at `value_key`. The result begins with
-// kExpiryRowPrefix or kDatabaseExpiryRowPrefix.
+// Builds the expiry index key for the value at `value_key`. The result is stored in `out`, and
+// begins with kExpiryRowPrefix or kDatabaseExpiryRowPrefix.
 inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view value_key,
                                  std::string& out) {
   out.assign(1, value_key.starts_with(kDatabaseValueRowPrefix) ? kDatabaseExpiryRowPrefix
@@ -140,7 +141,6 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
   return read_big_endian(expiry_key.substr(1, sizeof(std::uint64_t)));
 }
 
-// Returns the row key of the value that a key of the expiry index refers to.
 [[nodiscard]] inline std::string expiry_to_value_row_key(std::string_view expiry_key) {
   const bool is_numbered = expiry_key.starts_with(kDatabaseExpiryRowPrefix);
   std::string key(1, is_numbered ? kDatabaseValueRowPrefix : kValueRowPrefix);
@@ -159,8 +159,8 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
   return {kLastRemovalRowPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 
-// Reads the MachineState of a data group. If it is absent, returns kAbsent and sets `state` to
-// that of an empty group.
+// Reads the MachineState of a data group. If no state is stored, returns kAbsent and resets `state`
+// to its default.
 [[nodiscard]] inline Lookup read_machine_state(const OrderedMap& map, std::string& storage,
                                                MachineState& state) {
   state = {};

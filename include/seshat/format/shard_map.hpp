@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/shard_map.hpp - which Raft groups a cluster has, and which of them has a key.
 //
-// The system group records a ShardMap. Nodes open the groups that it names, and route by it.
+// The system group records a ShardMap. Nodes open the groups in this map and route requests by it.
 //
 //                group   kind     slots of database 0   databases     replicas
 //   one shard    0       system                                       all members
@@ -54,7 +54,7 @@ namespace seshat {
 
 // Completes a shard map that was written before release 1.0, by adding the system group and the
 // databases. An old map lists only the slots and replicas of its one shard, and the upgrade to 1.0
-// did not rewrite it. Newer maps are returned unchanged.
+// did not rewrite the map. Newer maps are returned unchanged.
 [[nodiscard]] inline ShardMap upgrade_legacy_shard_map(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
   ShardMap complete = initial_shard_map(1);
@@ -184,7 +184,7 @@ class RoutingTable {
     return unit < kSlotCount ? shard_of(0, static_cast<Slot>(unit))
                              : shard_of(unit - kSlotCount, 0);
   }
-  // Returns the rule for which keys a single log entry may combine in `database`, such as only keys
+  // Returns which keys of `database` one log entry may use together, for example only keys
   // of the same slot.
   [[nodiscard]] KeyScope::Kind key_scope_in_database(std::uint32_t database) const {
     return database == 0 || is_unsharded_cluster() ? database_0_key_scope_

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/shard_steps.hpp - log entries and records of key moves and two-phase commits.
+// seshat/format/shard_steps.hpp - log entries and records for moving keys and for two-phase commit.
 //
 // The numbers of all enums are stored, and must never change.
 //
@@ -49,7 +49,7 @@ struct MoveStep {
   Kind kind = Kind::kSend;
   std::uint64_t move = 0;      // the move's id (Move::number)
   std::uint64_t token = 0;     // a random id of the process that sends the rows
-  std::uint64_t sequence = 0;  // the step's number among those sent to this shard
+  std::uint64_t sequence = 0;  // sequence number among the steps sent to this shard
   KeySet keys = {};  // the keys that move; set in kSend, kClose, kReceive and kComplete steps
   // A shard map epoch: ShardMap::rules_since in a kSend step, and ShardMap::routing_epoch in a
   // kFinish step.
@@ -62,7 +62,7 @@ struct MoveStep {
   std::vector<KeyCount> counts = {};  // the target shard's key counts; set in the source's kFinish
 };
 
-// A shard's stored record of which keys it serves, and of its latest key move.
+// A shard's stored record of which keys it serves, and of the latest move that involved the shard.
 struct Ownership {
   enum class Role : std::uint8_t {
     kIdle = 0,
@@ -79,7 +79,8 @@ struct Ownership {
   // them here.
   KeySet absent;
   std::uint64_t changed_in = 0;  // ShardMap::epoch when the shard last gained or lost keys
-  // The oldest ShardMap::epoch that this shard accepts. It refuses requests routed by older maps.
+  // The oldest ShardMap::epoch that this shard accepts. Requests that were routed with an older map
+  // are refused.
   std::uint64_t rules_since = 0;
   // A tag in the ids of new collections, so that the ids of different shards do not collide
   // (Keyspace::set_collection_id_prefix()).
@@ -92,8 +93,8 @@ struct Ownership {
   bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
-  // A fingerprint of the databases' storage numbers. Flushing a database changes its number, so the
-  // fingerprint reveals a flush during the move.
+  // A fingerprint of the numbers that identify the databases in row keys. Flushing a database
+  // changes its number, so the fingerprint reveals a flush during the move.
   std::uint64_t numbers = 0;
   std::vector<KeyCount> counts;  // key counts of each database for which rows have arrived
 
@@ -110,7 +111,7 @@ struct Ownership {
 // ---- Transactions (kv/shards/commit_steps.hpp) --------------------------------------------------
 
 struct TransactionId {
-  std::uint64_t stamp = 0;   // a number that rises with each transaction of a coordinator
+  std::uint64_t stamp = 0;   // increases with each transaction that the coordinator starts
   std::uint64_t origin = 0;  // a random id of the coordinator's process
 
   friend auto operator<=>(const TransactionId&, const TransactionId&) = default;
@@ -160,7 +161,6 @@ struct TransactionRow {
   std::string_view operation;
 };
 
-// Returns whether `type` is a step of a two-phase commit across shards.
 [[nodiscard]] constexpr bool is_two_phase_commit_step(OperationType type) {
   return type == OperationType::kCommitStep || type == OperationType::kCommitScripts;
 }

@@ -56,7 +56,8 @@ class SnapshotWriter {
   [[nodiscard]] virtual Result<void> write(std::string_view rows) = 0;
   // Returns the last key written, or "" if there is none yet.
   [[nodiscard]] virtual const std::string& last_key() const = 0;
-  // Checks all rows against the metadata, and makes them durable. Call it after the last row.
+  // Checks all rows against the metadata, and makes them durable. Call finish() after writing the
+  // last row.
   [[nodiscard]] virtual Result<void> finish() = 0;
 };
 
@@ -65,7 +66,7 @@ class SnapshotWriter {
 void append_snapshot_row(std::string_view key, std::string_view value, std::string& rows);
 
 // Removes the first row from `rows`. Returns false if `rows` is empty, or if the first row is
-// incomplete (then `rows` keeps it).
+// incomplete. In that case, `rows` is unchanged.
 [[nodiscard]] bool take_snapshot_row(std::string_view& rows, std::string_view& key,
                                      std::string_view& value);
 
@@ -115,8 +116,8 @@ struct SnapshotChunk {
 // A message from the sender of a snapshot: first one offer, then chunks.
 using SnapshotFrame = std::variant<SnapshotOffer, SnapshotChunk>;
 
-// A message from the receiver of a snapshot. It acknowledges the offer or a chunk, or reports that
-// the snapshot is installed.
+// A message from the receiver of a snapshot. The receiver answers the offer, acknowledges chunks,
+// and finally reports that the snapshot is installed.
 struct SnapshotReply {
   enum class Status : std::uint8_t {
     kContinue = 0,   // send the rows after `after_key`
@@ -129,8 +130,8 @@ struct SnapshotReply {
   // For kInstalled: the log index up to which the receiver has all data.
   Index index = {};
   std::uint64_t received_chunk = 0;  // number of the last chunk that was received
-  // Whether the receiver accepts rows that span chunks. It is set in the reply to an offer, since
-  // release 1.1.
+  // Whether the receiver accepts rows that span chunks. This flag is set in the reply to an offer,
+  // since release 1.1.
   bool takes_partial_chunks = false;
 
   friend bool operator==(const SnapshotReply&, const SnapshotReply&) = default;

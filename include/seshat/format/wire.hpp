@@ -128,7 +128,7 @@ class Writer {
     write_varint(tag);
     write_varint(number);
   }
-  // Appends `number` to the buffer as a varint. The buffer must have room for it.
+  // Appends `number` to the buffer as a varint. The buffer must have enough room.
   void write_varint(std::uint64_t number) {
     char* at = buffer_.data() + buffered_bytes_;
     for (; number >= 0x80; number >>= 7) *at++ = static_cast<char>(number | 0x80);
@@ -144,7 +144,7 @@ class Writer {
   std::size_t buffered_bytes_ = 0;
 };
 
-// Reads protobuf fields one after another. The views that it returns refer to the input.
+// Reads protobuf fields one after another. Returned string views point into the input.
 class Reader {
  public:
   explicit Reader(std::string_view bytes)
@@ -180,7 +180,7 @@ class Reader {
   // packed list.
   template <class Visit>
   void for_each_number(Visit visit);
-  // Marks the input as invalid, and stops reading. Callers use it to reject a value.
+  // Marks the input as invalid, and stops reading. Callers use this function to reject a value.
   void mark_invalid() {
     ok_ = false;
     cursor_ = end_;

@@ -12,8 +12,8 @@
 // Every node reports the entries that it applies, no matter which node proposed them. So clients
 // also learn of writes that were sent to other nodes, and can wait on any node.
 //
-// Guarantees: once try_enable_reporting() has returned true, every change that becomes visible later is
-//             reported, until disable_reporting() is called.
+// Guarantees: once try_enable_reporting() has returned true, every change that becomes visible
+//             later is reported, until disable_reporting() is called.
 // Cost:       no reports are collected while reporting is disabled.
 // Threads:    the event loop enables, disables and takes reports. Any thread may read
 //             DatabaseStorageNumbers. Everything else runs on the thread that applies entries.
@@ -48,8 +48,8 @@ class ApplyReportQueue {
     is_reporting_enabled_ = true;
     return !has_unreported_batch_;
   }
-  // Removes the reports of log entries up to `applied`, and returns them merged into one. Call this
-  // function after the requests that wait for these entries were notified.
+  // Removes the reports of log entries up to `applied`, and returns them merged into one. The
+  // caller must first notify the requests that are waiting for these entries.
   [[nodiscard]] Report take_reports_up_to(Index applied) {
     Report taken;
     if (!has_queued_reports_) return taken;
@@ -61,9 +61,9 @@ class ApplyReportQueue {
     has_queued_reports_ = !queued_reports_.empty();
     return taken;
   }
-  // Turns reporting off until the next try_enable_reporting(), and discards pending reports. A batch
-  // that is being applied may still publish its report; the next disable_reporting() discards that
-  // report.
+  // Turns reporting off until the next try_enable_reporting(), and discards pending reports. A
+  // batch that is being applied may still publish its report. The next disable_reporting() discards
+  // that report.
   void disable_reporting() {
     if (is_reporting_enabled_) is_reporting_enabled_ = false;
     if (!has_queued_reports_) return;
@@ -73,23 +73,21 @@ class ApplyReportQueue {
   }
 
   // ---- Applying
-  // Starts the report of a new batch. The order of the atomic accesses ensures that either this
-  // function sees a concurrent try_enable_reporting(), or try_enable_reporting() sees that the batch has
-  // begun.
+  // Starts the report of a new batch. try_enable_reporting() may run concurrently. Each function
+  // sets its own flag before reading the other's, so at least one of them notices the other.
   void begin_batch() {
     has_unreported_batch_ = true;
     should_report_batch_ = is_reporting_enabled_;
     if (should_report_batch_) has_unreported_batch_ = false;
     if (!batch_report_.empty()) batch_report_ = {};  // drop the report of an abandoned batch
   }
-  // Returns whether a report is being collected for the current batch.
   [[nodiscard]] bool should_report_batch() const { return should_report_batch_; }
   // Returns the report of the batch that is being applied.
   [[nodiscard]] Report& batch_report() { return batch_report_; }
   // Discards the current report, because the batch's changes so far were rolled back.
   void discard_batch_report() { batch_report_ = {}; }
-  // Passes the batch's report to the event loop. Call it once the batch's rows are visible. `last`
-  // is the index of its last entry.
+  // Passes the batch's report to the event loop. The batch's rows must already be visible. `last`
+  // is the index of the batch's last entry.
   void publish_batch_report(Index last) {
     has_unreported_batch_ = false;
     if (!should_report_batch_ || batch_report_.empty()) return;
@@ -129,8 +127,8 @@ class ChangedKeys {
   [[nodiscard]] bool all_keys_changed() const { return all_keys_changed_; }
   [[nodiscard]] bool empty() const { return keys_.empty() && !all_keys_changed_; }
 
-  // Records that the log entry `index` has changed `key`. If the recorded keys exceed kMaxTotalKeyBytes,
-  // all keys count as changed.
+  // Records that the log entry `index` has changed `key`. If the recorded keys exceed
+  // kMaxTotalKeyBytes, all keys count as changed.
   void add(std::string_view key, Index index) {
     if (all_keys_changed_) return;
     const auto known = keys_.find(key);
@@ -173,12 +171,13 @@ using ChangedKeyReports = ApplyReportQueue<ChangedKeys>;
 struct KeyReadiness {
   // The value of `elements` that wakes all blocked clients.
   static constexpr std::uint64_t kWakeAllWaiters = ~std::uint64_t{0};
-  std::uint64_t elements = 0;   // how many blocked clients can get an element
-  bool is_incremental = false;  // true: `elements` adds to earlier reports; false: it replaces them
+  std::uint64_t elements = 0;  // how many blocked clients can get an element
+  // Whether `elements` adds to the earlier count instead of replacing it.
+  bool is_incremental = false;
   std::uint64_t fill_order = 0;  // the order in which keys gained elements; set by ReadyKeys
 };
 
-// The keys that have gained elements for which clients may be blocked.
+// The keys that have gained elements. Blocked clients may be waiting for these keys.
 struct ReadyKeys {
   using Key = std::pair<std::uint32_t, std::string>;  // the database index and the key name
 
@@ -198,8 +197,9 @@ struct ReadyKeys {
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
     return sorted;
   }
-  // Merges `gain` into the report for `key`. A report that wakes all clients (kWakeAllWaiters) is never
-  // overwritten: clients blocked on a deleted stream must wake up, whatever the key holds later.
+  // Merges `gain` into the report for `key`. A report that wakes all clients (kWakeAllWaiters) is
+  // never overwritten. Clients that are blocked on a deleted stream must wake up, whatever the key
+  // holds later.
   void add(Key key, const KeyReadiness& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyReadiness& known = at->second;
@@ -218,15 +218,16 @@ struct ReadyKeys {
 // Collects the keys that have gained elements, so that blocked clients can be woken.
 class ReadyKeyReports : public ApplyReportQueue<ReadyKeys> {
  public:
-  // Records in the current batch how many elements `key` offers to blocked clients.
+  // Adds `key` to the current batch's report. `gain` says how many blocked clients the key can
+  // serve.
   void add_ready_key(std::uint32_t database, std::string_view key, const KeyReadiness& gain) {
     batch_report().add({database, std::string(key)}, gain);
   }
   void mark_all_changed() { batch_report().all_keys_changed = true; }
 };
 
-// Maps each Redis database to the storage number that its row keys contain. Other threads read the
-// numbers through a seqlock.
+// Maps each Redis database to its storage number, which identifies the database in row keys. Other
+// threads read the numbers through a seqlock.
 class DatabaseStorageNumbers {
  public:
   DatabaseStorageNumbers() {

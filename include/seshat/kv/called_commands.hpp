@@ -6,7 +6,7 @@
 //
 //   set 2 0               for each command: how often it was called, and how often it failed
 //   0 "set" "k" "v"       for each call, if MONITOR is on: the database and the arguments
-//   @6b                   for each key that was read, if the client tracks keys: its name in hex
+//   @6b                   for each key that was read, if CLIENT TRACKING is on: the key in hex
 //
 // Threads: none inside.
 #ifndef SESHAT_KV_CALLED_COMMANDS_HPP
@@ -92,7 +92,7 @@ class ScriptCallRecorder {
 
   // Markers are recorded like command names, and flag a script as unsafe for sharding.
   // kCrossSlotMarker means that the script would fail if database 0 were sharded.
-  // kCrossDatabaseMarker means that it would fail in any cluster with several shards.
+  // kCrossDatabaseMarker means that the script would fail in any cluster with several shards.
   static constexpr std::string_view kCrossSlotMarker = "!slots";
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
   // Records the marker `name`, unless it is already recorded.

@@ -4,12 +4,12 @@
 //   {.name = "get", .read = &get, .arity = 2, .flags = kReadOnly, .keys = {1, 1, 1}, ...}
 //
 // The entry answers everything that clients ask about a command (COMMAND, COMMAND DOCS, arity
-// errors, which arguments are keys). Its kind decides how the command runs.
+// errors, which arguments are keys). The field `kind` decides how the command runs.
 //
 // Each header in kv/commands/ ends with a table of its commands. kv/commands.hpp finds them by
 // name. server/commands.hpp adds the commands that concern the server instead of keys.
 //
-// Threads: a read function may run on any thread, a write function runs where entries are applied.
+// Threads: a read function may run on any thread. Writes run on the thread that applies entries.
 #ifndef SESHAT_KV_COMMAND_HPP
 #define SESHAT_KV_COMMAND_HPP
 
@@ -42,7 +42,8 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 
 // ---- What a command's function is given ---------------------------------------------------------
 
-// The value of ReadCall::first_key_position if no hash slot was precomputed. It matches no argument.
+// The value of ReadCall::first_key_position if no hash slot was precomputed. No argument has this
+// position.
 inline constexpr int kNoKeyPosition = 1 << 30;
 // The minimum work limit, in Lua instructions, for a script that runs as a read. The limit can be
 // high, because reads do not delay writes.
@@ -63,18 +64,19 @@ struct ReadCall {
   Args args;
   Slot slot;  // the slot of the first key
   ReadScratch& scratch;
-  std::variant<ExpiryCheckTimes, LazyReadTimes>
-      clock;                   // the time for expiry checks, or how to fetch it
+  // For expiry checks.
+  std::variant<ExpiryCheckTimes, LazyReadTimes> clock;
   int first_key_position = 1;  // position in `args` of the key from which `slot` was computed
-  std::optional<std::uint64_t> key_count = {};  // for DBSIZE; nullopt: read it from `map`
-  // The limits on reply size and work. Only commands with many keys or values come near them.
+  std::optional<std::uint64_t> key_count = {};  // for DBSIZE; nullopt: read the count from `map`
+  // The limits on reply size and work. Only commands with many keys or values approach these
+  // limits.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
-  // The storage number of `database` (DatabaseState::number). Scans outside
-  // transactions and scripts look it up on their own.
+  // The number that identifies `database` in row keys (format/databases.hpp). A scan that is not in
+  // a transaction or script looks up this number itself.
   std::uint32_t database_storage_number = 0;
-  // The seed for commands that choose elements at random. In a log entry, it is the same on every
-  // replica. If it is 0, the command picks its own seed.
+  // The seed for commands that choose elements at random. In a log entry, every replica uses the
+  // same seed. 0 means that the command picks its own seed.
   std::uint64_t random_seed = 0;
   // Where a blocking command may store the arguments for its retry. Null if the request can't
   // block.
@@ -93,13 +95,13 @@ struct ReadCall {
   ScriptCallRecorder* call_recorder = nullptr;  // may be null
   // The keys that the shard does not own. Scans skip them. May be null.
   const KeySet* unowned_keys = nullptr;
-  // The Seshat release whose behavior the command must follow. It is the newest release, except
-  // that a read inside a log entry may follow an older one.
+  // The Seshat release whose behavior the command must follow. Only a read inside a log entry may
+  // follow a release older than the newest.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
-  // The work limit for a script, in Lua instructions. It does not apply on a thread that must
-  // return quickly (`budget.must_finish_quickly`).
+  // The work limit for a script, in Lua instructions. The limit does not apply on a thread that
+  // must return quickly (`budget.must_finish_quickly`).
   std::uint64_t max_steps = kMinReadStepLimit;
-  bool is_in_transaction_or_script = false;  // the read runs in a transaction or script
+  bool is_in_transaction_or_script = false;
 
   // Returns the clock values by which this read decides whether a key has expired.
   [[nodiscard]] ExpiryCheckTimes times() const;
@@ -118,8 +120,9 @@ struct ReadCall {
   }
 };
 
-// One request of a write command. The command's function runs twice: to validate the arguments
-// before the request is proposed, and to execute it when its log entry is applied.
+// One request of a write command. The command's function runs twice. The first call validates the
+// arguments before the request is proposed. The second call executes the command when the log entry
+// is applied.
 struct WriteCall {
   Keyspace* keys;         // the data to change; null while the arguments are only validated
   std::string_view name;  // the command's name
@@ -128,13 +131,13 @@ struct WriteCall {
   resp::Writer& reply;
   std::uint32_t database = 0;  // the database that the client has selected
   std::uint32_t database_count = kStandardDatabaseCount;  // the number of databases in the cluster
-  const CommandToApply* entry = nullptr;  // the log entry's context; null before it is proposed
-  bool has_waited = false;                // this is a retry of a blocking command
-  // Whether the calling thread has little time. If so, the command may postpone slow argument
+  // The log entry's context; null before the request is proposed.
+  const CommandToApply* entry = nullptr;
+  bool has_waited = false;  // this is a retry of a blocking command
+  // Whether the calling thread must return quickly. If so, the command may postpone slow argument
   // checks until its log entry is applied.
   bool may_defer_slow_checks = false;
 
-  // Returns whether this call only validates the arguments, instead of executing the command.
   [[nodiscard]] bool is_validation_only() const { return keys == nullptr; }
   // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded. If a script calls the command, the work is charged
@@ -212,8 +215,8 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // The RESP2 encoding of a null array. Write commands produce RESP3 replies, and RESP3 has no null
-// array. So they append this constant instead of calling null_array(), and a RESP2 client still
-// gets a null array.
+// array. Write commands therefore append this constant instead of calling null_array(), so that a
+// RESP2 client still gets a null array.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -224,7 +227,7 @@ inline constexpr std::string_view kChannelTooLargeError =
 inline constexpr std::string_view kDiskFullError =
     "ERR disk full: less than limits.min_free_disk_mb is left on a majority of the nodes; "
     "delete keys, or free some space there";
-// The prefix of the error for a stopped script. One of the next three constants follows it as the
+// The prefix of the error for a stopped script. One of the next three constants is appended as the
 // reason.
 inline constexpr std::string_view kScriptStoppedErrorPrefix =
     "ERR the script was stopped, and nothing was changed: ";
@@ -238,11 +241,11 @@ inline constexpr std::string_view kReplySizeLimitReason =
     "or are above 256 MB";
 
 using LocalFunction = void (*)(const LocalCall& call);
-// Executes a read command: appends the reply and returns kFound. If it returns anything else, it
-// has appended nothing.
+// Executes a read command: appends the reply and returns kFound. Any other result means that
+// nothing was appended.
 using ReadFunction = Lookup (*)(const ReadCall& call, resp::Writer& reply);
-// Executes a write command, and appends the reply. If `call.is_validation_only()`, it appends only
-// errors.
+// Executes a write command, and appends the reply. If `call.is_validation_only()`, only an error
+// reply may be appended.
 using WriteFunction = void (*)(WriteCall& call);
 // Calls the read function `kFunction` with extra constant arguments, so that several commands can
 // share one function.
@@ -252,23 +255,24 @@ Lookup bound_read_handler(const ReadCall& call, resp::Writer& reply) {
 }
 
 // Calls the write function `kFunction` with extra constant arguments. For example, LPUSH is
-// &bound_write_handler<push, ListEnd::kLeft, MissingKeyPolicy::kCreate>.
+// &bound_write_handler<push_and_reply, ListEnd::kLeft, MissingKeyPolicy::kCreate>.
 template <auto kFunction, auto... kConstants>
 void bound_write_handler(WriteCall& call) {
   kFunction(call, kConstants...);
 }
 
 // Returns the timeout of a blocking request in ms: 0 for no timeout, nullopt if it does not block.
-// The command's own function never waits. It replies null if it finds nothing, and the server
-// repeats the request when one of its keys gains an element (server/blocked_clients.hpp). In MULTI
-// and scripts, null is the final reply.
+// The command's own function never waits. It replies with null if it finds nothing. The server then
+// repeats the request when one of the requested keys gains an element (server/blocked_clients.hpp).
+// In MULTI and scripts, null is the final reply.
 using BlockTimeoutFunction = std::optional<std::uint64_t> (*)(Args args);
-// Returns whether a write command only reads when it has these arguments.
+// Returns whether these arguments make a write command read-only.
 using IsReadOnlyFunction = bool (*)(Args args);
 // Returns the consumer group of a request. Requests of different groups do not compete for
 // elements.
 using ConsumerGroupFunction = std::string_view (*)(Args args);
-// Builds an AdminRequest from the arguments. If it returns an error text, the request is not sent.
+// Builds an AdminRequest from the arguments. If the function returns an error text, the request is
+// not sent.
 using AdminFunction = std::optional<std::string> (*)(Args args, AdminRequest& request);
 
 enum class CommandKind : std::uint8_t {
@@ -279,7 +283,7 @@ enum class CommandKind : std::uint8_t {
   kWrite,      // changes keys when its log entry is applied, on every replica
   kAdmin,      // turns its arguments into an AdminRequest, which the cluster carries out
   kLocal,      // answers from the session and the server, and never touches Raft
-  // The remaining kinds are local commands that server/requests/executor.hpp mostly implements.
+  // The remaining kinds are local commands. Most of their code is in server/requests/executor.hpp.
   kExec,
   kChangeUsers,
   kBackup,
@@ -318,7 +322,7 @@ enum CommandFlag : std::uint32_t {
   kSelectsDatabase = 1U << 24,     // SELECT: changes the database of later commands
   kWaitsForReplies = 1U << 25,     // runs after all earlier requests of its client are answered
   kSubscribes = 1U << 26,          // the command subscribes to channels, as SUBSCRIBE does
-  kNeedsChangeReports = 1U << 27,  // needs to learn of key changes, like CLIENT TRACKING
+  kNeedsChangeReports = 1U << 27,  // needs to know which keys change, as CLIENT TRACKING does
   kAllowedWhileSubscribed = 1U << 28,  // allowed while a RESP2 client has subscriptions
   // The command's replies are RESP3 pushes: they stay in order with Pub/Sub messages, and CLIENT
   // REPLY OFF does not suppress them.
@@ -365,9 +369,9 @@ enum class Resp2Conversion : std::uint8_t {
 //   first, last, step  Keys are at first, first + step, ... last. A negative `last` counts from
 //                      the end.
 //   access             The flags of Redis' key specifications, such as "RW access update".
-//   numkeys_at         The position of numkeys; that many further keys follow it. If `first` is
-//                      0, they are `step` apart.
-//   streams_at         The earliest position of STREAMS. The keys follow it, then as many ids.
+//   numkeys_at         The position of the argument that says how many keys follow. If `first` is
+//                      0, these keys are `step` apart.
+//   streams_at         The earliest position of STREAMS. The keys follow, then one id per key.
 //   store_at           The earliest position of STORE or STOREDIST. One key follows that word.
 struct KeyPositions {
   int first = 0;
@@ -399,7 +403,7 @@ constexpr CommandKind derive_command_kind(std::uint32_t flags, bool reads, bool 
 }
 
 // An optional function pointer whose presence can be tested at compile time. A plain pointer would
-// not do: with -fsanitize=null, g++ can't compare it in a constant expression.
+// not do: with -fsanitize=null, g++ can't compare a function pointer in a constant expression.
 template <class Function>
 class OptionalFunction {
  public:
@@ -502,8 +506,8 @@ using CommandTable = std::span<const Command>;
   return find_command(command->subcommands, name.substr(bar + 1));
 }
 
-// Returns the subcommand that a request names, or `command` if it names none. Returns nullptr if
-// the subcommand is unknown.
+// Returns the subcommand that a request names, or `command` itself if the request has no
+// subcommand. Returns nullptr if the subcommand is unknown.
 [[nodiscard]] inline const Command* resolve_subcommand(const Command* command, Args args) {
   if (command == nullptr || command->subcommands.empty() || args.size() < 2) return command;
   return find_command(command->subcommands, args[1]);
@@ -554,8 +558,8 @@ class CommandIndex {
 
 namespace kv {
 
-// commands() returns all commands that access keys, sorted by name. find() returns the one that a
-// request names, or nullptr; it does not check the arity. Both are defined in kv/commands.hpp.
+// commands() returns all commands that access keys, sorted by name. find() returns a request's
+// command, or nullptr, without checking the arity. Both functions are defined in kv/commands.hpp.
 [[nodiscard]] CommandTable commands();
 [[nodiscard]] const Command* find(Args args);
 
@@ -577,8 +581,8 @@ void for_each_key(const Command& command, Args args, Visit visit) {
   for_each_key_position(command, args, [&](std::size_t position) { visit(args[position]); });
 }
 
-// Updates the last access times of the command's keys in `uses`, which may be null. `number` is the
-// database's storage number.
+// Updates the last access times of the command's keys. Does nothing if `uses` is null. `number` is
+// the database's storage number.
 inline void record_key_accesses(KeyAccessTimes* uses, const Command& command, Args args,
                                 std::uint32_t number) {
   if (uses == nullptr || !uses->is_recording() || command.has_flag(kNoTouch)) return;

@@ -78,8 +78,8 @@ void write_string_set(const Names& names, resp::Writer& reply) {
 }
 
 // Writes the start of a Redis 7 key specification; the caller adds the three fields of "find_keys".
-// The search for keys begins at `index`. With a `keyword`, it begins after that word, and `index`
-// is the word's earliest position.
+// The search for keys begins at `index`. If `keyword` is given, the search begins after that word,
+// and `index` is the word's earliest position.
 inline void begin_key_spec(std::string_view access, int index, std::string_view type,
                            resp::Writer& reply, std::string_view keyword = {}) {
   reply.map(3);
@@ -248,8 +248,8 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
 
 namespace detail {
 
-// Returns the keys of a request. If it is invalid or has no keys, writes an error reply and returns
-// an empty list.
+// Returns the keys of a request. If the request is invalid or has no keys, writes an error reply
+// and returns an empty list.
 inline std::vector<std::string_view> extract_keys_or_reply(CommandTable commands, Args args,
                                                            resp::Writer& reply) {
   std::vector<std::string_view> keys;

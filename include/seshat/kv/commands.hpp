@@ -5,7 +5,7 @@
 //   kv/commands/hash.hpp                               ─┼──> index() ──> find({"get", "k"})
 //   ...                                                ─┘
 //
-// A new command is one function and one entry in the table of the same header
+// To add a command, write one function and add one entry to the table in the same header
 // (docs/adding-a-command.md). Commands about the node, the cluster and the connection are in
 // server/commands.hpp.
 //

@@ -6,8 +6,8 @@
 //               2 bytes: the version of the RDB format
 //               8 bytes: a CRC-64 of everything before it
 //
-// RESTORE accepts any RDB version, as long as it knows the value's type. It validates the whole
-// payload before it changes the key.
+// RESTORE accepts any RDB version, as long as the value's type is known. The whole payload is
+// validated before the key is changed.
 //
 // Threads: DUMP may run on any thread that may use `call.map`; RESTORE runs where log entries are
 //          applied.
@@ -101,7 +101,7 @@ inline std::string encode_consumer_or_pel_entry(ConsumerGroup& group,
   return part.value_or(std::string());
 }
 
-// Encodes a stream for a backup, as one part for each entry, consumer group and so on. Calls
+// Encodes a stream for a backup as a sequence of parts, such as entries and consumer groups. Calls
 // visit(part) for each part from `position` on, until visit() returns false. Returns the position
 // at which to continue, or 0 after the last part.
 template <class Visit>
@@ -150,8 +150,8 @@ inline std::optional<StreamId> parse_id(std::string_view text) {
   return id ? std::optional(StreamId{id->time_ms, id->sequence}) : std::nullopt;
 }
 
-// Appends the entry in the XADD command `part` to `stream`. Returns false if `part` is invalid. The
-// MAXLEN form stands for an empty stream and adds nothing.
+// Appends the entry in the XADD command `part` to `stream`. Returns false if `part` is invalid. A
+// backup represents an empty stream as an XADD with MAXLEN; such a part adds nothing.
 inline bool restore_entry(Stream& stream, const StreamPart& part) {
   if (part[1] == "MAXLEN") return true;
   const auto id = parse_id(part[1]);
@@ -283,8 +283,8 @@ inline void append_footer(std::string& payload) {
   return value;
 }
 
-// A reader for a payload without its footer. It accepts strings above the size limit for values,
-// because one RDB string may pack many elements, such as 100 entries of a stream.
+// A reader for a payload without its footer. One RDB string may pack many elements, such as 100
+// stream entries. The reader therefore accepts strings above the size limit for values.
 class PayloadReader {
  public:
   PayloadReader(std::string_view value, std::uint64_t max_value_size_bytes)
@@ -308,8 +308,8 @@ class PayloadReader {
 
 // Returns whether the payload holds one complete value whose elements have allowed sizes.
 //
-// Three compressed bytes may expand to 264, so an 8 MB payload could take a second to check and 700
-// MB of memory on every node. To prevent that, the total size of the elements is also limited, to
+// Three compressed bytes may expand to 264 bytes. An 8 MB payload could therefore cost every node a
+// second of work and 700 MB of memory. To prevent that, the elements' total size is limited to
 // about the memory limit of a log entry (KeyValueStateMachine).
 inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::uint64_t version,
                              std::uint64_t max_value_size_bytes) {
@@ -340,8 +340,8 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
 }
 
 // Returns the work limit for validating a RESTORE payload. A payload is validated twice: when the
-// arguments are checked, and when the command is applied. If the first validation reaches the
-// limit, it gives up and lets the payload pass. The second is charged to the log entry.
+// arguments are checked, and when the command is applied. The first validation lets the payload
+// pass if the limit is reached. The second validation is charged to the log entry.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
   if (call.entry == nullptr)
@@ -427,7 +427,7 @@ inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
         if (!dump_stream(call, in, payload)) return reply.error("ERR storage failure");
         break;
     }
-    // The payload is empty if the key was deleted after its type was read, or can't be read.
+    // The payload is empty if the key can't be read, or was deleted after the type_of() call.
     if (payload.empty()) return reply.null();
     dump_payloads::append_footer(payload);
     reply.bulk(payload);
@@ -543,9 +543,9 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
 
 // SESHAT.XRESTORE key part ...
 // Adds backed-up parts of a stream, such as entries and consumer groups (backup/record.hpp), to the
-// stream at `key`. Parts that conflict with the stream are ignored, so they can safely be sent
-// twice. This command is needed because a deleted entry may still be pending in a group, and no
-// Redis command can restore that pending record.
+// stream at `key`. Parts that conflict with the stream are ignored, so a part can safely be sent
+// twice. Redis commands are not enough here: none can restore a deleted entry that is still pending
+// in a group.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;

@@ -4,22 +4,22 @@
 //   a key is due ──> the leader scans the expiry index ─┬─> expired keys ──> removal log entries
 //                                                       └─> the time at which the next key is due
 //
-// The index has two parts, each sorted by time: one for the database whose internal number is 0,
-// and one for all other databases (kv/keyspace.hpp). So the next key to expire is the first row of
-// one of the parts.
+// Rows identify their database by an internal number (DatabaseState::storage_number). The index has
+// two parts: one for internal number 0, and one for all other databases (kv/keyspace.hpp). Each
+// part is sorted by time, so the next key to expire is in the first row of one of the parts.
 //
 // Removed index rows leave tombstones. To avoid reading them, each scan starts where the previous
-// scan ended. If a write adds a row before that position, the next round starts further back.
+// scan ended. If a write adds a row before that position, a later scan starts further back.
 //
-// A round is a series of back-to-back scans that removes all keys that had expired when it began.
-// Each round first writes the applied state to disk, so rounds start kMinRoundIntervalMs or more
-// apart. The faster clients set expiry times, the more keys each scan takes, so removal keeps up.
+// A round is a series of back-to-back scans. It removes all keys that had expired when the round
+// began. Each round first writes the applied state to disk, so rounds start at least
+// kMinRoundIntervalMs apart. To keep up, scans take more keys when clients set more expiry times.
 //
 // Reads never return an expired key, even if its row still exists (kv/keyspace.hpp). A removal
 // entry lists pairs of a DatabaseState::storage_number and a key. Each replica removes a listed
 // key only if the key has expired according to the state machine's clock.
 //
-// Threads: the event loop; find_expired_keys() runs on the pool.
+// Threads: the event loop; find_expired_keys() runs on the thread pool.
 #ifndef SESHAT_KV_EXPIRY_HPP
 #define SESHAT_KV_EXPIRY_HPP
 
@@ -89,8 +89,8 @@ struct ExpiredKeys {
 // keys to remove.
 class ExpiryScheduler final : public Waiter {
  public:
-  // Records that log entries have added `rows` rows to the expiry index, the earliest of which
-  // expires at `earliest_ms`.
+  // Records that log entries have added rows to the expiry index. `rows` is their number, and
+  // `earliest_ms` is their earliest expiry time.
   void on_index_rows_added(std::uint64_t earliest_ms, std::uint64_t rows) {
     earliest_added_expiry_ms_ = std::min(earliest_added_expiry_ms_, earliest_ms);
     index_rows_added_since_scan_ += rows;
@@ -132,7 +132,7 @@ class ExpiryScheduler final : public Waiter {
     was_removal_slow_ = false;
     if (removal_entries_in_flight_ == 0) end_scan();
   }
-  // Returns whether more expired keys remain, so that begin_scan_if_due() should be called at once.
+  // Returns whether more expired keys remain. If so, call begin_scan_if_due() at once.
   [[nodiscard]] bool has_more_expired_keys() const { return state_ == State::kHasMore; }
   // Returns how many expired keys were removed by entries that this node proposed.
   [[nodiscard]] std::uint64_t removed_key_count() const { return removed_key_count_; }
@@ -160,9 +160,9 @@ class ExpiryScheduler final : public Waiter {
   // The phase of key expiry. kHasMore means that another scan should follow at once.
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  // Ends a scan of the expiry index, and decides whether the next scan starts at once. If removing
-  // the expired keys has failed, or has stopped early because it was slow, a later scan reads the
-  // same rows again.
+  // Ends a scan of the expiry index, and decides whether the next scan starts at once. The removal
+  // of the expired keys may have failed, or stopped early because it was slow. A later scan then
+  // reads the same rows again.
   void end_scan() {
     if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
@@ -173,8 +173,8 @@ class ExpiryScheduler final : public Waiter {
   State state_ = State::kIdle;
   ExpiryScanRequest scan_request_;
   std::uint64_t next_round_at_ms_ = 0;
-  std::uint64_t earliest_added_expiry_ms_ = Keyspace::kNeverExpires;  // since the round began
-  std::uint64_t index_rows_added_since_scan_ = 0;  // index rows added since the scan began
+  std::uint64_t earliest_added_expiry_ms_ = Keyspace::kNeverExpires;  // reset by each new round
+  std::uint64_t index_rows_added_since_scan_ = 0;
   std::uint64_t removed_key_count_ = 0;
 
   // The members below describe the last scan for expired keys, and how far the removal of those
@@ -189,13 +189,14 @@ class ExpiryScheduler final : public Waiter {
 namespace expiry_detail {
 
 // The maximum number of obsolete index rows that one scan skips. Tombstones and the rows of flushed
-// databases stay in the index until a compaction. A scan that hits the limit reports the expiry
-// time that it has reached, so the next scan may come too early, but never too late.
+// databases stay in the index until a compaction. A scan that hits the limit reports the time of
+// its current row as the next expiry time. The next scan may therefore come too early, but never
+// too late.
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
-// the internal number 0, and part 1 covers all others. Skips the slots and databases in `absent`,
-// which this shard does not own.
+// the internal number 0, and part 1 covers all others. `absent` holds the slots and databases that
+// this shard does not own; their keys are skipped.
 inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map,
                                          const ExpiryScanRequest& scan, const MachineState& state,
                                          const KeySet& absent, ExpiredKeys& found) {

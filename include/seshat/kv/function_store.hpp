@@ -4,7 +4,7 @@
 //   row key (hex)           value
 //   61                      the list of libraries, sorted by name
 //                             each library:  name, SHA-1, number of functions, the functions
-//                             each function: name, flags, then either 0, or 1 and a description
+//                             each function: name, flags, has description (0 or 1), description
 //   61  SHA-1 (20 bytes)    the code of one library
 //
 // Numbers are varints, and strings are length-prefixed. The rows are replicated like keys, so

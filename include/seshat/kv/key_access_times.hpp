@@ -45,8 +45,8 @@ class KeyAccessTimes {
     }
   }
   // Returns a lower bound for the seconds since `key` was last used. The first call starts the
-  // recording. The result is reduced by 2 s, because times are rounded down and the clock may lag
-  // by a second.
+  // recording of access times. The result is reduced by 2 s, because times are rounded down and the
+  // clock may lag by a second.
   [[nodiscard]] std::uint32_t idle_seconds(std::uint32_t number, std::string_view key) {
     std::call_once(start_recording_once_, [this] { start_recording(); });
     const std::uint32_t last_s = std::max(

@@ -6,10 +6,10 @@
 //                                            __keyevent@0__:set  "k"
 //
 // Events have the same names as in Redis. Each node that applies a log entry notifies its own
-// subscribers. A script's message therefore reaches them without being forwarded between nodes.
+// subscribers. A script's message therefore reaches them all without being forwarded between nodes.
 //
 // Cost:    one comparison for each change while notify-keyspace-events is empty.
-// Threads: the thread that applies entries. set_enabled_event_classes() may be called on any thread.
+// Threads: the thread that applies entries. Any thread may call set_enabled_event_classes().
 #ifndef SESHAT_KV_KEY_EVENTS_HPP
 #define SESHAT_KV_KEY_EVENTS_HPP
 
@@ -42,8 +42,8 @@ struct KeyEvent {
   std::string key;
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
-  PubSubMessageId preceding_message =
-      {};  // the pub/sub message that must be delivered before this event
+  // Must be delivered before this event.
+  PubSubMessageId preceding_message = {};
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
 };
@@ -196,8 +196,8 @@ class KeyEventCollector {
   }
 
   // ---- While entries are applied
-  // Starts collecting the events of the log entry `index`. An entry is applied again if its batch
-  // was discarded, so this first drops any events of this entry and of later ones.
+  // Starts collecting the events of the log entry `index`. First drops any events of this entry and
+  // later entries. Such events exist if a discarded batch is being applied again.
   void begin_log_entry(raft::Index index, PubSubMessageId after = {}) {
     drop_events_from_index(index);
     entry_index_ = index;
@@ -206,9 +206,10 @@ class KeyEventCollector {
     are_notifications_on_ = (enabled_event_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
     if (are_notifications_on_) event_names_ = source_key_event_names_ = {};
   }
-  // Returns whether keyspace notifications are on for this entry, so that changes must be reported.
+  // Returns whether keyspace notifications are on for the current log entry.
   [[nodiscard]] bool are_notifications_on() const { return are_notifications_on_; }
-  // Discards the events of the entry `index` and of later entries, which were undone.
+  // Discards the events of the entry `index` and of all later entries. Called when those entries
+  // are undone.
   void drop_events_from_index(raft::Index index) {
     while (!events_.empty() && events_.back().index >= index) events_.pop_back();
   }
@@ -220,8 +221,8 @@ class KeyEventCollector {
     event_names_.write_event = first;
     event_names_.second_write_event = second;
   }
-  // How a write affects a key's expiry time: the key has none, keeps its old one, or gets a new
-  // one.
+  // How a write affects a key's expiry time: afterwards the key has no expiry, the same time or a
+  // new time.
   enum class ExpiryChange : std::uint8_t { kNoExpiry, kSameTime, kNewTime };
   // Records the events for a write to `key`. `is_new` means that the key did not exist before.
   void on_key_written(std::uint32_t database, std::string_view key, bool is_new,
@@ -275,7 +276,7 @@ class KeyEventCollector {
   bool has_published_message_ = false;
   // The event names of the running command
   CommandEventNames event_names_{};
-  std::string fallback_event_name_;  // lower case; for commands not in kEventNamesByCommand
+  std::string fallback_event_name_;  // the command's name, if kEventNamesByCommand lacks it
   CommandEventNames source_key_event_names_{};  // for LMOVE, SMOVE and the like
   std::string_view source_key_;
   std::vector<KeyEvent> events_;
@@ -409,7 +410,7 @@ inline void KeyEventCollector::on_key_written(std::uint32_t database, std::strin
 }
 
 // Records the events for the removal of `key`. Our MOVE writes the new key first, but Redis reports
-// "move_from" before "move_to", so these two events are swapped.
+// "move_from" before "move_to", so this function swaps the two events.
 inline void KeyEventCollector::on_key_removed(std::uint32_t database, std::string_view key) {
   const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
   const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;

@@ -58,7 +58,7 @@ inline constexpr std::string_view kSortPatternsError =
   return std::ranges::any_of(args.subspan(3), is_option);
 }
 
-// Returns whether SORT has a BY or GET pattern, which makes it look up other keys.
+// Returns whether SORT looks up other keys through a BY or GET pattern.
 [[nodiscard]] inline bool has_sort_patterns(Args args) {
   for (std::size_t i = 2; i + 1 < args.size(); ++i) {
     const bool looks_up =
@@ -92,7 +92,7 @@ inline constexpr std::string_view kSortPatternsError =
   return {};
 }
 
-// Returns the error text if a script that is limited to `scope` may not call the command, else "".
+// Checks whether a script limited to `scope` may call the command. Returns the error text, or "".
 [[nodiscard]] inline std::string_view find_script_scope_error(KeyScope scope,
                                                               const Command& command, Args args) {
   using Kind = KeyScope::Kind;

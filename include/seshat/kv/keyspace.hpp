@@ -46,9 +46,9 @@
 namespace seshat {
 
 // Decides which script compilations are charged to the work limit of a log entry. All replicas must
-// decide alike, whatever they have cached. The entry's first compilation is not charged, because it
-// has a separate limit. Rerunning one of the entry's last few scripts is not charged either,
-// because every replica caches those scripts.
+// make the same decision, regardless of what they have cached. The entry's first compilation is not
+// charged, because it has a separate limit. Rerunning one of the entry's last few scripts is not
+// charged either, because every replica caches those scripts.
 class ScriptCompileTracker {
  public:
   // Records that the log entry runs the script `id`. Returns whether compiling the script counts
@@ -152,7 +152,8 @@ class Keyspace {
                : std::nullopt;
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
-  // Returns whether the selected database is reserved for an import that this entry is not part of.
+  // Returns whether the selected database is reserved for an import. Always false for the import's
+  // own log entries.
   [[nodiscard]] bool is_locked_by_import() const {
     return machine_state_.is_importing_database(selected_database_) && !is_import_batch_;
   }
@@ -163,7 +164,8 @@ class Keyspace {
   // Returns whether the entry has exceeded its budget for work or memory. All its changes must then
   // be undone (Outcome::Kind::kTooLarge).
   [[nodiscard]] bool is_over_budget() const { return rows_.is_over_budget(); }
-  // Records that a command has exceeded a limit. Its whole transaction or script will be undone.
+  // Records that a command has exceeded a limit. The enclosing transaction or script will be
+  // undone.
   void mark_limit_exceeded(Outcome::Limit limit = Outcome::kOutOfMemory) {
     if (!exceeded_limit_) exceeded_limit_ = limit;
   }
@@ -176,11 +178,11 @@ class Keyspace {
   // ---- Databases
   // Selects the database on which get(), put() and the others work. The default is database 0.
   void select(std::uint32_t database);
-  // Selects a database by its internal number, which is part of its row keys and changes with each
-  // flush. Returns false if no database has this number any more.
+  // Selects a database by its storage number. That internal number is part of the database's row
+  // keys, and changes with each flush. Returns false if no database has this number any more.
   [[nodiscard]] bool select_by_storage_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t selected_database() const { return selected_database_; }
-  // Returns the selected database's internal number, which its row keys contain.
+  // Returns the number that identifies the selected database in row keys.
   [[nodiscard]] std::uint32_t database_storage_number() const { return database_storage_number_; }
   // Returns the number of keys in the selected database.
   [[nodiscard]] std::uint64_t key_count() const {
@@ -196,8 +198,8 @@ class Keyspace {
   // Returns the value of `key`, or null if the key is absent or has expired. The result is valid
   // until the next call of get(), put() or erase().
   [[nodiscard]] const StoredValue* get(std::string_view key);
-  // Returns the value of `key`, as get() does. A large string that is stored in pages is returned
-  // as a plain string that holds its first `needed_bytes` bytes.
+  // Returns the value of `key`, as get() does. If the value is a large string stored in pages,
+  // returns its first `needed_bytes` bytes as a plain string.
   [[nodiscard]] const StoredValue* get_string(std::string_view key,
                                               std::uint64_t needed_bytes = Budget::kUnlimited);
   // Sets the value and the expiry time of `key`. If that time has passed, removes the key. `data`
@@ -212,7 +214,7 @@ class Keyspace {
   }
   // Removes `key` and returns whether it existed. The rows of an expired key are removed, too.
   bool erase(std::string_view key) { return erase(key, PageHandling::kDrop); }
-  // Gives a key, with its value and expiry time, another name. Returns false if it is absent.
+  // Renames a key, keeping its value and expiry time. Returns false if the key `from` is absent.
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
@@ -243,7 +245,6 @@ class Keyspace {
     return std::max(reply_bytes, memory_bytes);
   }
   void add_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
-  // Adds `bytes` to the size of the values that this entry has written.
   void add_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
   void raise_written_bytes_to(std::uint64_t total) {
     add_written_bytes(total - std::min(total, written_bytes()));
@@ -264,12 +265,12 @@ class Keyspace {
   [[nodiscard]] std::uint64_t next_random();
 
   // ---- For moves and transactions over several shards (kv/shards/)
-  // Returns access to the rows that is not charged to the entry's budget.
+  // Returns the writable rows. Unlike with rows(), access does not count against the budget.
   [[nodiscard]] Batch& unbudgeted_rows() { return unbudgeted_rows_; }
   void attach_observer(KeyAccessObserver& observer) { key_access_observer_ = &observer; }
-  // Sets the tag that new collection ids contain. A collection keeps its id when it moves to
-  // another shard, so the id could clash with one created there. A shard that has received keys
-  // avoids this by using its group id as the tag.
+  // Sets the high bits of new collection ids. A collection keeps its id when it moves to another
+  // shard, where a new collection could get the same id. To avoid that, a shard that has received
+  // keys uses its group id as the prefix.
   void set_collection_id_prefix(std::uint64_t tag) { collection_id_prefix_ = tag; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
@@ -288,15 +289,16 @@ class Keyspace {
     if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
     if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
   }
-  // Gives the selected database a new internal number. Row keys contain that number, so all its
-  // rows become unreachable. The caller must have subtracted its keys from the total counts.
+  // Gives the selected database a new internal number. Row keys contain that number, so the
+  // database's existing rows become unreachable. The caller must have subtracted the database's
+  // keys from the total counts.
   void assign_new_storage_number() {
     machine_state_.creation_before_flush = machine_state_.last_creation;
     machine_state_.databases[selected_database_] = {machine_state_.next_database_number++, 0, 0};
     select(selected_database_);
   }
-  // Adds `change` to the total key count and to that of the selected database. Database 0 stores no
-  // count; database_state_of() derives it from the others.
+  // Adds `change` to the total key count and to the selected database's key count. Database 0
+  // stores no count; database_state_of() derives its count from the other counts.
   void adjust_key_count(std::int64_t change) {
     machine_state_.key_count += static_cast<std::uint64_t>(change);
     if (selected_database_ == 0) return;
@@ -335,7 +337,8 @@ class Keyspace {
   [[nodiscard]] bool are_key_events_on() const {
     return key_event_collector_ != nullptr && key_event_collector_->are_notifications_on();
   }
-  // Chooses the event names for the command that is about to run; see KeyEventCollector::begin_command().
+  // Chooses the event names for the command that is about to run; see
+  // KeyEventCollector::begin_command().
   void set_event_names_for_command(std::span<const std::string_view> args) {
     if (are_key_events_on()) key_event_collector_->begin_command(args);
   }
@@ -349,8 +352,8 @@ class Keyspace {
     if (are_key_events_on())
       key_event_collector_->add_if_enabled(event_class, name, selected_database_, key);
   }
-  // Publishes a message for a script. Each node delivers it to its own subscribers after it has
-  // applied this entry.
+  // Publishes a message for a script. After applying this entry, each node delivers the message to
+  // its own subscribers.
   void publish(bool is_sharded, std::string_view channel, std::string_view text);
 
   // Records that a read has failed. The changes of this entry must then be discarded.
@@ -389,7 +392,7 @@ class Keyspace {
       written_value_bytes_ -= loaded_value_.data.size();
   }
   // Returns the log index of the last recorded deletion in the loaded key's hash bucket, or 0.
-  // WATCH uses it for absent keys.
+  // WATCH uses this index to check absent keys.
   [[nodiscard]] Index last_removal_index();
   void record_key_removal(Index index);
   // Records that the current log entry has created a key, for WATCH of absent keys.
@@ -401,7 +404,7 @@ class Keyspace {
   BudgetedBatch rows_;
   MachineState& machine_state_;
   const Index entry_index_;
-  KeyEventCollector* key_event_collector_ = nullptr;  // receives keyspace events; may be null
+  KeyEventCollector* key_event_collector_ = nullptr;  // may be null
   std::uint64_t written_value_bytes_ = 0;
   std::uint64_t copied_bytes_ = 0;
   bool has_read_failed_ = false;
@@ -419,8 +422,8 @@ class Keyspace {
   // Whether the key that was loaded last exists in storage, even if it has expired.
   bool loaded_row_exists_ = false;
   StoredValue loaded_value_;
-  std::optional<StoredValue>
-      assembled_paged_string_;  // get_string()'s result for a multi-page string
+  // Returned by get_string().
+  std::optional<StoredValue> assembled_paged_string_;
   std::uint64_t new_collection_count_ = 0;
   std::uint64_t random_call_count_ = 0;
   std::uint64_t random_seed_ = entry_index_.value;
@@ -436,7 +439,6 @@ class Keyspace {
   ScriptCallRecorder* script_call_recorder_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
-  // Whether the next put() of a stream should wake no blocked client.
   bool skips_next_stream_wakeup_ = false;
   ScriptCompileTracker script_compile_tracker_;
 };
@@ -446,7 +448,8 @@ struct WatchToken {
   Index mod_index;          // the log entry that last wrote the key; 0: the key was not stored
   bool is_present = false;  // the key existed and had not expired
   // For an absent key, the applied index at the time of WATCH. EXEC uses the index to detect that
-  // the key was created and removed again. The index is 0 if the shard did not record removals yet.
+  // the key was created and removed again. The index is 0 if the shard had not yet started to
+  // record key removals.
   Index watch_index;
   std::uint32_t database = 0;
   // The database's internal number, which changes when the database is flushed or swapped.
@@ -508,7 +511,7 @@ inline void Keyspace::load_key(std::string_view key) {
                               kWorkPerKeyByte * key.size());
   if (loaded_row_exists_) {
     add_copied_bytes(loaded_value_.data.size());
-    // Charge only half the value's size, because a read copies the value less often than put().
+    // Charge only half the value's size, because a read makes fewer copies than put().
     (void)rows_.try_charge_work(loaded_value_.data.size() / 2);
   }
   is_key_loaded_ = true;
@@ -624,8 +627,8 @@ inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
   (void)rows_.try_charge_work(kWorkPerChangedRow);
   subtract_overwritten_bytes();
   adjust_key_count(-1);
-  // Record the removal for WATCH. Removing an expired key is no visible change, so in that case
-  // record the entry that wrote the key instead of this entry.
+  // Record the removal for WATCH. Clients can't see the removal of an expired key. In that case,
+  // record the index of the key's last write instead of the current index.
   record_key_removal(existed ? entry_index_ : loaded_value_.mod_index);
   is_key_loaded_ = false;
   return existed;
@@ -691,7 +694,7 @@ inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view
 }
 
 // Returns a new collection id, built from collection_id_prefix_, the log entry's index and a 16-bit
-// counter. In cluster version 1.0, each id counts as 16 KB of written data, so a transaction
+// counter. In cluster version 1.0, each id counts as 16 KB of written data. A transaction therefore
 // reaches its size limit (at most 544 MB) before the counter overflows.
 inline collections::CollectionId Keyspace::new_collection_id(std::string_view key) {
   constexpr int kCounterBits = 16;
@@ -742,7 +745,8 @@ inline bool Keyspace::select_by_storage_number(std::uint32_t number) {
   return database.has_value();
 }
 
-// Empties the selected database by giving it a new internal number, unless it is empty already.
+// Empties the selected database by giving it a new internal number. An empty database keeps its
+// number.
 inline void Keyspace::flush() {
   // Invalidate all client-side caches. Redis does so even if the database is empty.
   if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();

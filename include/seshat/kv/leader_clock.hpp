@@ -6,7 +6,7 @@
 //
 // Setting the system clock during a term therefore has no effect, and timestamps never go back.
 // If a new leader's wall clock is ahead, the timestamps jump forward. If its wall clock is behind,
-// they continue from the highest applied timestamp.
+// the timestamps continue from the highest applied timestamp.
 //
 // Threads: one at a time.
 #ifndef SESHAT_KV_LEADER_CLOCK_HPP

@@ -6,10 +6,10 @@
 // command to the shard that owns its keys (sql/postgres/outbox_delivery.hpp). A command may arrive
 // twice: a new leader resends the batch after a crash, and an old leader's request may be delayed.
 //
-// Batch numbers increase, and so do the row ids within a batch. To detect duplicates, each slot or
-// database therefore stores only the last row that it has executed from each outbox table. This
-// DeliveryProgress moves between shards with the keys. It also holds the errors of the last batch,
-// so that a leader that resends the batch still learns of them.
+// Batch numbers increase, and so do the row ids within a batch. The last executed row is therefore
+// enough to detect duplicates. Each slot or database records that row for each outbox table, in a
+// DeliveryProgress. The record moves between shards with the keys. It also holds the errors of the
+// last batch, so that a resent batch returns the same errors.
 //
 //   progress row, key:    78  slot or database (2 bytes)  source table
 //   progress row, value:  batch number (8 bytes)  row id (8 bytes)  "id error\n" ...
@@ -66,7 +66,7 @@ inline constexpr char kProgressKeyPrefix = '\x78';
   return key.append(source);
 }
 
-// Returns the slot or database whose outbox progress the row `key` stores. `key` must come from
+// Extracts the slot or database from `key`, which must be a result of
 // delivery_progress_key().
 [[nodiscard]] inline KeyUnit key_unit_of_progress_key(std::string_view key) {
   return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
@@ -79,7 +79,7 @@ struct CommandBatch {
     std::uint32_t database = 0;
     std::span<const std::string_view> args;
   };
-  std::string_view source_table;  // identifies the outbox table
+  std::string_view source_table;  // the outbox table that the rows come from
   std::uint64_t batch_number = 0;
   std::vector<Row> rows;
 };
@@ -149,7 +149,7 @@ class DeliveryProgress {
   // The batch number of the last executed outbox row.
   std::uint64_t last_batch_number_ = 0;
   std::uint64_t last_executed_row_id_ = 0;
-  // The encoded row ids and errors of the commands that failed in `last_batch_number_`.
+  // The encoded row ids and errors of the commands that failed in the last batch.
   std::string last_batch_errors_;
 };
 

@@ -9,7 +9,7 @@
 //
 // Each redis.call() in a script is checked against the permissions of the client that sent the
 // script. The client's node copies Permissions::rules_text() into the log entry. All replicas thus
-// decide alike, even if the user's permissions change before the entry is applied.
+// make the same decision, even if the user's permissions change before the entry is applied.
 //
 // Threads: any; nothing changes after the constructor.
 #ifndef SESHAT_KV_PERMISSIONS_HPP
@@ -115,7 +115,7 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
 
 // ---- Permissions --------------------------------------------------------------------------------
 
-// The reason why ACL rules deny a request, if they do. Later enumerators are more specific.
+// The reason why ACL rules deny a request, or kNone. Later enumerators are more specific.
 enum class DenialReason : std::uint8_t { kNone, kCommand, kKey, kChannel };
 
 struct AclCheckResult {
@@ -146,7 +146,7 @@ class Permissions {
   }
 
   // Checks whether a single selector allows the whole request: its command, keys and channels. If
-  // none does, returns the denial of the selector that came closest, as Redis does. A request is
+  // none does, returns the most specific denial, as Redis does. A request is
   // also denied if its keys or channels take too long to match against the patterns.
   [[nodiscard]] AclCheckResult check(const Command& command, Args args) const {
     GlobMatcher glob(kMaxGlobSteps);
@@ -240,7 +240,7 @@ inline KeyAccess key_access_of(std::string_view words) {
 }
 
 // Returns how the command accesses the key args[position]. The command table has one set of flags
-// per command, so access that depends on the key or on options is decided here.
+// per command. This function handles the commands whose access differs by key or by option.
 inline KeyAccess key_access_of(const Command& command, Args args, std::size_t position) {
   const KeyPositions& keys = command.keys;
   if (position == store_option_key_position(keys, args)) return {false, true};
@@ -368,8 +368,8 @@ inline std::string_view validate_name_in_acl_rule(std::string_view name, bool al
 
 }  // namespace permissions_detail
 
-// Returns a check for ACL rules that accepts the names of `commands` and of all categories. For a
-// command without subcommands, it also accepts a first argument, as in "+select|0".
+// Returns a validator for ACL rules that accepts the names of `commands` and of all categories. For
+// a command without subcommands, the validator also accepts a first argument, as in "+select|0".
 [[nodiscard]] inline acl::CommandNameValidator make_command_name_validator(CommandTable commands) {
   return [commands](std::string_view name, bool allows) {
     return permissions_detail::validate_name_in_acl_rule(name, allows, commands);
@@ -476,7 +476,7 @@ inline AclCheckResult Permissions::CompiledSelector::check(const Command& comman
 
 namespace script_commands {
 
-// The permissions of a restricted user, against which the commands of a script are checked.
+// Checks the commands that a script calls against the permissions of a restricted user.
 class ScriptPermissions {
  public:
   // Parses `permissions`, a result of Permissions::rules_text(). If it is damaged, nothing is
@@ -535,8 +535,9 @@ class ScriptPermissions {
   return DenialReason::kNone;
 }
 
-// Returns the ScriptPermissions for `permissions`, or null if `permissions` is empty, which means
-// unrestricted. The result is valid until this thread calls cached_script_permissions() again.
+// Returns the ScriptPermissions for the ACL rules in `permissions`. Returns null for an empty
+// string, which stands for an unrestricted user. The result is valid until this thread calls
+// cached_script_permissions() again.
 [[nodiscard]] inline const ScriptPermissions* cached_script_permissions(
     std::string_view permissions, CommandTable commands) {
   thread_local std::string text;

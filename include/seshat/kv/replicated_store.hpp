@@ -31,7 +31,7 @@ namespace seshat {
 
 // Identifies a write in flight, so that later reads of the same connection can wait for it. A write
 // that this node proposed has a log index. A write that was forwarded to the leader has a
-// forwarding id instead. A refused write has neither.
+// request id instead. A refused write has neither.
 struct WriteTicket {
   Index index;
   std::uint64_t forwarded_request_id = 0;
@@ -49,7 +49,7 @@ struct StartedBackup {
 // The status of BGSAVE, which writes an RDB file on this node.
 struct BgsaveStatus {
   bool is_running = false;
-  std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save; initially the start time
+  std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save, or of the node's start
   std::string last_error = {};           // why the last save failed; empty if it succeeded
   std::uint64_t started_at_ms = 0;       // start of the latest save, by ServerControl::now_ms()
   std::optional<std::uint64_t> last_duration_ms = {};  // nullopt: no save has ended yet
@@ -73,12 +73,12 @@ T& default_instance() {
   return object;
 }
 
-// Reports of the keys that applied entries have changed (node/shard_reports.hpp).
+// Tracks which keys the applied log entries have changed (node/shard_reports.hpp).
 class KeyChangeTracker {
  public:
   virtual ~KeyChangeTracker() = default;
-  // Starts collecting the keys that gain elements, which wake blocked clients. Returns false if the
-  // entries that are being applied right now will be missed.
+  // Starts collecting the keys that gain elements, so that blocked clients can be woken. Returns
+  // false if the entries that are being applied right now will be missed.
   [[nodiscard]] virtual bool start_tracking_ready_keys(GroupId group) = 0;
   // Returns and clears the collected keys that have gained elements.
   [[nodiscard]] virtual ReadyKeys take_ready_keys(GroupId group) = 0;
@@ -118,15 +118,15 @@ class ReplicatedStore {
   [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
-  // Returns whether a Redis Cluster client whose slot map is `ms` old may believe that this node is
-  // the master of the shard, although another node leads it.
+  // Returns whether a Redis Cluster client may mistake this node for the shard's master while
+  // another node leads the shard. `ms` is the age of the client's slot map.
   [[nodiscard]] virtual bool was_announced_master_within(GroupId group, std::uint64_t ms) const = 0;
-  // Returns a number that changes each time this node gains a replica of the group, or 0 while it
-  // has no replica. Without a replica, cached_rows() and read_from_disk() find no keys, and reads
-  // must use read_remotely().
+  // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
+  // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
+  // and reads must use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
-  // Runs a read on the group's leader. `body` is the encoded request for the leader's RemoteReadHandler,
-  // and waiter.on_done() gets the reply.
+  // Runs a read on the group's leader. `body` is the encoded request for the leader's
+  // RemoteReadHandler, and waiter.on_done() gets the reply.
   virtual void read_remotely(GroupId group, WriteTicket after, std::string body,
                              Waiter& waiter) = 0;
   // Returns whether requests wait for this group to elect a leader
@@ -142,11 +142,11 @@ class ReplicatedStore {
   [[nodiscard]] virtual WriteTicket last_two_phase_commit_ticket(GroupId group) const = 0;
   // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
-  // Runs `work` after the next change to the shard map, or to the group's leader, key locks or key
+  // Runs `work` when one of these changes: the shard map, the group's leader, key locks, or key
   // ownership. If nothing changes, `work` runs at the next tick.
   virtual void run_on_shard_change_or_tick(GroupId group, std::function<void()> work) = 0;
   // Returns the slots that have recently moved to another shard. Redis Cluster clients may still
-  // believe that this node is their master.
+  // believe that this node is the master of those slots.
   [[nodiscard]] virtual KeyUnitBitset recently_moved_slots() const = 0;
 
   // Returns whether this node may serve a read now (see Replica). `read_only` means that the client
@@ -185,7 +185,7 @@ class ReplicatedStore {
   [[nodiscard]] virtual ClusterVersion cluster_version() const = 0;
   // Returns whether every node of the cluster can run scripts.
   [[nodiscard]] virtual bool all_nodes_have_lua() const = 0;
-  // Runs `work` on the event loop. Any thread may call it.
+  // Runs `work` on the event loop. Any thread may call post().
   virtual void post(std::function<void()> work) = 0;
   // Returns the error text for a refused request to `group`. The text redirects the client only if
   // `slot` is given. With `by_tls`, the redirection names a TLS port.
@@ -194,12 +194,12 @@ class ReplicatedStore {
   // Returns whether the group lacks disk space: fewer than a majority of its replicas have room for
   // more data.
   [[nodiscard]] virtual bool is_disk_full(GroupId group) const = 0;
-  // Returns true if writes to the group must pause: uncommitted writes fill the memory of its log,
-  // or too many forwarded writes wait for the leader. Further writes then stay in the input buffers
-  // of their connections until Connection::on_pause_changed() is called.
+  // Returns true if writes to the group must pause. That happens when uncommitted writes fill the
+  // log's memory, or when too many forwarded writes wait for the leader. Further writes then stay
+  // in the input buffers of their connections until the pause ends.
   [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
-  // Returns true if a request that depends on the cluster's version must pause, because the cluster
-  // is new and its version is about to rise.
+  // Returns true if a request that depends on the cluster's version must pause. That happens in a
+  // new cluster whose version is about to rise.
   [[nodiscard]] virtual bool pause_if_version_bump_pending() = 0;
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.

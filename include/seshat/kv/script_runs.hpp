@@ -6,16 +6,16 @@
 //                       ├─> kNotInMemory: needs the disk or more time; retry on another thread
 //                       └─> kAbsent:      the script wants to write; propose a log entry
 //
-//   log entry ──> run_script_for_log_entry() ──> script::Interpreter ──> redis.run_command()
-//                         kv::apply_command() <── LogEntryScriptHost <──┘
+//   log entry ──> run_script_for_log_entry() ──> script::Interpreter ──> redis.call()
+//                           kv::apply_command() <── LogEntryScriptHost <──┘
 //
 // A script that runs as a read is stopped at its first write command. The interpreter remembers
 // this, so that later runs of the script can go straight to the log.
 //
 // Every replica runs a log entry's script and gets the same result (script/interpreter.hpp). If a
-// script raises an error, its earlier writes stay, as in Redis. If it exceeds a limit, they are
-// undone. On the event loop, an entry's scripts may take only about a millisecond. If they need
-// more, the entry is applied again on another thread.
+// script raises an error, its earlier writes stay, as in Redis. If the script exceeds a limit, its
+// writes are undone. On the event loop, an entry's scripts may take only about a millisecond. If
+// they need more time, the entry is applied again on another thread.
 //
 // Guarantees: A read sees all data as it was at one moment, although another thread may be applying
 //             entries. When the script ends, the rows that it read are read again in one step. If
@@ -56,7 +56,7 @@ inline constexpr std::string_view kUnknownScriptError =
 
 // The parsed shebang line of a script, such as "#!lua flags=no-writes".
 struct ParsedShebang {
-  std::string_view source;  // the script after the shebang, starting with its newline
+  std::string_view source;  // the script from the newline that ends the shebang
   std::uint32_t flags = 0;  // bits for the shebang's flags; see script::kFunctionFlagNames
   std::string error = {};   // error text if the script is invalid, else empty
 };
@@ -128,7 +128,7 @@ inline std::string_view validate_numkeys(Args args) {
   return name.size() > 3 && equals_ignoring_case(name.substr(name.size() - 3), "_ro");
 }
 
-// Writes an error reply and returns kFound, which a read command returns when it has replied.
+// Writes an error reply and returns kFound. For a read command, kFound means "replied".
 inline Lookup reply_with_error(resp::Writer& reply, std::string_view text) {
   reply.error(text);
   return Lookup::kFound;
@@ -187,9 +187,10 @@ inline std::string validate_without_compiling(std::string_view body) {
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
 
-// Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. Any
-// database below kStandardDatabaseCount is accepted, whatever this node's settings say, because all
-// replicas must agree. In a cluster with many shards, only the `current` database is accepted.
+// Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. All
+// replicas must agree, so this node's settings are ignored: any database below
+// kStandardDatabaseCount is accepted. In a cluster with many shards, only the `current` database is
+// accepted.
 [[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
                                                              const ScriptPermissions* user,
                                                              KeyScope scope, std::uint32_t current,
@@ -233,7 +234,7 @@ inline std::string validate_without_compiling(std::string_view body) {
   return may_write ? "" : "ERR Write commands are not allowed from read-only scripts.";
 }
 
-// Builds a Script whose KEYS and ARGV come from the request `args`, which must be valid.
+// Builds a ScriptCall whose KEYS and ARGV come from the request `args`, which must be valid.
 [[nodiscard]] inline script::ScriptCall make_script(Args args, std::string_view sha1,
                                                     std::string_view source) {
   const auto keys = static_cast<std::size_t>(*resp::parse_integer(args[kFirstKeyPosition - 1]));
@@ -241,8 +242,8 @@ inline std::string validate_without_compiling(std::string_view body) {
           args.subspan(kFirstKeyPosition + keys)};
 }
 
-// The base class for handlers of redis.run_command(). It charges the script's Lua instructions to the same
-// work budget as its data accesses, so that the script and its commands share one limit.
+// The base class for handlers of redis.call(). A script and its commands share one limit: Lua
+// instructions and data accesses are charged to the same work budget.
 template <class Rows>
 class BudgetedScriptHost : public script::ScriptHost {
  public:
@@ -253,8 +254,9 @@ class BudgetedScriptHost : public script::ScriptHost {
     return static_cast<std::int64_t>(std::min(rows_.remaining_work_units() / kWorkPerLuaInstruction,
                                               max_steps_between_commands_));
   }
-  // Charges the script's steps and ACL checks since the last call to the work budget. `left` is the
-  // number of granted steps that the script has not used. Returns how many steps it may still run.
+  // Charges the work budget for the steps and ACL checks that the script has run since the last
+  // call. `left` is the number of granted steps that the script has not used. Returns how many
+  // steps it may still run.
   std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes =
         user_permissions_ != nullptr ? user_permissions_->take_spent_work_units() : 0;
@@ -298,8 +300,8 @@ class BudgetedScriptHost : public script::ScriptHost {
                               std::string& reply) = 0;
   [[nodiscard]] virtual std::uint32_t selected_database() const = 0;
 
-  // Records whether the command uses a database or slot that the script has not declared, so that
-  // `seshat reshard` can warn about the script. `script` holds the arguments of EVAL or FCALL.
+  // Records whether the command uses a database or slot that the script has not declared. `seshat
+  // reshard` warns about such scripts. `script` holds the arguments of EVAL or FCALL.
   void record_if_undeclared_access(const Command* command, Args args, Args script) {
     if (script_call_recorder_ == nullptr || command == nullptr ||
         !has_valid_arity(*command, args.size()))
@@ -323,7 +325,7 @@ class BudgetedScriptHost : public script::ScriptHost {
  private:
   const BudgetedRows<Rows>& rows_;
   const std::uint64_t max_steps_between_commands_;
-  std::int64_t granted_steps_;  // the Lua instructions that the script was last allowed to run
+  std::int64_t granted_steps_;  // the script's latest allowance of Lua instructions
   ScriptCallRecorder* const script_call_recorder_;
 };
 
@@ -338,7 +340,7 @@ class BudgetedScriptHost : public script::ScriptHost {
                   keys.rows().budget().max_work_units / kWorkPerLuaInstruction / 4);
 }
 
-// Executes redis.run_command() for a script whose log entry is being applied.
+// Executes redis.call() for a script whose log entry is being applied.
 class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
  public:
   LogEntryScriptHost(const CommandToApply& to_apply, std::uint32_t flags)
@@ -423,7 +425,7 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
   [[nodiscard]] bool is_within_memory_limit() const {
     return script_invocation_.keys.charged_memory_bytes() <= per_command_budget_.max_memory_bytes;
   }
-  // Publishes a message and always replies 0 receivers. The nodes have different subscribers, but a
+  // Publishes a message and always reports 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.
   void publish(Args args, resp::Writer& reply) {
     const std::string_view refusal =
@@ -434,10 +436,10 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
   }
 
   const CommandToApply& script_invocation_;
-  const Budget per_command_budget_;  // the limits for each command
+  const Budget per_command_budget_;
   const bool is_read_only_;
-  // Whether the script may add data while disk space is low. It may if it has the flag allow-oom,
-  // or has already run a write command.
+  // Whether the script may add data while disk space is low. True if the script has the flag
+  // allow-oom, or has already run a write command.
   bool may_use_disk_reserve_;
 };
 
@@ -485,8 +487,8 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
 }
 
 // Returns whether a command may compile Lua code on this thread. Compiling is too slow for the
-// event loop. There, this function marks the budget as exceeded and returns false, so that another
-// thread retries the log entry.
+// event loop. On the event loop, this function marks the budget as exceeded and returns false.
+// Another thread then retries the log entry.
 [[nodiscard]] inline bool try_begin_compile(Keyspace& keys) {
   if (keys.rows().budget().must_finish_quickly) keys.rows().mark_over_budget();
   return !keys.is_over_budget();
@@ -506,8 +508,7 @@ class RepeatableReadMap final : public OrderedMap {
     if (is_base_map_snapshot_) return base_map_.get(key, value);
     auto row = read_set_.find(key);
     if (row != read_set_.end()) {
-      constexpr std::size_t kRereadBytesPerWorkUnit =
-          16;  // a repeated read is charged 1/16 of its size
+      constexpr std::size_t kRereadBytesPerWorkUnit = 16;
       const std::size_t size_bytes = row->second ? row->second->size() : 0;
       if (!try_charge_work(size_bytes / kRereadBytesPerWorkUnit)) return Lookup::kNotInMemory;
     } else {
@@ -559,7 +560,7 @@ class RepeatableReadMap final : public OrderedMap {
   mutable std::size_t read_set_bytes_ = 0;
 };
 
-// Executes redis.run_command() for a script that runs as a read.
+// Executes redis.call() for a script that runs as a read.
 class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
  public:
   ReadPathScriptHost(const ReadCall& read, const BudgetedMap& map, bool is_read_only)
@@ -640,7 +641,8 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
 };
 
 // Runs a script without a log entry and appends its reply. Returns kAbsent if the script wants to
-// write, and kNotInMemory if it must run on another thread. `map` may already have been read from.
+// write, and kNotInMemory if it must run on another thread. The caller may already have read rows
+// through `map`.
 inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& map,
                                  const script::ScriptCall& script, bool is_read_only,
                                  resp::Writer& reply) {

@@ -6,7 +6,7 @@
 //
 // All replicas apply the same entries to the same data, so they must write the same rows and get
 // the same digests. node/divergence_detector.hpp compares them. A digest is not affected by how a
-// replica batches its entries, or by rows that it removes in the background.
+// replica batches its entries, or by rows that are removed in the background.
 //
 // After a restart or a snapshot, a replica usually starts in the middle of an interval. The digest
 // of that partial interval is not compared.
@@ -55,8 +55,8 @@ class StateDigestTracker {
   }
   // Sets the hash of what the current entry has written.
   void set_entry_changes_hash(std::uint64_t changes_hash) { entry_changes_hash_ = changes_hash; }
-  // Adds the current entry to the digest. `state` is the state after the entry. The key counts are
-  // included, because a key that is missing on one replica may change nothing else.
+  // Adds the current entry to the digest. `state` is the state after the entry. The digest includes
+  // the key counts, because they may be the only sign that a replica lacks a key.
   void add_entry_to_digest(const MachineState& state) {
     StateDigest& digest = current_interval_.digest;
     if (state.time_ms >= current_interval_.end_ms) {
@@ -70,8 +70,7 @@ class StateDigestTracker {
         digest.hash + std::exchange(entry_changes_hash_, 0) + kGoldenRatio, counts ^ kGoldenRatio);
     digest.last = state.applied_index;
   }
-  // Makes the digests of the batch visible to recent_digests(). Call it when the batch is
-  // committed.
+  // Makes the digests of the batch visible to recent_digests(). Called once the batch is committed.
   void publish_batch() {
     interval_before_batch_ = current_interval_;
     const std::lock_guard lock(mutex_);

@@ -80,10 +80,10 @@ class KeyValueStateMachine final : public StateMachine {
     if (!key_event_collector_.empty() && key_event_handler_)
       key_event_handler_(key_event_collector_.take_all());
   }
-  // Returns the keys of the rows to prefetch before `entries` are applied.
+  // Returns the row keys to prefetch before `entries` are applied.
   [[nodiscard]] std::vector<std::string> rows_to_prefetch(
       const std::vector<raft::Entry>& entries) const override;
-  // Returns digests of the applied writes, to compare replicas. Any thread may call it.
+  // Returns digests of the applied writes, to compare replicas. Thread-safe.
   [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
   // Returns the shard's key locks and key ownership.
   [[nodiscard]] const PublishedAccessState& access_state() const {
@@ -91,33 +91,34 @@ class KeyValueStateMachine final : public StateMachine {
   }
   // Returns the recorder of rows that change while their keys move to another shard.
   [[nodiscard]] MoveChangeRecorder& move_change_recorder() { return move_change_recorder_; }
-  // Returns the reports of keys that have gained elements, which wake blocked clients.
+  // Returns the reports of keys that have gained elements. The reports wake blocked clients.
   [[nodiscard]] ReadyKeyReports& ready_key_reports() { return ready_key_reports_; }
-  // Returns the reports of changed keys, which invalidate client-side caches.
+  // Returns the reports of changed keys, used to invalidate client-side caches.
   [[nodiscard]] ChangedKeyReports& changed_key_reports() { return changed_key_reports_; }
   [[nodiscard]] UserChangeQueue& user_change_queue() { return user_change_queue_; }
-  // Returns the access times of keys, for OBJECT IDLETIME. Any thread may call it.
+  // Returns the access times of keys, for OBJECT IDLETIME. Thread-safe.
   [[nodiscard]] KeyAccessTimes& key_access_times() { return key_access_times_; }
-  // Sets the callback for keyspace notifications. It runs on the thread that applies entries, once
-  // the changes are visible. Set it before the first entry is applied.
+  // Sets the callback for keyspace notifications. The callback runs on the thread that applies
+  // entries, once the changes are visible. It must be set before the first entry is applied.
   void set_key_event_handler(std::function<void(std::vector<KeyEvent>)> on_events) {
     key_event_handler_ = std::move(on_events);
   }
-  // Sets the enabled classes of keyspace notifications. Any thread may call it.
+  // Sets the enabled classes of keyspace notifications. Thread-safe.
   void set_enabled_event_classes(KeyEventClasses classes) {
     key_event_collector_.set_enabled_event_classes(classes);
   }
   [[nodiscard]] KeyEventClasses enabled_event_classes() const {
     return key_event_collector_.enabled_event_classes();
   }
-  // applied_time_ms() returns the timestamp of the last committed state. may_have_expiring_keys() returns
-  // whether that state has keys that may expire. Both values are updated after the rows, so that no
-  // reader sees a live key as expired. Any thread may call these functions.
+  // applied_time_ms() returns the timestamp of the last committed state. may_have_expiring_keys()
+  // returns whether that state has keys that may expire. Both values are updated after the rows, so
+  // that no reader sees a live key as expired. Any thread may call these functions.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
-  // Returns whether the replica was moved to another node. Call it only before entries are applied.
+  // Returns whether the replica was moved to another node. May be called only before any entry is
+  // applied.
   [[nodiscard]] bool is_replica_dropped() const { return state_.is_dropped; }
-  // Returns the internal number of each database, as last committed. Any thread may call it.
+  // Returns the internal number of each database, as last committed. Thread-safe.
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
     return database_storage_numbers_;
   }
@@ -127,12 +128,12 @@ class KeyValueStateMachine final : public StateMachine {
   }
   // Returns how many expiry times were set since the last call.
   [[nodiscard]] std::uint64_t take_new_expiry_count() { return new_expiry_count_.exchange(0); }
-  // Returns and resets the largest number of bytes that one entry wrote. Any thread may call it.
+  // Returns and resets the largest number of bytes that one entry wrote. Thread-safe.
   [[nodiscard]] std::uint64_t take_peak_entry_written_bytes() {
     return peak_entry_written_bytes_.exchange(0);
   }
-  // Returns the work of all entries since startup, including undone entries, in steps (the cost of
-  // a Lua instruction). Any thread may call it.
+  // Returns the work of all entries since startup, including undone entries. One step is the cost
+  // of one Lua instruction. Thread-safe.
   [[nodiscard]] std::uint64_t total_work_steps() const {
     return total_work_units_ / kWorkPerLuaInstruction;
   }
@@ -149,7 +150,7 @@ class KeyValueStateMachine final : public StateMachine {
   // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
                                             const ApplyOptions& options, BatchCost& cost);
-  // Returns the limits of an operation for memory and work.
+  // Returns an operation's memory and work limits.
   [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
                                                    std::size_t entry_bytes, bool is_urgent,
                                                    bool is_first);
@@ -171,7 +172,7 @@ class KeyValueStateMachine final : public StateMachine {
                                                          const DecodedTransaction& transaction);
   // Runs the Redis commands that committed SQL transactions have queued (kv/outbox.hpp).
   [[nodiscard]] Result<Outcome> run_outbox_commands(const EntryContext& work);
-  // Applies one step of the two-phase commit of a transaction over several shards.
+  // Applies one two-phase commit step of a multi-shard transaction.
   [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& work);
   [[nodiscard]] Result<Outcome> remove_expired_keys(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Result<Outcome> apply_acl_user_change(const Operation& operation, Keyspace& keys);
@@ -193,8 +194,9 @@ class KeyValueStateMachine final : public StateMachine {
   static constexpr std::uint64_t kOverheadPerChangedRowBytes = 100;
   // The memory limit for an entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopMemoryLimitBytes = 4ULL << 20;
-  // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. So only the first
-  // entry may exceed kSlowEntryWorkThreshold, and an entry above kEntryWorkThatEndsBatch ends the batch.
+  // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. Therefore only a
+  // batch's first entry may exceed kSlowEntryWorkThreshold, and no entry follows one that exceeds
+  // kEntryWorkThatEndsBatch.
   static constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
   static constexpr std::uint64_t kEntryWorkThatEndsBatch = 2ULL << 20;
   static constexpr std::uint64_t kMaxBatchWork = 32ULL << 20;
@@ -217,7 +219,7 @@ class KeyValueStateMachine final : public StateMachine {
   Keyspace::ScratchBuffers scratch_buffers_;
   KeyEventCollector key_event_collector_;
   std::function<void(std::vector<KeyEvent>)> key_event_handler_;
-  // The cost of all entries applied since startup, in the unit of Budget::work_units.
+  // The cost of all entries applied since startup, in the unit of Budget::max_work_units.
   std::atomic<std::uint64_t> total_work_units_{0};
   // A copy of `state_.time_ms` for other threads.
   std::atomic<std::uint64_t> applied_time_ms_{0};
@@ -227,7 +229,7 @@ class KeyValueStateMachine final : public StateMachine {
   StateDigestTracker digest_tracker_;
   // Reports the keys that have gained elements, so that blocked clients (BLPOP) can be woken.
   ReadyKeyReports ready_key_reports_;
-  // The reports of changed keys, which invalidate client-side caches.
+  // Reports the changed keys, to invalidate client-side caches.
   ChangedKeyReports changed_key_reports_;
   KeyAccessTimes key_access_times_;
   UserChangeQueue user_change_queue_;
@@ -253,7 +255,7 @@ class SystemStateMachine final : public StateMachine {
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override;
   void on_batch_visible() override { digest_tracker_.publish_batch(); }
   [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
-  // Return the membership and the shard map as restore() read them, without later changes.
+  // These two functions return the values that restore() has read, without later changes.
   [[nodiscard]] const std::optional<ClusterMembership>& restored_membership() const {
     return restored_membership_;
   }
@@ -294,7 +296,7 @@ inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineStat
   return Outcome{};
 }
 
-// Applies a batch of entries on behalf of a state machine. It checks their order, skips no-ops,
+// Applies a batch of entries on behalf of a state machine. Checks the entries' order, skips no-ops,
 // records changes of the Raft configuration, and writes `state` into `batch`. `apply_entry` applies
 // a normal entry and adds to the cost of the batch.
 template <class ApplyOne>
@@ -402,7 +404,7 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
 // Returns the rows to prefetch for `entries`: the main row of each key that their commands name.
 inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
     const std::vector<raft::Entry>& entries) const {
-  constexpr std::size_t kMaxPrefetchRows = 4096;  // more could overflow the caches
+  constexpr std::size_t kMaxPrefetchRows = 4096;  // more rows could overflow the caches
   std::vector<std::string> rows;
   const auto add = [&](std::uint32_t database, std::span<const std::string_view> keys) {
     if (database >= kMaxDatabases) return;
@@ -448,7 +450,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
       codec::decode_operation_into(decoded_operation_, detail::entry_payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, decoded_operation_.time_ms);
-  // Never lower the cluster's version: a new leader may not know yet that it has risen.
+  // Never lower the cluster's version: a new leader may not know yet that the version has risen.
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
   const std::string_view bytes = detail::entry_payload(entry);
@@ -485,7 +487,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   if (!outcome) return outcome;
   if (outcome->kind == Outcome::Kind::kTooLarge) {
     if (keys.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
-    // Undo the side effects of the batch. apply_entry_batch() then applies its earlier entries
+    // Undo the side effects of the batch. apply_entry_batch() then applies the earlier entries
     // again.
     key_event_collector_.drop_events_from_index(entry.index);
     ready_key_reports_.discard_batch_report();
@@ -522,8 +524,8 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcom
   cost.must_end_batch = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
-// Returns an entry's limits for memory and work. If the first entry of a batch exceeds its limits,
-// it fails. If a later entry does, it is applied again as the first entry of the next batch.
+// Returns an entry's limits for memory and work. The first entry of a batch fails if it exceeds its
+// limits. A later entry that exceeds its limits is retried as the first entry of the next batch.
 inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operation,
                                                          std::size_t entry_bytes, bool is_urgent,
                                                          bool is_first) {
@@ -751,9 +753,9 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
   return errors;
 }
 
-// Removes those of the operation's keys that have expired by the state machine's time. Skips keys
-// whose database was flushed since the leader found them. If large values make the removal slow,
-// the remaining keys are left to a later entry (ExpiryScheduler::end_scan).
+// Removes each key listed in the operation if the key has expired by the state machine's clock.
+// Skips a key if its database was flushed after the leader's scan. If large values make the removal
+// slow, the remaining keys are left to a later entry (ExpiryScheduler::end_scan).
 inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation& operation,
                                                                  Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};

@@ -54,7 +54,8 @@ class TransactionQueue {
 
   // Returns whether MULTI has begun a transaction that has not ended yet.
   [[nodiscard]] bool is_in_multi() const { return is_in_multi_; }
-  // Returns whether a command could not be queued, so that EXEC will refuse the transaction.
+  // Returns whether EXEC will refuse the transaction, for example because a command could not be
+  // queued.
   [[nodiscard]] bool must_abort() const { return must_abort_; }
   // Returns whether EXEC has commands to execute or watched keys to check.
   [[nodiscard]] bool has_work_for_exec() const {
@@ -87,7 +88,7 @@ class TransactionQueue {
     commands_.push_back({&command, {args.begin(), args.end()}});
     queued_commands_bytes_ += command_size_bytes(args);
   }
-  // Returns whether the client may watch `keys` more keys without exceeding the limit.
+  // Returns whether the client can watch this many more keys without exceeding kMaxWatchedKeys.
   [[nodiscard]] bool can_watch_more_keys(std::size_t keys) const {
     return watched_keys_.size() + keys <= kMaxWatchedKeys;
   }
@@ -160,7 +161,7 @@ class ArgumentReader {
     unread_arguments_ = unread_arguments_.subspan(taken.size());
     return taken;
   }
-  // Reads the next argument as a decimal number. If it is not one, sets failed() and returns 0.
+  // Reads the next argument as a decimal number. On failure, sets failed() and returns 0.
   template <class Number = std::uint64_t>
   [[nodiscard]] Number take_number() {
     const auto text = take_arguments(1);
@@ -280,8 +281,8 @@ class ArgumentReader {
   return first;
 }
 
-// Counts the RESP values in `replies`, including arrays and maps themselves. The input must come
-// from this node, because it is not validated.
+// Counts the RESP values in `replies`, including arrays and maps themselves. The input is not
+// validated, so it must come from this node.
 [[nodiscard]] inline std::uint64_t count_resp_values(std::string_view replies) {
   std::uint64_t count = 0;
   for (std::size_t at = 0; at < replies.size(); ++count) {

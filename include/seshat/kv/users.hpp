@@ -16,7 +16,7 @@
 //   70 00           the names of all users, one per line
 //   70 01 name      the format version "1", then the user's rules, one per line
 //
-//   ACL SETUSER ──> log entry (kUsers) ──> apply_user_change() on every replica ──> UserChangeQueue
+//   ACL SETUSER ──> log entry ──> apply_user_change() on every replica ──> UserChangeQueue
 //   event loop  ──> UserChangeQueue::take_changes() ──> server/users.hpp updates the permissions
 //
 // So users are the same on every node, and survive elections and restarts. Only hashes of passwords
@@ -77,7 +77,7 @@ struct User {
 
   bool is_enabled = false;  // the user may log in
   bool accepts_any_password = false;
-  // The sanitize-payload flag. It is only displayed: RESTORE checks every payload.
+  // The sanitize-payload flag. It has no effect, because RESTORE checks every payload.
   PayloadSanitization payload_sanitization = PayloadSanitization::kCheck;
   std::vector<std::string> password_hashes;     // SHA-256 hashes, 64 hexadecimal digits each
   std::vector<Selector> selectors{Selector{}};  // never empty; the first is the root selector
@@ -139,7 +139,7 @@ struct RuleError {
   return rules;
 }
 
-// Returns the rule with its plaintext password, if any, hashed: >secret becomes #2bb8...
+// Returns the rule with any plaintext password replaced by its hash: >secret becomes #2bb8...
 [[nodiscard]] inline std::string with_hashed_password(std::string_view rule) {
   if (!rule.starts_with('>') && !rule.starts_with('<')) return std::string(rule);
   return (rule.starts_with('>') ? "#" : "!") + sha256_hex(rule.substr(1));
@@ -406,7 +406,7 @@ namespace seshat {
 // A set of changes to ACL users. In `users`, nullopt means that the user was deleted.
 struct ChangedUsers {
   std::map<std::string, std::optional<acl::User>, std::less<>> users;
-  std::set<std::string, std::less<>> deleted_names;  // deleted users, even if created again since
+  std::set<std::string, std::less<>> deleted_names;  // includes users that were then recreated
   bool lists_all_users = false;  // `users` lists all users, not only changed ones
 
   [[nodiscard]] bool empty() const { return users.empty() && !lists_all_users; }
@@ -434,12 +434,12 @@ class UserChangeQueue {
     if (!user) unpublished_changes_.deleted_names.emplace(name);
     unpublished_changes_.users.insert_or_assign(std::string(name), std::move(user));
   }
-  // Starts a batch that will list all users, and so replaces all users known so far.
+  // Starts a batch that will list all users. That list replaces the users known so far.
   void begin_batch_of_all_users() {
     unpublished_changes_ = {};
     unpublished_changes_.lists_all_users = true;
   }
-  // Makes the current batch of user changes available to take_changes(). Call it once the changes
+  // Makes the current batch of user changes available to take_changes(). Called once the changes
   // are visible to readers of the store.
   void publish() {
     if (unpublished_changes_.empty()) return;
@@ -606,9 +606,9 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
          std::ranges::find(arguments, acl::kDefaultUserName) == arguments.end();
 }
 
-// Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is either
-// "set", a user name and rules, or "delete" and user names. Returns false if a row could not be
-// read; the caller must then discard `batch`.
+// Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is
+// {"set", name, rule...} or {"delete", name...}. Returns false if a row could not be read; the
+// caller must then discard `batch`.
 [[nodiscard]] inline bool apply_user_change(Batch& batch,
                                             std::span<const std::string_view> arguments,
                                             UserChangeQueue& changes, resp::Writer& reply,

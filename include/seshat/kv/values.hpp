@@ -80,8 +80,8 @@ struct ReadScratch {
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
-// A time in the expiry index lies at most this far before the write that added it.
-// expiry_index_time_ms() moves an older expiry time forward to meet this limit.
+// A write may store an expiry time that is already in the past. In the expiry index, that time is
+// clamped to at most this long before the write.
 inline constexpr std::uint64_t kMaxExpiryBackdatingMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if

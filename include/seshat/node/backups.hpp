@@ -7,16 +7,17 @@
 //                         function libraries come first
 //   end_backup()          releases the snapshots
 //
-// The snapshots of all shards must show the same moment, so writes are blocked while they are taken
-// (node/coordinator.hpp). That block has a deadline. If it expires too early, the backup restarts.
+// All shards' snapshots must show the same moment, so writes are blocked during the snapshots
+// (node/coordinator.hpp). If the block times out before the last snapshot, the backup restarts.
 //
 // If this node has no replica of a shard, the shard's leader takes the snapshot and sends the data.
 //
 // The client requests one chunk at a time, so data does not pile up here if the client is slow.
 // A low-priority thread reads the rows, so that a backup does not delay other clients' requests.
 //
-// Bounds:  at most kMaxConcurrentBackups run at a time. A backup ends if its client is idle for
-//          kClientIdleTimeoutMs. While a backup runs, RocksDB keeps the old versions of overwritten rows.
+// Bounds:  at most kMaxConcurrentBackups backups run at a time. A backup ends if its client is idle
+//          for kClientIdleTimeoutMs. While a backup runs, RocksDB keeps the old versions of
+//          overwritten rows.
 // Threads: the event loop makes every call.
 // Needs:   backup/record.hpp, kv/keyspace.hpp, store/storage.hpp, base/thread_pool.hpp.
 #ifndef SESHAT_NODE_BACKUPS_HPP
@@ -201,8 +202,8 @@ class BackupRecordReader {
     backup::append_record(record, records);
     return text.read_status() == Lookup::kFound;
   }
-  // Appends one backup record with a stream's contents from position `next_element_index_` on. Returns
-  // whether the stream needs more records.
+  // Appends one backup record with a stream's contents from position `next_element_index_` on.
+  // Returns whether the stream needs more records.
   [[nodiscard]] Result<bool> append_stream_record(backup::Record record, std::string& records) {
     collections::Stream stream(*snapshot_, record.value);
     std::string value;
@@ -332,7 +333,8 @@ class BackupService final : public BackupSource {
       if (remote) remote_shards[remote->leader].push_back(group);
       if (!remote) job.groups.emplace_back(job, group);
     }
-    // The extra 1 keeps the count above zero until all requests are sent, even if they end at once.
+    // The extra 1 keeps the count above zero until all requests are sent, even if some complete
+    // immediately.
     job.pending_steps = job.groups.size() + remote_shards.size() + 1;
     for (const auto& [node, shards] : remote_shards) begin_remote_backup(node, shards, job);
     for (LocalGroupBackup& group : job.groups) environment_.notify_when_caught_up(group.id, group);
@@ -428,7 +430,7 @@ class BackupService final : public BackupSource {
     std::map<NodeId, std::uint64_t> remote_backup_ids;
     backup::BackupInfo remote_info;
     std::uint64_t keepalive_sent_at_ms = 0;
-    std::string start_error;  // why the backup can't begin; empty if it can
+    std::string start_error;  // why the backup failed to start; empty on success
     std::uint64_t last_used_at_ms = 0;
     bool is_busy = true;  // an operation in flight refers to this object
     bool has_ended = false;
@@ -484,13 +486,12 @@ class BackupService final : public BackupSource {
               : frozen(Error{std::string(kInconsistentSnapshotError)});
         }));
   }
-  // Returns whether the group has replicas on selected nodes only, rather than on every node.
   [[nodiscard]] bool is_group_on_subset_of_nodes(GroupId id) const {
     const GroupInfo* group = environment_.routing.find_group(id);
     return group != nullptr && group->is_placed;
   }
-  // Returns how many partial backups this node serves to other nodes. These are the backups without
-  // the first data group, which every full backup includes.
+  // Returns how many partial backups this node serves to other nodes. Every full backup includes
+  // the first data group, so any backup without that group is partial.
   [[nodiscard]] std::size_t count_backups_served_to_peers() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
       return job.second.groups.front().id != kFirstDataGroup;
@@ -563,7 +564,8 @@ class BackupService final : public BackupSource {
     info.version = kVersion;
     return info;
   }
-  // Returns the next chunk of records from the local groups, or "" at the end. Runs on `pool_`.
+  // Returns the next chunk of records from the local groups, or "" at the end. Runs on
+  // `backup_thread_`.
   [[nodiscard]] static Result<std::string> read_local_chunk(ActiveBackup& job) {
     for (; job.next_group_index < job.groups.size(); ++job.next_group_index) {
       Result<std::string> piece =
@@ -572,8 +574,8 @@ class BackupService final : public BackupSource {
     }
     return std::string();
   }
-  // Marks the backup as idle, and deletes it if it has ended. Call it when no operation refers to
-  // `job` any more.
+  // Marks the backup as idle, and deletes it if it has ended. No operation in flight may still
+  // refer to `job`.
   void mark_idle_and_delete_if_ended(ActiveBackup& job) {
     job.is_busy = false;
     job.last_used_at_ms = environment_.clock.now_ms();
@@ -601,8 +603,8 @@ class BackupService final : public BackupSource {
   // The number of backups that are starting and are not in `active_backups_` yet.
   std::size_t starting_backup_count_ = 0;
   std::vector<std::function<void()>> retries_for_next_tick_;
-  // The last backup id. It starts from the clock, because other nodes may still use ids from before
-  // this node restarted.
+  // The last backup id. The initial value comes from the wall clock, because other nodes may still
+  // use ids from before this node restarted.
   std::uint64_t last_backup_id_ = environment_.clock.wall_clock_ms() << 10;
   ThreadPool backup_thread_;  // one thread, started by the first backup
   bool is_backup_thread_started_ = false;
@@ -744,8 +746,8 @@ class BackgroundSave {
       });
     });
   }
-  // Appends records to the RDB file, or commits the file if `records` is empty. Runs on `pool_`.
-  // The event loop does not touch the file until this function returns.
+  // Appends records to the RDB file, or commits the file if `records` is empty. Runs on
+  // `save_thread_`. The event loop does not touch the file until this function returns.
   [[nodiscard]] Result<void> write_chunk_or_finish_file(std::string_view records) {
     if (Result<void> checked = check_free_disk_space(); !checked) return checked;
     if (!rdb_file_) {
@@ -796,7 +798,7 @@ class BackgroundSave {
   const Environment environment_;
   BgsaveStatus status_;
   StartedBackup backup_;
-  // The output file and its writer. The thread of `pool_` uses them during write_chunk_or_finish_file().
+  // The output file and its writer. `save_thread_` uses them during write_chunk_or_finish_file().
   std::optional<backup::AtomicFile> rdb_file_;
   std::unique_ptr<backup::RdbWriter> rdb_writer_;
   bool is_save_thread_started_ = false;

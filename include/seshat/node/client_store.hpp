@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/client_store.hpp - runs client requests locally, or forwards them to the leader.
 //
-//   server ──> ReplicatedStore ──┬──> Shard, if this node leads or may read
-//                                └──> Forwarding ──> Forwarding::Host of the leader ──> Shard
+//   server ──> ClientStore ──┬──> Shard, if this node leads or may serve the read
+//                            └──> RequestForwarder ──> the leader's ClientStore ──> Shard
 //
 // Threads: the event loop only; any thread may call post().
 #ifndef SESHAT_NODE_CLIENT_STORE_HPP
@@ -73,8 +73,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     coordinator_.tick(shards);
   }
 
-  // Schedules the run_on_shard_change_or_tick() callbacks of groups whose routing, locks or leader have
-  // changed. If `is_tick` is set, schedules all callbacks.
+  // Schedules the run_on_shard_change_or_tick() callbacks of groups whose routing, locks or leader
+  // have changed. If `is_tick` is set, schedules all callbacks.
   void wake_shard_change_waiters(bool is_tick) {
     if (shard_change_waiters_.empty()) return;
     std::erase_if(shard_change_waiters_, [&](ShardChangeWaiter& each) {
@@ -110,8 +110,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReadHandler* reader) { remote_reader_ = reader; }
-  // Client requests pause while, for example, a log is full or an election runs. Ends the pauses
-  // that are no longer needed. Returns true if it ended one; the caller then resumes the requests.
+  // Ends the pauses of client requests that no longer need to wait, for example for log space or an
+  // election. Returns true if any pause ended. The caller then resumes the requests.
   [[nodiscard]] bool try_end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.should_delay_writes(group); };
     bool may_continue = std::erase_if(write_paused_groups_, has_room) != 0;
@@ -160,8 +160,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return pending_elections_.is_awaiting_leader(group);
   }
   // Appends the operation to the group's log, or forwards it to the leader. A read may need an
-  // internal operation, such as advancing the expiry clock (Executor::advance_clock_and_retry). That
-  // operation is forwarded even if the client's own writes would be redirected.
+  // internal operation, such as advancing the expiry clock (ReadRequest::advance_clock_and_retry).
+  // That operation is forwarded even if the client's own writes would be redirected.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = environment_.pubsub_relay.last_sent_message_id();
@@ -228,8 +228,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     environment_.groups.replica(group).start_linearizable_read(after.index, waiter);
   }
   // Returns whether a follower forwards a client's requests to the leader instead of replying
-  // MOVED. With several shards, client.on_follower = "auto" always forwards, because clients may
-  // have been told that one node serves all slots (cluster/topology.hpp).
+  // MOVED. With several shards, client.on_follower = "auto" always forwards. The reason is that the
+  // topology reported to clients may say that one node serves all slots (cluster/topology.hpp).
   [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
     using OnFollower = Config::FollowerRequestPolicy;
     const OnFollower on_follower = environment_.config.client.on_follower;
@@ -256,7 +256,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
     return environment_.storage.cached(group);
   }
-  // Returns each database's storage number. That number is part of the database's row keys.
+  // Returns each database's storage number: the number that identifies the database in row keys.
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
       GroupId group) const override {
     return environment_.groups[group].database_storage_numbers();
@@ -264,7 +264,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
     return &environment_.groups[group].key_access_times();
   }
-  // Returns the state machine's time and the leader's time, which a read uses to check key expiry.
+  // Returns the state machine's time and the leader's time. A read uses both to check key expiry.
   [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId group, bool read_only) const override {
     if (group == kSystemGroup) return {};
     const Shard& data = environment_.groups[group];
@@ -370,8 +370,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     });
   }
 
-  // What run_on_shard_change_or_tick() watches: the routing epoch, the version of the group's locks and key
-  // ownership, the group's leader, and whether requests wait for an election.
+  // What run_on_shard_change_or_tick() watches: the routing epoch, the version of the group's locks
+  // and key ownership, the group's leader, and whether requests wait for an election.
   using WatchedState = std::tuple<std::uint64_t, std::uint64_t, NodeId, bool>;
   // A callback that waits until the state of `group` differs from `watched_state`.
   struct ShardChangeWaiter {
@@ -384,7 +384,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
             placement().leader(group), should_wait_for_election(group)};
   }
 
-  // ---- Forwarding::Host
+  // ---- RequestForwarder::Host
   RequestForwarder::SendResult send_forwarding_message(NodeId to,
                                                        ForwardedMessage forwarded) override {
     if (environment_.cluster.network() == nullptr ||
@@ -463,8 +463,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // "stale". The data must include `after`, the last write of the same connection.
   [[nodiscard]] bool can_serve_stale_read(GroupId group, WriteTicket after) const {
     if (!allows_stale_reads()) return false;
-    // Refuse if this replica has not applied the latest move of keys between shards, because it may
-    // lack writes to the moved keys.
+    // A replica that has not applied the latest move of keys between shards may lack writes to
+    // those keys.
     if (access_state(group).current()->ownership->changed_in <
         routing_table().find_group(group)->changed_in)
       return false;
@@ -506,8 +506,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   std::vector<ShardChangeWaiter> shard_change_waiters_;
   std::uint64_t read_count_ = 0;
   std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_shard_map_changed()
-  KeyUnitBitset
-      recently_moved_slots_;  // slots that have recently moved away from this node's shards
+  // Moved away from this node's shards.
+  KeyUnitBitset recently_moved_slots_;
   std::uint64_t moved_slots_expire_at_ms_ = 0;
   RemoteReadHandler* remote_reader_ = nullptr;
   bool knows_all_acl_users_ = false;
@@ -515,8 +515,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // pause_if_version_bump_pending().
   bool is_version_upgrade_pending_ = false;
   std::uint64_t version_wait_deadline_ms_ = 0;  // 0 until the first request waits
-  std::optional<Index> acl_catch_up_index_;     // applying up to this index loads all ACL users
-  std::set<GroupId> write_paused_groups_;       // groups with too many forwarded writes in flight
+  // All ACL users are loaded once this log index is applied.
+  std::optional<Index> acl_catch_up_index_;
+  std::set<GroupId> write_paused_groups_;  // groups with too many forwarded writes in flight
 };
 
 }  // namespace seshat

@@ -6,8 +6,8 @@
 //   the system group's records ───────────┘                 └──> on the leader: the next record
 //
 // The system group is a Raft group of all nodes. It stores two records: the cluster's membership
-// and the shard map. Its leader keeps both up to date. ClusterChangeCoordinator then changes the Raft
-// configuration of every group to match the records.
+// and the shard map. The group's leader keeps both up to date. ClusterChangeCoordinator then
+// changes the Raft configuration of every group to match the records.
 //
 // Threads: the event loop only.
 // Needs:   the headers of cluster/, store/storage.hpp, peer/network.hpp, config.hpp.
@@ -62,7 +62,7 @@ class ClusterMember final : public Group,
     std::function<std::uint64_t()> random;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
-    // Stops the node after a fatal error. Its arguments are the error text and the log message.
+    // Stops the node after a fatal error. Takes the error text and the log message.
     std::function<void(std::string, std::string_view)> stop_on_fatal_error;
     // Starts the given groups, unless they already run. The storage must have opened them.
     std::function<Result<void>(const std::vector<GroupInfo>&)> start_groups;
@@ -109,8 +109,8 @@ class ClusterMember final : public Group,
 
   // Accepts or refuses a peer's handshake, and passes the reply to `answer`.
   void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& answer);
-  // Handles a peer's acceptance of this node's handshake. Disconnects the peer if this node must
-  // refuse it.
+  // Handles a peer's acceptance of this node's handshake. Disconnects the peer if this node does
+  // not accept the peer in return.
   void on_peer_up(NodeId peer, const Hello& hello);
   // Handles a peer's refusal of this node's handshake.
   void on_peer_refused(NodeId peer, const HelloReply& refusal);
@@ -153,7 +153,8 @@ class ClusterMember final : public Group,
   // acknowledged entries do not count.
   [[nodiscard]] bool can_reach_majority(const Replica& replica) const;
   // Returns whether this node's connections show reliably which nodes are alive. Returns false just
-  // after startup, and once this node is leaving the cluster, because peers then disconnect it.
+  // after startup. Also returns false once this node is leaving the cluster, because its peers then
+  // close their connections.
   [[nodiscard]] bool knows_peer_liveness() const {
     constexpr std::uint64_t kConnectGraceMs = 2'000;
     const MemberState state = membership_.member_state(id()).value_or(MemberState::kActive);
@@ -166,8 +167,7 @@ class ClusterMember final : public Group,
   [[nodiscard]] bool is_joining() const { return joiner_ != nullptr; }
   // Returns this node's attempt to join a cluster, or null if it is not joining.
   [[nodiscard]] const ClusterJoiner* joiner() const { return joiner_.get(); }
-  // Returns whether a background read of the system group's records, such as the shard map, is
-  // running.
+  // Returns whether the membership and the shard map are being read from disk.
   [[nodiscard]] bool is_reading_metadata() const { return is_reading_metadata_; }
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] bool was_removed() const { return was_removed_; }
@@ -204,7 +204,8 @@ class ClusterMember final : public Group,
  private:
   static constexpr std::string_view kJoinFailedMessage =
       "stopping: this node can't join the cluster";
-  // Timeout for RPCs to other nodes: the timeout of ClusterChangeCoordinator plus a margin for the network.
+  // Timeout for RPCs to other nodes: the timeout of ClusterChangeCoordinator plus a margin for the
+  // network.
   static constexpr std::uint64_t kRpcTimeoutMs = 45'000;
 
   // What this node's handshake (Hello) says about its Raft logs and votes, over all groups.
@@ -266,7 +267,7 @@ class ClusterMember final : public Group,
     return groups;
   }
   // Switches to a new shard map and opens its groups. A newly joined node also sees outdated maps
-  // while it replays the log; these are ignored.
+  // while it replays the log. Outdated maps are ignored.
   [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
     if (map.epoch < routing_.shard_map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
@@ -355,18 +356,21 @@ class ClusterMember final : public Group,
   std::map<GroupId, Replica*> replicas_;  // the local replica of every open group
   RoutingTable routing_{initial_shard_map(1), false};
   const std::uint64_t started_at_ms_ = environment_.clock.now_ms();
-  // Time of the first tick. It may be seconds after `started_at_ms_`, because opening groups is slow.
+  // Time of the first tick. It may be seconds after `started_at_ms_`, because opening groups is
+  // slow.
   std::optional<std::uint64_t> first_tick_at_ms_;
   std::unique_ptr<ClusterChangeCoordinator> cluster_changes_;
   Network* network_ = nullptr;
 
-  std::unique_ptr<ClusterJoiner> joiner_;                        // null unless this node is joining
-  std::map<NodeId, std::function<void()>> deferred_handshakes_;  // answered after joining
+  std::unique_ptr<ClusterJoiner> joiner_;  // null unless this node is joining
+  // To be answered once this node has joined.
+  std::map<NodeId, std::function<void()>> deferred_handshakes_;
 
   std::string new_cluster_id_;  // random id to use if this node creates the cluster
   std::optional<ClusterMetadataWriter> metadata_writer_;
-  bool is_reading_metadata_ = false;   // the membership and shard map are being read from disk
-  bool must_reread_metadata_ = false;  // the membership or shard map changed during the read
+  bool is_reading_metadata_ = false;
+  // The membership or shard map changed while being read from disk.
+  bool must_reread_metadata_ = false;
 
   PeerStatuses peer_statuses_;
   Placement placement_{{membership_, routing_, environment_.clock,
@@ -376,8 +380,7 @@ class ClusterMember final : public Group,
                         environment_.config.cluster.replace_after_secs * 1000}};
   LostEntriesLogger lost_entries_logger_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_peer_cleanup_at_ms_ = 0;
-  std::optional<HelloInputs>
-      last_hello_inputs_;                // the state from which the current Hello was built
+  std::optional<HelloInputs> last_hello_inputs_;
   bool has_contacted_majority_ = false;  // a majority was reachable at least once
   bool has_voted_ = false;
   bool may_vote_ = false;
@@ -482,7 +485,7 @@ inline Result<void> ClusterMember::open_groups() {
   return {};
 }
 
-// Returns an error if this node has peers but no peer port, since it would never find a leader.
+// Returns an error if this node has peers but no peer port. Such a node would never find a leader.
 inline Result<void> ClusterMember::check_peer_port() const {
   if (network_ != nullptr) return {};
   std::set<NodeId> others;
@@ -517,7 +520,8 @@ inline void ClusterMember::join() {
     network_->send_rpc(addr, request, kRpcTimeoutMs,
                        [this, answer = std::move(answer)](Result<CallReply> reply) {
                          environment_.post([this, answer, reply = std::move(reply)] {
-                           // on_metadata_read() may have ended the join while this RPC was in flight.
+                           // on_metadata_read() may have ended the join while this RPC was in
+                           // flight.
                            if (joiner_) answer(reply);
                          });
                        });
@@ -590,9 +594,9 @@ inline void ClusterMember::tick() {
   forget_silent_peers();
 }
 
-// Makes this node the only voter of the shards named by `seshat recover --shards`. The nodes that
-// were thought lost may return and elect a leader. A shard that has a leader needs no recovery, so
-// it is taken off the list.
+// Makes this node the only voter of the shards named by `seshat recover --shards`. These shards
+// have lost a majority of their nodes, but the nodes may return and elect a leader. A shard that
+// has a leader needs no recovery, so it is taken off the list.
 inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards = environment_.storage.identity().recovers;
@@ -609,9 +613,9 @@ inline void ClusterMember::recover_shards() {
 }
 
 // Updates this node's handshake message and its permission to vote. In a shard that only some nodes
-// replicate, this node may vote only after it has contacted a majority of the cluster. Otherwise,
-// nodes that a recovery has locked out could return and elect a shard leader before they learn of
-// the lockout.
+// replicate, this node may vote only after it has contacted a majority of the cluster. The reason
+// is `seshat recover`, which excludes lost nodes from a shard. If those nodes return, they must
+// learn of their exclusion before they can elect a leader of their own.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
@@ -694,10 +698,9 @@ inline void ClusterMember::remove_member_for_rejoin(NodeId node,
 
 inline void ClusterMember::answer_hello(const Hello& hello,
                                         const std::function<void(HelloReply)>& answer) {
-  // Delay the reply while this node is joining and lacks the cluster id, which it needs to check
-  // the peer. After a restart during the join, the id is known, so reply at once. The peers can
-  // then complete the join by sending the membership, even if the node at cluster.join_addr is
-  // gone.
+  // Checking the peer requires the cluster id, so a joining node delays its reply until it knows
+  // the id. After a restart during the join, the id is known, so reply at once. The peers can then
+  // complete the join by sending the membership, even if the node at cluster.join_addr is gone.
   if (joiner_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. The reply to the join request may be
     // lost, and the node that got the request may have left since.

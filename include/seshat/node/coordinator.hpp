@@ -17,21 +17,21 @@
 // commit or abort accordingly.
 //
 // An abort changes no key, and also leads to kEnded. If a key was locked or moving
-// (kv/shards/access_state.hpp), the WriteRequest waits and starts again (server/requests.hpp). Its
-// later attempts wait in the LockQueue; kCommit may wait there on the first attempt, too. The
-// client gets TRYAGAIN after limits.request_timeout_secs. If a shard has no leader, a request of up
-// to 1 MB is retried for a few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM,
-// are returned at once.
+// (kv/shards/access_state.hpp), the WriteRequest waits and starts again (server/requests.hpp).
+// Later attempts wait for their locks in the LockQueue. Only kCommit may also wait in that queue on
+// the first attempt. The client gets TRYAGAIN after limits.request_timeout_secs. If a shard has no
+// leader, a request of up to 1 MB is retried for a few seconds, and then gets CLUSTERDOWN. Other
+// errors, such as NOQUORUM, are returned at once.
 //
 // The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
 // unknown. The shards then complete the transaction. A participant sends kAbort to the decision
-// shard to learn the decision. A decision shard that has committed sends kFinish. Leaders start
-// this after 2 s. Followers start after 3 s, because they may reach nodes that their leader can't.
-// The same happens if the coordinator is slow or cut off. While the decision shard has no majority,
-// `a` stays locked, even for GET.
+// shard to learn the decision. A decision shard that has committed sends kFinish. A shard's leader
+// starts this recovery after 2 s. Followers start after 3 s, because they may reach nodes that
+// their leader can't. Recovery also starts if the coordinator is slow or cut off. While the
+// decision shard has no majority, `a` stays locked, even for GET.
 //
-// If the link between two nodes stays broken, new requests that need it fail for about 5 s. The two
-// nodes then transfer their shards to nodes that reach all others
+// If the link between two nodes stays broken, new requests that need the link fail for about 5 s.
+// The two nodes then transfer their shards to nodes that reach all others
 // (Placement::is_self_partially_partitioned).
 //
 // FLUSHALL and changes to Lua functions lock whole shards. Their decision shard is group 1. Their
@@ -71,8 +71,7 @@ class TransactionCoordinator {
   // A local shard replica that has unfinished multi-shard transactions.
   struct ShardWithOpenTransactions {
     GroupId id;
-    std::shared_ptr<const ShardAccessState>
-        access_state;  // the shard's open transactions and their locks
+    std::shared_ptr<const ShardAccessState> access_state;
     bool is_leader = false;
     bool is_caught_up = false;  // the replica knows a leader and is not far behind it
   };
@@ -121,7 +120,7 @@ class TransactionCoordinator {
     // Pass the maximum `waited_ms`, for the top lock priority.
     lock_whole_shards(attempt, UINT32_MAX);
   }
-  // Releases the locks of transaction `id` in `shards`, without committing it.
+  // Releases the locks of transaction `id` in `shards`. Does not commit the transaction.
   void release_locks(TransactionId id, const std::vector<GroupId>& shards) {
     for (const GroupId shard : shards)
       propose_with_retries(shard, {.kind = Kind::kFinish, .id = id});
@@ -280,7 +279,7 @@ class TransactionCoordinator {
     reply(true);
   }
 
-  // ---- Both states
+  // ---- kPreparing and kDeciding
 
   // Proposes a prepare or commit entry to `shard`, with that shard's share of the commands.
   WriteTicket propose_shard_commands(CommitAttempt& attempt, GroupId shard, CommitStep step,
@@ -379,7 +378,8 @@ class TransactionCoordinator {
   }
 
   // Resolves an in-doubt transaction. Asks the decision shard (`home`) to abort the
-  // transaction unless it has already committed. Then sends the decision to the participants.
+  // transaction unless the transaction has already committed. Then sends the decision to the
+  // participants.
   void resolve_in_doubt(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release_locks(id, participants);
     propose_with_retries(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
@@ -399,8 +399,8 @@ class TransactionCoordinator {
     if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
     if (store_.routing_table().find_group(shard) == nullptr)
       return done(nullptr);  // the shard map is stale
-    // Report success if the cluster has permanently abandoned the shard, because such a shard has
-    // no locks and no commit decisions; see MoveSender::can_source_release_keys().
+    // A permanently abandoned shard has no locks and no commit decisions, so report success. See
+    // MoveSender::can_source_release_keys().
     if (const Outcome nothing; store_.routing_table().find_group(shard)->is_abandoned)
       return done(&nothing);
     Waiter& waiter = proposal_waiters_.create_waiter(
@@ -420,8 +420,8 @@ class TransactionCoordinator {
     if (!mark.was_refused()) last_commit_step_tickets_.at(shard.value) = mark;
   }
 
-  // Finishes the two-phase commits that have stayed prepared or committed in a local shard for
-  // kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
+  // Finishes the two-phase commits that are stuck in a local shard as prepared or committed. The
+  // shard's leader acts after kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
     const auto before = std::exchange(transaction_seen_at_ms_, {});
@@ -454,8 +454,8 @@ class TransactionCoordinator {
   CallbackWaiters proposal_waiters_;
   // The last two-phase commit entry that this coordinator has proposed to each shard.
   std::array<WriteTicket, kMaxGroups> last_commit_step_tickets_{};
-  // Finished transactions, by decision shard. The next tick() tells each shard to delete their
-  // commit decisions.
+  // Finished transactions, by decision shard. The next tick() tells the shards to delete the commit
+  // decisions of these transactions.
   std::map<GroupId, std::vector<TransactionId>> finished_transactions_;
   // When this node first saw each open transaction, or last tried to complete it.
   std::map<std::pair<GroupId, TransactionId>, std::uint64_t> transaction_seen_at_ms_;

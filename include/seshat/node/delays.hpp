@@ -47,7 +47,7 @@ class ApplyLagTracker {
     samples_.push_back({now_ms, commit_index});
     while (now_ms - samples_.front().at_ms > kSampleRetentionMs) samples_.pop_front();
   }
-  // Returns how far applying lags behind committing. Returns kUnknownLagMs if this node knows no
+  // Returns the apply lag. Returns kUnknownLagMs if this node knows no
   // leader, or has not caught up since it found a leader.
   [[nodiscard]] std::uint64_t lag_ms(std::uint64_t now_ms, Index applied) const {
     if (samples_.empty() || (!has_caught_up_ && applied < catch_up_index_)) return kUnknownLagMs;
@@ -59,7 +59,6 @@ class ApplyLagTracker {
 
  private:
   static constexpr std::uint64_t kSampleIntervalMs = 100;
-  // How long samples are kept.
   static constexpr std::uint64_t kSampleRetentionMs = 2000;
 
   struct CommitSample {
@@ -157,11 +156,11 @@ class RoundTripTimes {
 //
 //   proposed ──> [ waits ] ── nearly all expected writes have arrived, or a timeout ──> replicated
 //
-// One round of replication (a message to each peer, a sync on each node, the wake-ups between them)
-// costs as much CPU time for one write as for fifty. While threads wait for cores, a few large
-// rounds are faster than many small ones: clients that get their replies together also send their
-// next writes together. While cores are free, waiting only adds latency, so writes wait only after
-// set_enabled(true).
+// A round of replication needs a message to each peer, a sync on each node, and several thread
+// wake-ups. It costs as much CPU time for one write as for fifty. When all cores are busy, a few
+// large rounds are therefore faster than many small ones. Batches also tend to stay large, because
+// clients that get their replies together send their next writes together. When cores are idle,
+// waiting only adds latency, so writes wait only after set_enabled(true).
 class BatchingPolicy {
  public:
   using Clock = std::chrono::steady_clock;
@@ -231,9 +230,9 @@ class BatchingPolicy {
     average_round_time_ += (now - round_being_timed_->started_at - average_round_time_) / 8;
     round_being_timed_.reset();
   }
-  // Ends the wait for a batch, and starts timing its replication. Also lowers `expected_batch_size_`
-  // gradually towards the number of uncommitted writes. Otherwise later batches would keep waiting
-  // for clients that have disconnected.
+  // Ends the wait for a batch, and starts timing its replication. Also lowers
+  // `expected_batch_size_` gradually towards the number of uncommitted writes. Otherwise later
+  // batches would keep waiting for clients that have disconnected.
   void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_batch_size_ -= (expected_batch_size_ - unanswered + 7) / 8;
@@ -242,9 +241,10 @@ class BatchingPolicy {
   }
 
   bool is_enabled_ = false;
-  std::optional<Clock::time_point> deadline_;  // when the held-back writes must be sent, if any
-  std::uint64_t expected_batch_size_ = 0;      // recent peak number of uncommitted writes
-  Clock::duration average_round_time_{};       // moving average of the time to replicate a batch
+  // When to send the delayed writes; unset if no write is delayed.
+  std::optional<Clock::time_point> deadline_;
+  std::uint64_t expected_batch_size_ = 0;  // recent peak number of uncommitted writes
+  Clock::duration average_round_time_{};   // moving average of the time to replicate a batch
   // The batch whose replication time is being measured, if any.
   std::optional<ReplicationRound> round_being_timed_;
   std::uint64_t delayed_round_count_ = 0;

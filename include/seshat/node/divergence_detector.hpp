@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/divergence_detector.hpp - checks whether the data of this node differs from that of
-// others.
+// seshat/node/divergence_detector.hpp - detects when this node's data differs from other nodes'.
 //
 //   this node's digests ─────┐
 //   reports of other nodes ──┴──> compare_digests() ──> confirm, warn, or stop this node
@@ -38,7 +37,7 @@ struct ReportedDigests {
 // A mismatch between the data of this replica and that of other voters.
 struct DigestMismatch {
   StateDigest own_digest;                  // this replica's digest of the compared log entries
-  std::vector<NodeId> disagreeing_voters;  // voters whose digest differs from `own`
+  std::vector<NodeId> disagreeing_voters;  // voters whose digest differs from `own_digest`
   // Whether a majority of the voters agrees on a digest that differs from this replica's.
   bool is_outvoted = false;
 
@@ -91,7 +90,7 @@ class DivergenceDetector {
 
   // Compares the digests in `own` with the last reports of other nodes. Returns an error text if a
   // majority contradicts this node's data, and nullopt otherwise. Groups in a joint configuration
-  // are skipped, because that state is brief.
+  // are skipped, because a membership change ends soon.
   [[nodiscard]] std::optional<std::string> find_divergence(
       const NodeStatus& own, const ClusterMember& cluster,
       const std::map<GroupId, Replica*>& replicas, std::uint64_t now_ms) {
@@ -133,7 +132,7 @@ class DivergenceDetector {
   };
 
   // Returns the recent digests of the other connected voters. Old reports are left out, because a
-  // node that has stopped must not outvote another one.
+  // node that has stopped must not help to outvote a running node.
   [[nodiscard]] static std::vector<ReportedDigests> fresh_peer_digests(
       GroupId group, const std::vector<NodeId>& voters, const ClusterMember& cluster,
       std::uint64_t now_ms) {

@@ -29,8 +29,8 @@ class PendingElections {
   PendingElections(const Config& config, const Clock& clock, const ClusterMember& cluster)
       : config_(config), clock_(clock), cluster_(cluster) {}
 
-  // Determines for which groups requests should wait for an election, and returns whether there are
-  // any. `may_wait` is false if the node is stopping.
+  // Finds the groups whose requests should wait for an election. Returns true if there is such a
+  // group. `may_wait` is false if the node is stopping.
   [[nodiscard]] bool update(const LocalGroups& groups, bool may_wait) {
     // Check each leader's connection only once: this runs in every iteration of the event loop.
     connected_leaders_.assign(1, cluster_.id());
@@ -55,12 +55,12 @@ class PendingElections {
     electing_groups_mask_ = awaited;
     return awaited != 0;
   }
-  // Returns whether requests for `group` are waiting for it to elect a leader.
+  // Returns whether requests for `group` are waiting for an election.
   [[nodiscard]] bool is_awaiting_leader(GroupId group) const {
     return (electing_groups_mask_ & group_mask_bit(group)) != 0;
   }
-  // Returns whether, since the last call, requests have stopped waiting for one group's election
-  // while other groups still lacked a leader.
+  // Returns and clears a flag. The flag is set when one group stops waiting for a leader while
+  // other groups still wait.
   [[nodiscard]] bool take_wait_ended_flag() { return std::exchange(has_leader_wait_ended_, false); }
 
  private:
@@ -95,7 +95,8 @@ class PendingElections {
   const Config& config_;
   const Clock& clock_;
   const ClusterMember& cluster_;
-  std::vector<NodeId> connected_leaders_;  // leaders found connected during the current update()
+  // Caches the successful connection checks of one update().
+  std::vector<NodeId> connected_leaders_;
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
   std::uint64_t electing_groups_mask_ = 0;  // one bit for each group that awaits a leader
   // Whether requests have stopped waiting for one group's election while other groups still lack a

@@ -70,7 +70,7 @@ struct NodeEnvironment {
   std::function<Result<void>(std::size_t)> reserve_script_memory = [](std::size_t) {
     return Result<void>();
   };
-  // Target size of the rows in one log entry when keys move between shards.
+  // Keys move between shards in chunks of about this size. Each chunk is one log entry.
   std::size_t move_chunk_bytes = 256 << 10;
 };
 

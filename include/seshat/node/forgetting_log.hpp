@@ -21,8 +21,8 @@ class LostEntriesLogger {
       : logger_(logger), data_dir_(data_dir) {}
 
   // Logs which members have lost acknowledged entries, or have caught up, since the last call. A
-  // warning about this node is postponed until its Raft hard state is on disk, because the warning
-  // promises that the node will not vote.
+  // warning about this node promises that the node will not vote. The warning is therefore
+  // postponed until the Raft hard state is on disk.
   void log_losses_and_recoveries(const std::map<GroupId, Replica*>& replicas) {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();
@@ -71,9 +71,10 @@ class LostEntriesLogger {
 
   const Logger& logger_;
   const std::string& data_dir_;
-  std::map<GroupId, std::vector<NodeId>>
-      members_with_logged_loss_;                   // members whose loss was logged
-  std::set<GroupId> groups_with_pending_warning_;  // postponed warnings about this node
+  // Members that have lost entries, and for which the warning is already logged.
+  std::map<GroupId, std::vector<NodeId>> members_with_logged_loss_;
+  // Groups in which this node has lost entries but has not logged the warning yet.
+  std::set<GroupId> groups_with_pending_warning_;
 };
 
 }  // namespace seshat

@@ -39,8 +39,8 @@ class Group {
   Group& operator=(const Group&) = delete;
   virtual ~Group() = default;
 
-  // Returns the group's state machine. The node first restores the state machine from storage. It
-  // then calls start(), before any other function of the group.
+  // Returns the group's state machine. The node first restores the state machine from storage. The
+  // node then calls start(), before any other function of the group.
   [[nodiscard]] virtual StateMachine& state_machine() = 0;
   virtual void start(StartOptions options) {
     replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),

@@ -66,9 +66,9 @@ class LocalGroups final : public LogStore {
     for (const auto& shard : shards_)
       warn_groups_of_large_write(shard->take_largest_change_bytes(), {});
   }
-  // Makes idle leaders do a test write if work is waiting for the disk and no group makes progress.
-  // An idle leader would otherwise not notice a stalled disk. Call this function every tick.
-  // `is_reading` means that the membership and shard map are being read from the disk.
+  // Makes idle leaders do a test write, so that they notice a stalled disk. Does so only when work
+  // waits for the disk and no group makes progress. Call this function every tick. `is_reading`
+  // means that the membership and shard map are being read from the disk.
   void probe_disk_if_stalled(bool is_reading) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool is_waiting = is_reading;
@@ -88,8 +88,8 @@ class LocalGroups final : public LogStore {
     const bool holds_proposals = should_delay_proposals();
     for (Group* group : groups_) group->end_loop_iteration(holds_proposals);
   }
-  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if
-  // any.
+  // Returns the time by which end_loop_iteration() must be called to send delayed proposals.
+  // Returns nullopt if no proposal is delayed.
   [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const {
     return batching_policy_.deadline();
   }
@@ -145,8 +145,8 @@ class LocalGroups final : public LogStore {
   std::map<GroupId, Replica*> replicas_;
   BatchingPolicy batching_policy_;
   std::uint64_t locally_led_shards_mask_ = 0;
-  std::uint64_t previous_progress_total_ =
-      0;  // sum of all applied and durable indexes at the last tick
+  // Sum of all applied and durable indexes at the last tick.
+  std::uint64_t previous_progress_total_ = 0;
   std::uint64_t last_disk_progress_at_ms_ = clock_.now_ms();
   bool is_stopping_ = false;
 };

@@ -3,10 +3,10 @@
 //
 // Node::process_events() handles the events of each thread in order. Waking another thread is the
 // largest cost of a small request. So a thread that has posted a batch of events runs one iteration
-// of the event loop itself. It skips this if it is busy, or if another thread is running the loop
-// (server/event_loop.hpp).
+// of the event loop itself. The exceptions are when the posting thread is busy, and when the loop
+// is already running (server/event_loop.hpp).
 //
-// Threads: any thread calls the public functions; the loop runs what they post.
+// Threads: any thread may call the public functions. They post their work to the event loop.
 #ifndef SESHAT_NODE_INBOX_HPP
 #define SESHAT_NODE_INBOX_HPP
 
@@ -175,9 +175,9 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   }
 
  private:
-  // Dispatches the messages in a frame. Ignores the frame if `incarnation`, the id of the sender's
-  // data directory, is outdated. A node that lost its disk rejoins with the same node id, and late
-  // acknowledgements from its old process must not count.
+  // Dispatches the messages in a frame. `incarnation` is the id of the sender's data directory. A
+  // node that lost its disk rejoins with the same node id, but with a new incarnation. Frames of
+  // the old incarnation are ignored, because their acknowledgements must not count.
   void dispatch(NodeId from, std::uint64_t incarnation, Frame& frame) {
     if (!environment_.cluster.membership().peer_incarnation_matches(from, incarnation)) return;
     for (const PeerMessage& message : frame.messages) {

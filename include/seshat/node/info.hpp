@@ -103,7 +103,8 @@ inline void append_raft_group_fields(std::string& out, const Replica& replica, c
 }
 
 // Appends the INFO section "replication", with the field names of Redis. The section describes the
-// first shard that this node leads or, if it leads none, the first shard with a local replica.
+// first shard that this node leads. If the node leads no shard, the first shard with a local
+// replica is used.
 inline void append_replication_section(std::string& out, const NodeComponents& node) {
   std::vector<GroupId> shards = node.cluster.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
@@ -386,8 +387,8 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
     return "this node has forgotten entries of " + name + " and must catch up";
   }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
-  // If a stalled shard has its own replica set, only its leader reports "not ready". The followers
-  // stay ready, so that they keep serving their other shards.
+  // If a stalled shard is replicated on just some of the nodes, only its leader reports "not
+  // ready". The followers stay ready, so that they keep serving their other shards.
   if (replica.group_kind() == GroupKind::kData &&
       node.groups[replica.group()].is_commit_stalled() &&
       (!replica.is_on_selected_nodes() || replica.raft().is_leader()) &&
@@ -474,8 +475,8 @@ class LiveNodeView final : public NodeView {
     if (section == "persistence") return append_persistence_section(out, components_);
     if (section == "keyspace") return append_keyspace_section(out, components_);
   }
-  // Returns whether this node is the cluster's only member, and has yet to elect itself in a group
-  // other than the SQL group.
+  // Returns whether this node is the cluster's only member and has yet to elect itself in some
+  // group. The SQL group is ignored.
   [[nodiscard]] bool is_awaiting_self_election() const override {
     return !components_.cluster.is_joining() &&
            components_.cluster.membership().member_addrs().size() <= 1 &&
@@ -497,7 +498,8 @@ class LiveNodeView final : public NodeView {
   [[nodiscard]] std::uint64_t expired_key_count() const override {
     return components_.groups.sum_over_shards(&Shard::expired_key_count);
   }
-  // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
+  // Describes what this node waits for before it can serve clients. Returns "" if the node is
+  // ready.
   [[nodiscard]] std::string startup_wait_reason() const override {
     const ClusterMember& cluster = components_.cluster;
     if (cluster.is_joining()) return cluster.joiner()->wait_reason();

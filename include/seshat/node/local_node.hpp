@@ -38,12 +38,12 @@ inline constexpr std::uint64_t kMinTickIntervalMs = 25;
 // Whether a node is shutting down or has had a fatal error.
 struct NodeLifecycle {
   bool is_stopping = false;
-  std::optional<std::string> fatal_error;  // the fatal error, such as a failed disk
+  std::optional<std::string> fatal_error;  // for example, a failed disk
 
   [[nodiscard]] bool is_serving() const { return !is_stopping && !fatal_error; }
 };
 
-// Read-only information about a node and its cluster. node/info.hpp implements it.
+// Read-only information about a node and its cluster. node/info.hpp implements this interface.
 class NodeView {
  public:
   virtual ~NodeView() = default;
@@ -51,8 +51,8 @@ class NodeView {
   [[nodiscard]] virtual bool is_awaiting_self_election() const = 0;
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
   [[nodiscard]] virtual std::string startup_wait_reason() const = 0;
-  // Returns whether this node seems partitioned from the cluster: it has known no leader of the
-  // system group for five election timeouts.
+  // Returns whether this node seems partitioned from the cluster. That is the case if the node has
+  // known no leader of the system group for five election timeouts.
   [[nodiscard]] virtual bool is_partitioned() const = 0;
   // Returns the group's leader, or 0 if it is unknown.
   [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
@@ -103,13 +103,12 @@ class LocalNode {
   virtual void end_loop_iteration() = 0;
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
   virtual void set_cpu_saturated(bool is_short) = 0;
-  // Returns the time by which end_loop_iteration() must be called to send delayed proposals, if
-  // any.
+  // Returns the time by which end_loop_iteration() must be called to send delayed proposals.
+  // Returns nullopt if no proposal is delayed.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
-  // Ends the pauses of client requests that are no longer needed, for example because the log has
-  // room again or an election is over. Returns true if a pause has ended; the caller should then
-  // resume the requests.
+  // Ends the pauses of client requests that no longer need to wait, for example for log space or an
+  // election. Returns true if any pause ended. The caller should then resume the requests.
   [[nodiscard]] virtual bool try_end_write_pause() = 0;
 
   // Sets the handler for remote reads, which come from nodes that have no replica of a shard.
@@ -146,7 +145,7 @@ class LocalNode {
   [[nodiscard]] virtual bool is_ready_to_stop() const = 0;
   // Fails all requests that wait for the disk or for other nodes. Writes fail as "outcome unknown".
   virtual void fail_pending_requests() = 0;
-  // Returns the node's fatal error, if any, such as a failed disk. The process must then exit.
+  // Returns the node's fatal error, such as a failed disk. If there is one, the process must exit.
   [[nodiscard]] virtual const std::optional<std::string>& fatal_error() const = 0;
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] virtual bool was_removed() const = 0;

@@ -2,17 +2,18 @@
 // seshat/node/lock_queue.hpp - holds operations on a shard's leader until their keys are unlocked.
 //
 // Operations wait outside the log, in order of arrival. An operation is appended directly after the
-// entry that unlocks its keys, so a stream of transactions can't starve it.
+// entry that unlocks its keys. A stream of transactions therefore can't starve the operation.
 //
 // Deadlock: a transaction gives up instead of waiting for a transaction with a higher lock priority
 // ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The priority (CommitStep::rank) grows with
-// the time that a request has waited. Transactions with priority 0 may wait for each other. While
-// they hold locks, they wait only in their shard with the highest id, so they can't form a cycle.
+// the time that a request has waited. Transactions with priority 0 may wait for each other. But
+// once such a transaction holds locks, it waits only in the highest-numbered of its shards. These
+// waits therefore can't form a cycle.
 //
 // Invariants: 1. Each waiter is called once, here or by the log. 2. Only a leader keeps waiters.
 //
-// The queue only saves retries. The state machine checks the locks again when it applies an entry
-// (kv/shards/access_state.hpp).
+// The queue only avoids retries, and is not needed for correctness. The state machine checks the
+// locks again when it applies an entry (kv/shards/access_state.hpp).
 //
 // Bounds:  at most kMaxQueuedOperations operations wait, each for at most kMaxWaitMs. An operation
 //          that exceeds a limit gets the outcome kRetry.
@@ -101,7 +102,8 @@ class LockQueue {
     Waiter* waiter;
     std::uint64_t deadline_ms;
     std::string encoded_operation = {};
-    bool waits_for_lock = false;  // the operation waits for a lock, not for a move of keys
+    // The operation waits for a lock, rather than for keys to move between shards.
+    bool waits_for_lock = false;
 
     [[nodiscard]] Waiter& take_waiter() {
       raft::require(waiter != nullptr, "an operation has left the queue twice");
@@ -120,8 +122,8 @@ class LockQueue {
         next.is_move_step ? ShardAccessState::AccessDecision::kAllowed
                           : guard.check_ownership(next.read_write_set, next.routing_epoch);
     next.waits_for_lock = false;
-    // A transaction over all shards must not wait for a move of keys. It would keep the move's
-    // target shard locked, which blocks the move.
+    // A transaction over all shards must not wait for a move of keys. The transaction would keep
+    // the move's target shard locked, and the move could not finish.
     if (verdict == ShardAccessState::AccessDecision::kWait && next.commit_step &&
         next.commit_step->is_broadcast)
       return ShardAccessState::AccessDecision::kMoved;
@@ -161,8 +163,8 @@ class LockQueue {
       return each.step.id == id && each.step.kind == CommitStep::Kind::kFinish;
     });
   }
-  // Appends the operation to the Raft log, and returns its index, or 0 if it was refused. Remembers
-  // entries that take or release locks until they are applied.
+  // Appends the operation to the Raft log, and returns the entry's index. Returns 0 if the
+  // operation was refused. An entry that takes or releases locks is remembered until it is applied.
   Index append_to_log(Operation operation, QueuedOperation& next) {
     const Index index = append_to_log_(std::move(operation), next.take_waiter());
     if (index == Index{} || !next.commit_step || next.commit_step->kind > CommitStep::Kind::kFinish)
@@ -200,8 +202,8 @@ class LockQueue {
   const AppendToLog append_to_log_;
   Queue queue_;
   std::deque<OpenTransaction> unapplied_lock_entries_;  // entries that lock or unlock keys
-  std::uint64_t last_access_state_version_ =
-      0;  // version of `access_state_` at the last recheck_queued_operations()
+  // As of the last recheck.
+  std::uint64_t last_access_state_version_ = 0;
   bool have_locks_changed_ = false;
 };
 

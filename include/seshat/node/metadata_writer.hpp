@@ -56,8 +56,8 @@ class ClusterMetadataWriter {
     propose_record(OperationType::kSetMembership, codec::encode(*next));
   }
   // Bootstraps the SQL Raft group if the membership record names this node as the group's first
-  // voter. The record may be outdated if this node was started from an old copy of its disk. So the
-  // other members' SQL logs must be empty, too. Call it every tick.
+  // voter. The record may be outdated if this node was started from an old copy of its disk. As a
+  // safeguard, the other members must also report empty SQL logs. Call this function every tick.
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
         membership_.record()->sql_founder == membership_.self().incarnation &&
@@ -89,8 +89,8 @@ class ClusterMetadataWriter {
     return sql_replica_ != nullptr && sql_replica_->raft().configuration().voters.empty() &&
            membership_.record();
   }
-  // Returns a membership record that names this node as the founder of the SQL group. Returns
-  // nullopt if the group may already have log entries, or if its founder is still a member.
+  // Returns a membership record that names this node as the founder (first voter) of the SQL group.
+  // Returns nullopt if the group may already have log entries, or if its founder is still a member.
   [[nodiscard]] std::optional<ClusterMembership> sql_founder_proposal() const {
     if (!sql_group_lacks_voters() || !others_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next = *membership_.record();

@@ -54,7 +54,6 @@ struct GroupMetrics {
 struct NodeMetrics {
   NodeId id;
   std::vector<GroupMetrics> groups;
-  // The number of nodes in the cluster.
   std::size_t member_count = 0;
   std::size_t reachable_member_count = 0;  // members that this node reaches, including itself
   std::size_t shard_count = 0;             // number of shards that own keys
@@ -72,9 +71,9 @@ struct NodeMetrics {
 
   // The health probes in admin/pages.hpp use the remaining fields.
   std::string no_majority_reason;  // empty if every group has a reachable majority
-  std::string not_serving_reason;  // why this node can't serve or redirect clients; empty if it can
-  std::uint64_t unapplied_entry_count =
-      0;                           // committed entries not applied yet, summed over the shards
+  std::string not_serving_reason;  // empty if this node can serve or redirect clients
+  // Committed but not applied, in all shards.
+  std::uint64_t unapplied_entry_count = 0;
   std::uint64_t apply_lag_ms = 0;  // delay from commit to apply in the slowest shard
 };
 

@@ -9,9 +9,9 @@
 // Every change to either shard is an entry in its log (kv/shards/move_steps.hpp). If clients write
 // faster than the sender copies, the keys are blocked until the sender has caught up.
 //
-// The sender is a node with a replica of the source shard. It records the changed rows only in
-// memory, so the move fails if the sender restarts or installs a snapshot. The sender also gives up
-// if it is stuck while the keys are blocked, or while another node leads the source shard. The
+// The sender is a node with a replica of the source shard. The sender records the changed rows only
+// in memory, so the move fails if the sender restarts or installs a snapshot. A stuck sender also
+// gives up in two cases: if the keys are blocked, and if another node leads the source shard. The
 // cluster then retries the move, with the source shard's leader as the sender.
 //
 // Invariants:
@@ -41,13 +41,14 @@ namespace seshat {
 class MoveHost {
  public:
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
-  // Returns the counters of client traffic, to which a move adapts its rate.
+  // Returns the counters of client traffic. A move uses them to adapt its rate.
   [[nodiscard]] virtual ClientActivity client_activity() const = 0;
   // Returns the rate limit for moves (cluster.move_mb_per_sec). 0 means that the rate adapts.
   [[nodiscard]] virtual std::uint64_t rate_limit_mb_per_sec() const = 0;
   // Returns whether the system group has a known leader.
   [[nodiscard]] virtual bool has_cluster_leader() const = 0;
-  // Returns the disk space that a move may use on each of a majority of the shard's replicas.
+  // Returns how much disk space a move may use. A majority of the shard's replicas each have at
+  // least this much room.
   [[nodiscard]] virtual std::uint64_t usable_disk_bytes(GroupId shard) const = 0;
 
   // The next four functions act on this node's replica of the shard.
@@ -72,7 +73,7 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
     ReplicatedStore& store;
     MoveHost& host;
     CallbackWaiters& waiters;
-    std::size_t chunk_size_bytes;  // target size of the rows in one log entry
+    std::size_t chunk_size_bytes;  // one log entry carries about this many bytes of rows
   };
 
   MoveTask(const Environment& environment, std::uint64_t move)
@@ -85,7 +86,6 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   MoveTask& operator=(const MoveTask&) = delete;
   virtual ~MoveTask() = default;
 
-  // Returns the number that identifies this task's move.
   [[nodiscard]] std::uint64_t move_number() const { return move_number_; }
   void stop() { is_stopped_ = true; }
   // Proposes the task's next log entry, or retries the current entry. Does nothing while the task
@@ -156,8 +156,8 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   bool has_read_failed_ = false;
 
  private:
-  // Proposes `pending_step_` to the shard's log. Retries after a pause if try_accept_step_outcome() returns
-  // false.
+  // Proposes `pending_step_` to the shard's log. Retries after a pause if try_accept_step_outcome()
+  // returns false.
   void propose_pending_step() {
     constexpr std::uint64_t kRetryDelayMs = 50;
     if (store_.replica_generation(pending_step_shard_) != 0) throttle_.count_migration_log_entry();
@@ -237,8 +237,8 @@ class MoveSender final : public MoveTask {
   // is blocked even if changes remain.
   static constexpr int kMaxCatchUpRounds = 8;
 
-  // The state of the moving keys, as last proposed: open to clients, blocked (their requests wait),
-  // or completely copied to the target shard.
+  // The state of the moving keys, according to the last proposed step. In kOpen, clients can use
+  // the keys. In kBlocked, client requests wait. In kComplete, the target shard has a full copy.
   enum class MovingKeysState : std::uint8_t { kOpen, kBlocked, kComplete };
 
   void start_next_action() override {
@@ -298,8 +298,8 @@ class MoveSender final : public MoveTask {
     return store_.access_state(move_.from).current()->committed.empty() ||
            !(store_.routing_table().find_group(move_.from)->owned_keys() - move_.keys).empty();
   }
-  // Pauses the move briefly if the target shard has no room for `needed_bytes`. Returns whether it
-  // paused.
+  // Pauses the move briefly if the target shard has no room for `needed_bytes`. Returns true if the
+  // move was paused.
   [[nodiscard]] bool pause_if_target_lacks_space(std::uint64_t needed_bytes) {
     constexpr std::uint64_t kPauseMs = 200;
     if (!store_.is_disk_full(move_.to) &&
@@ -351,8 +351,8 @@ class MoveSender final : public MoveTask {
     }
     if (outcome->kind != Outcome::Kind::kOk)
       fail("a database was emptied, or its sender has restarted");
-    // Make a local follower apply the entry now. It would otherwise learn of the commit only with
-    // the next heartbeat.
+    // Make a local follower apply the entry now. The follower would otherwise learn of the commit
+    // only with the next heartbeat.
     if (shard == move_.from && store_.is_leader_of(shard) != true) host_.request_catch_up(shard);
     return true;
   }
@@ -378,9 +378,9 @@ class MoveSender final : public MoveTask {
              row_scanner_.read_page_deletion_lists(map, unsent_rows_, page_deletion_markers_);
     });
   }
-  // Adds the changed rows to `unsent_rows_`, and then the garbage rows. A garbage row tells the
-  // target to delete pages of a collection. The target finds these pages by following their links,
-  // so it needs their final contents first.
+  // Adds the changed rows to `unsent_rows_`, and then the page deletion markers. A marker tells the
+  // target shard to delete pages of a collection. The target finds these pages by following their
+  // links, so it needs their final contents first.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
     MoveChangeRecorder::Changes changes = change_recorder_.take_changes();
@@ -415,9 +415,9 @@ class MoveSender final : public MoveTask {
   const bool is_target_new_;
   MovedRowScanner row_scanner_{move_.keys};
   ScriptAndFunctionScanner lua_code_scanner_{is_target_new_};
-  MovedRows unsent_rows_;  // rows waiting to be sent
-  MovedRows
-      page_deletion_markers_;  // deletion markers of collection pages; not in unsent_rows_ yet
+  MovedRows unsent_rows_;
+  // See queue_changed_rows().
+  MovedRows page_deletion_markers_;
   std::map<GroupId, std::uint64_t> last_sequence_by_shard_;
   // The progress of the move, and its current problem, if any.
   MoveReport progress_report_{move_.number};

@@ -1,17 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/moves.hpp - the tasks that a node runs when keys move between shards.
 //
-//   node                               task               what it does
-//   the sender named in the shard map  MoveSender         copies the keys (node/move_sender.hpp)
-//   the leader of the system group     MoveFinisher       tells both shards the move's result
-//   each replica of the two shards     MoveFinisher       the same after 1 s, as a fallback
-//   the leader of the shard that ends  MovedRowsRetentionTask    allows the old rows to be deleted
-//   up without the keys                UnownedRowsPurger  then deletes them
+//   task                    runs on                            what the task does
+//   MoveSender              the sender named in the shard map  copies the keys (move_sender.hpp)
+//   MoveFinisher            the leader of the system group     tells both shards the move's result
+//   MoveFinisher            each replica of the two shards     the same after 1 s, as a fallback
+//   MovedRowsRetentionTask  the leader of the shard that ends  allows the old rows to be deleted
+//                           up without the keys
+//   UnownedRowsPurger       the same leader                    deletes the old rows
 //
-// A node may replicate both shards, and lag behind in the target. If the source deleted its rows at
-// once, that node would have no copy of the keys, and `seshat recover` on it would lose them. So
-// the source keeps its rows until all such nodes that it can reach have the new copy. It waits at
-// most ten minutes, or until its next move.
+// A node may replicate both shards, and its replica of the target shard may lag. If the source
+// shard deleted its rows at once, that node would have no copy of the keys. Running `seshat
+// recover` on that node would then lose the keys. So the source shard keeps its rows until each
+// such node has the new copy or is unreachable. The wait also ends after ten minutes, or when the
+// shard's next move starts.
 //
 // Threads: the event loop only.
 #ifndef SESHAT_NODE_MOVES_HPP
@@ -48,7 +50,7 @@ class MoveFinisher final : public MoveTask {
   [[nodiscard]] bool is_done() const { return shards_to_notify_.empty(); }
 
  private:
-  // Sends the move's final log entry to the next shard, or stops the task if it is done.
+  // Sends the move's final log entry to the next shard, or stops the task if no shard remains.
   void start_next_action() override {
     is_done() ? stop() : propose_step(shards_to_notify_.front(), finish_step_);
   }
@@ -74,13 +76,13 @@ class MoveFinisher final : public MoveTask {
   // The log entry that tells both shards how the key move has ended.
   MoveStep finish_step_;
   const std::uint64_t wait_started_at_ms_ = now_ms();
-  std::deque<GroupId> shards_to_notify_;  // the owner of the keys comes first
+  std::deque<GroupId> shards_to_notify_;  // the shard that now owns the keys comes first
   const bool is_fallback_;
 };
 
 // Cleans up a shard after keys have moved to another shard. Once no node needs the shard's old copy
-// of those keys, this task lets the shard delete it. If the shard has missed the cancellation of a
-// move, this task repeats the cancellation.
+// of those keys, this task lets the shard delete the copy. If the shard has missed the cancellation
+// of a move, this task repeats the cancellation.
 class MovedRowsRetentionTask final : public MoveTask {
  public:
   // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the
@@ -110,9 +112,9 @@ class MovedRowsRetentionTask final : public MoveTask {
     if (own.role == Ownership::Role::kSending &&
         store_.routing_table().find_group(shard_)->is_abandoned)
       return finish_abandoned_shard_move();
-    // Treat the move as cancelled if it has ended but this shard never got the result. This is safe
-    // because only `seshat recover --shards` can lose the result's log entry, and that command
-    // refuses to run if the keys have moved.
+    // Treat the move as cancelled if it has ended but this shard never got the result. Only `seshat
+    // recover --shards` can lose the result's log entry. That command refuses to run if the keys
+    // have moved, so cancelling is safe.
     const bool has_ended =
         map.epoch > move_number() && (!map.move || map.move->number != move_number());
     if (has_ended) propose_step(shard_, {.kind = Kind::kFinish});
@@ -159,7 +161,7 @@ class UnownedRowsPurger final : public MoveTask {
     if (has_read_failed_) return stop();
     if (scanner_.is_finished()) return propose_step(shard_, {.kind = Kind::kPurged});
     // Use the adaptive rate. A purge sends keys without values, so a limit in MB/s would hardly
-    // slow it down.
+    // slow the purge down.
     if (is_rate_limited(0)) return;
     read_in_background(
         shard_, scanner_.has_begun() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
@@ -173,7 +175,7 @@ class UnownedRowsPurger final : public MoveTask {
   }
   const GroupId shard_;
   LeftoverRowScanner scanner_;
-  MovedRows rows_to_delete_;  // rows waiting to be deleted
+  MovedRows rows_to_delete_;
 };
 
 // Runs this node's tasks for moving keys between shards.
@@ -186,11 +188,11 @@ class MoveRunner final : private MoveHost {
     ClusterMember& cluster;
     Logger logger;
     std::uint64_t min_free_disk_bytes;    // disk space to keep free (limits.min_free_disk_mb)
-    std::size_t chunk_size_bytes;         // target size of the rows in one log entry
-    std::uint64_t rate_limit_mb_per_sec;  // rate limit (cluster.move_mb_per_sec)
+    std::size_t chunk_size_bytes;         // approximate bytes of rows per log entry
+    std::uint64_t rate_limit_mb_per_sec;  // the setting cluster.move_mb_per_sec
   };
 
-  // Creates the runner of this node's key moves. `token` is a random id of this process; a changed
+  // Creates the runner of this node's key moves. `token` is a random id of this process. A changed
   // token shows that the sending node has restarted during a move.
   MoveRunner(Environment node, ClientStore& store, std::uint64_t token)
       : environment_(std::move(node)),
@@ -365,7 +367,7 @@ class MoveRunner final : private MoveHost {
   }
 
   // Runs `task` for the key move with the id `move`, and creates the task if needed. First stops
-  // and removes a task that belongs to another move. If `move` is 0, it only removes the task.
+  // and removes a task that belongs to another move. If `move` is 0, only removes the task.
   template <class Task, class... Arguments>
   void run_or_stop_task(std::shared_ptr<Task>& task, std::uint64_t move,
                         const Arguments&... arguments) {
@@ -405,18 +407,18 @@ class MoveRunner final : private MoveHost {
   const std::uint64_t process_token_;
   std::uint64_t rate_limit_mb_per_sec_ = environment_.rate_limit_mb_per_sec;
   std::function<Histogram()> get_client_latencies_;  // empty without a Redis server
-  // The task that copies moving keys to their target shard; null unless this node sends them.
+  // The task that copies moving keys to their target shard; null unless this node is the sender.
   std::shared_ptr<MoveSender> sender_;
   // The task that tells the source and target shards whether the move has succeeded.
   std::shared_ptr<MoveFinisher> finisher_;
-  // Does the work of `finisher_` on a node that does not lead the system group. It exists only
-  // while the source or target shard waits for the move's result.
+  // Does the work of `finisher_` on a node that does not lead the system group. This task exists
+  // only while the source or target shard waits for the move's result.
   std::shared_ptr<MoveFinisher> fallback_finisher_;
   // For each shard, the task that deletes the rows of keys that the shard does not own.
   std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;
-  // For each shard, the task that lets it delete its old rows after keys have moved.
+  // For each shard, the task that allows old rows to be deleted after keys have moved.
   std::map<GroupId, std::shared_ptr<MovedRowsRetentionTask>> row_retention_tasks_;
-  // The last move for which this node has reported that it has the moved keys.
+  // The last move whose keys have arrived on this node. Each arrival triggers one status report.
   std::uint64_t last_received_move_number_ = 0;
   // The shard map's epoch at the last call of announce_shard_map().
   std::uint64_t announced_map_epoch_ = 0;

@@ -6,8 +6,8 @@
 //                              SystemClock                        ┘
 //
 // Build:   with SESHAT_SEPARATE_UNITS, this header does not include node.hpp, RocksDB and gRPC;
-//          src/units compiles these parts in parallel. Without it, everything is compiled where
-//          this header is included.
+//          src/units compiles these parts in parallel. Without the macro, everything is compiled
+//          where this header is included.
 // Threads: the loop that will own the node.
 // Needs:   node/local_node.hpp; without SESHAT_SEPARATE_UNITS also node.hpp, store.hpp, peer.hpp.
 #ifndef SESHAT_NODE_OPEN_HPP

@@ -44,7 +44,7 @@ namespace seshat {
 // ---- The steps of a traced request --------------------------------------------------------------
 
 //   SET k v            0    1420 us      Steps are nested. The steps directly below the request
-//     execute          0      31         follow each other, so their times add up to its time.
+//     execute          0      31         follow each other, so their times add up to the total.
 //     replicate       50    1200
 //       fsync         50     800         on this node
 //       to node 2     52    1150         from sending until the answer
@@ -95,7 +95,7 @@ struct EntryTimes {
   std::vector<PeerRoundTrip> peers;
 };
 
-// One phase of a traced request, such as forwarding it or reading from disk.
+// One step of a traced request, such as forwarding the request or reading from disk.
 struct RequestStep {
   RequestEvent::Kind kind = RequestEvent::Kind::kReply;
   std::uint64_t began_at_us = 0;
@@ -103,7 +103,8 @@ struct RequestStep {
   std::uint64_t round = 0;  // the heartbeat round that confirms a ReadIndex read
   // Send and reply times of that heartbeat, for each peer.
   std::vector<PeerRoundTrip> peers = {};
-  std::vector<TraceStep> leader_steps = {};  // the leader's trace, if this phase called the leader
+  // The leader's trace, if this step sent a request to the leader.
+  std::vector<TraceStep> leader_steps = {};
 };
 
 // The recorded timings of one traced client request.
@@ -226,7 +227,7 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
   }
 }
 
-// Adds the phases of a write request, from execution to reply, to its trace.
+// Adds a write request's steps to its trace. The first step is "execute", and the last is "reply".
 inline void add_write_steps(TraceBuilder& steps, const EntryTimes& times, std::uint64_t ended_us) {
   steps.add_top_level_step("execute", times.proposed_at_us);
   std::uint64_t sent_us = times.write_started_at_us;
@@ -294,7 +295,7 @@ class RaftRecorder final : public RaftListener {
   // events.
   void stop_recording();
   // Returns when the log entry `index` was proposed, replicated and applied. Ignores events before
-  // `since_us`, which may belong to an overwritten entry with the same index.
+  // `since_us`, because they may belong to an overwritten entry with the same index.
   [[nodiscard]] EntryTimes recorded_times(GroupId group, Index index, std::uint64_t since_us) const;
 
   // ---- Requests
@@ -390,7 +391,7 @@ class RaftRecorder final : public RaftListener {
   // Stores the time of `event` in `times` if the event concerns the log entry `index`.
   static void update_entry_times(const RecordedEvent& event, Index index, std::uint64_t& write_id,
                                  EntryTimes& times);
-  // Sets `is_listening` to whether any recording, timed append or listener needs Raft events.
+  // Turns Raft events on while a recording, a traced AppendEntries or another listener needs them.
   void update_is_listening() {
     is_listening =
         active_recording_count_ != 0 || !append_timings_.empty() || downstream_listener_ != nullptr;
@@ -399,13 +400,13 @@ class RaftRecorder final : public RaftListener {
   Clock clock_;
   NodeId own_node_id_;
   RaftListener* downstream_listener_ = nullptr;
-  // The number of recordings in progress. Raft events are stored only while it is above 0.
+  // The number of recordings in progress. Raft events are stored only while this count is above 0.
   std::size_t active_recording_count_ = 0;
   std::vector<RecordedEvent> event_ring_;
   std::size_t oldest_event_position_ = 0;  // an index into `event_ring_`
   std::deque<AppendEntriesTiming> append_timings_;
 
-  std::map<std::uint64_t, RequestTimeline> traced_requests_;  // traced requests, by id
+  std::map<std::uint64_t, RequestTimeline> traced_requests_;  // by trace id
   std::uint64_t next_trace_id_ = 1;
   RateLimiter trace_rate_limiter_{kMaxTracesPerSecond};
 };
@@ -476,8 +477,8 @@ inline EntryTimes RaftRecorder::recorded_times(GroupId group, Index index,
   return times;
 }
 
-// Adds the event's time to `times` if it concerns entry `index`. Only the first event of each kind
-// counts. `write_id` remembers, between calls, which disk write contains the entry.
+// Adds the event's time to `times` if the event concerns entry `index`. Only the first event of
+// each kind counts. `write_id` remembers, between calls, which disk write contains the entry.
 inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index index,
                                              std::uint64_t& write_id, EntryTimes& times) {
   const auto set = [&](std::uint64_t& at_us, bool includes) {
@@ -563,8 +564,8 @@ inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const Request
 }
 
 // Ends the trace of a forwarded request and returns the trace's steps. If the request took less
-// than `request.min_us`, returns only its total time. Such fast requests are traced too, because
-// the forwarding node can't know in advance which requests will be slow.
+// than `request.min_duration_us`, returns only its total time. Such fast requests are traced too,
+// because the forwarding node can't know in advance which requests will be slow.
 inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& request,
                                                                 GroupId group, Index index) {
   const AnsweredRequest answered{.command = "on the leader",

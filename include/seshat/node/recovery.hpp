@@ -10,7 +10,7 @@
 // The shards of a sharded cluster also drop their logs, because the recovery rewrites their rows
 // (kv/shards/recovered_shards.hpp).
 //
-// Threads: any; it blocks on the disk.
+// Threads: any. Planning blocks on the disk.
 #ifndef SESHAT_NODE_RECOVERY_HPP
 #define SESHAT_NODE_RECOVERY_HPP
 
@@ -25,8 +25,8 @@ namespace seshat {
 
 namespace recovery_detail {
 
-// Returns the membership record of a recovered cluster: it has the id `cluster_id`, and the node
-// `identity` is its only member.
+// Returns the membership record of a recovered cluster with the id `cluster_id`. The only member is
+// the node that `identity` describes.
 [[nodiscard]] inline ClusterMembership single_node_membership(ClusterMembership record,
                                                               const NodeIdentity& identity,
                                                               const std::string& cluster_id,
@@ -65,12 +65,12 @@ namespace recovery_detail {
     if (routing.find_group(id) != nullptr || !group.has_replica() ||
         std::ranges::count(map.retired, id) != 0)
       continue;
-    // Retire a group that the shard map does not list. A joining node can have such groups, because
-    // it opens groups before it receives the map that lists them.
+    // Retire a group that the shard map does not list. A joining node can have such a group,
+    // because the node opens groups before it receives the shard map.
     map.retired.push_back(id);
   }
-  // The survivor's shard map may have missed an entire reshard, so also check the rows and the log
-  // of the first shard for signs of moved keys.
+  // The survivor's shard map may have missed an entire resharding. So also check the rows and the
+  // log of the first shard for signs of moved keys.
   Ownership ownership;
   const SurvivingNode::Group& first = survivor.groups.at(kFirstDataGroup);
   has_one_shard = has_one_shard && read_ownership(*first.rows, ownership) && ownership.move == 0 &&

@@ -13,7 +13,8 @@
 
 namespace seshat::refusals {
 
-// Returns the MOVED error that redirects a client to the leader, or "" if its address is unknown.
+// Returns the MOVED error that redirects a client to the leader. Returns "" if the leader's address
+// is unknown.
 inline std::string moved_error_text(const Membership& membership, Config::MovedReplyFormat form,
                                     Slot slot, NodeId leader, bool by_tls) {
   const std::string addr = membership.client_addr(leader);
@@ -41,9 +42,9 @@ inline std::string not_voting_error_text(const Membership& membership) {
 struct RefusalContext {
   const ClusterMember& cluster;
   const Replica& replica;  // this node's replica of the group that refused the request
-  Config::MovedReplyFormat moved_format;  // the format of MOVED errors
-  bool is_restoring_snapshot = false;     // the replica is restoring a snapshot
-  bool has_storage_failed = false;        // this node's storage has failed
+  Config::MovedReplyFormat moved_format;
+  bool is_restoring_snapshot = false;
+  bool has_storage_failed = false;
 };
 
 // Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt

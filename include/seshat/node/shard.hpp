@@ -111,12 +111,13 @@ class Shard final : public Group {
     leadership_ended_at_ms_ = environment_.clock.now_ms();
     had_data_at_step_down_ = last_applied_time_ms() != 0;
   }
-  // Adds the shard's state hashes and last_received_move_number() to the status that is sent to peers.
+  // Adds the shard's state hashes and last_received_move_number() to the status that is sent to
+  // peers.
   void fill_status(GroupStatus& status) const override {
     status.digests = state_machine_.digest_tracker().recent_digests();
     status.received_move = last_received_move_number();
   }
-  // Returns the number of the latest key move for which this replica has received all rows.
+  // Returns the id of the latest move of keys for which this replica has received all rows.
   [[nodiscard]] std::uint64_t last_received_move_number() const {
     const Ownership& own = *access_state().current()->ownership;
     return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
@@ -134,7 +135,7 @@ class Shard final : public Group {
   // had no writes before this node stepped down. See ReplicatedStore::was_announced_master_within.
   [[nodiscard]] bool may_have_led_within_ms(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
-    // A restarted node does not know whether it was the leader, so it assumes so for a minute.
+    // A restarted node does not know whether it was the leader. For one minute, assume that it was.
     const bool may_have_led =
         last_index_at_startup_ != Index{} && environment_.clock.now_ms() < started_at_ms_ + 60'000;
     return was_leader_last_iteration_ || may_have_led ||
@@ -165,7 +166,7 @@ class Shard final : public Group {
   // Returns the work of all entries applied since startup, in the unit of max_steps_per_write.
   [[nodiscard]] std::uint64_t total_work_steps() const { return state_machine_.total_work_steps(); }
   // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP).
-  // Returns false if the log entries that are being applied right now will be missed.
+  // Returns false if entries are being applied right now, and their ready keys will be missed.
   [[nodiscard]] bool start_tracking_ready_keys() {
     return state_machine_.ready_key_reports().try_enable_reporting();
   }
@@ -173,8 +174,8 @@ class Shard final : public Group {
   [[nodiscard]] ReadyKeys take_ready_keys() {
     return state_machine_.ready_key_reports().take_reports_up_to(raft().last_applied());
   }
-  // Starts to collect changed keys, for client-side caching. Returns false if the changes of the
-  // log entries that are being applied right now will be missed.
+  // Starts to collect changed keys, for client-side caching. Returns false if entries are being
+  // applied right now, and their changes will be missed.
   [[nodiscard]] bool start_tracking_changed_keys() {
     return state_machine_.changed_key_reports().try_enable_reporting();
   }
@@ -196,9 +197,9 @@ class Shard final : public Group {
     writes_paused_ = true;
     return true;
   }
-  // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns
-  // whether they resumed. A quarter of the log's memory must be free, so that the next write does
-  // not pause them again.
+  // Resumes the writes that pause_if_log_full() has paused, if the log has room again. Returns true
+  // if writes have resumed. A quarter of the log's memory must be free, so that the next write does
+  // not cause another pause.
   [[nodiscard]] bool try_end_write_pause() {
     if (!writes_paused_) return false;
     writes_paused_ = raft().is_leader() &&
@@ -219,7 +220,8 @@ class Shard final : public Group {
   }
   // Returns how many entries were applied in about the last second.
   [[nodiscard]] std::uint64_t applied_entries_per_sec() const { return applied_entries_per_sec_; }
-  // Returns the highest commit index that this node knows. It may be beyond the end of its log.
+  // Returns the highest commit index that this node knows. The index may be beyond the end of the
+  // local log.
   [[nodiscard]] Index known_commit_index() const {
     return std::max(raft().commit_index(), raft().leader_commit_index());
   }
@@ -233,13 +235,13 @@ class Shard final : public Group {
   }
 
  private:
-  // A node invalidates its clients' caches once its replication lag has stayed above kMaxCaughtUpLagMs for
-  // the duration kMaxClientCacheStalenessMs.
+  // A node invalidates its clients' caches once its replication lag has stayed above
+  // kMaxCaughtUpLagMs for the duration kMaxClientCacheStalenessMs.
   static constexpr std::uint64_t kMaxCaughtUpLagMs = 1000;
   static constexpr std::uint64_t kMaxClientCacheStalenessMs = 2000;
 
-  // Passes key events to Environment::on_key_events. It skips the events of entries that were
-  // already in the log at startup, because the node may have published them before it restarted.
+  // Passes key events to Environment::on_key_events. Skips the events of entries that were already
+  // in the log at startup. The node may have published those events before it restarted.
   void publish_key_events(const std::vector<KeyEvent>& events) const {
     const auto first =
         std::ranges::upper_bound(events, last_index_at_startup_, {}, &KeyEvent::index);
@@ -247,7 +249,8 @@ class Shard final : public Group {
   }
   // Sets the timestamp and cluster version of `operation`, and proposes it to Raft.
   Index stamp_and_propose(Operation&& operation, Waiter& waiter);
-  // Tells the lock queue whether this node is an active leader, and which index it has applied.
+  // Tells the lock queue whether this node is an active leader, and how far the log has been
+  // applied.
   void update_lock_queue() {
     lock_queue_.recheck_queued_operations(raft().is_leader() && !is_stopping_,
                                           raft().last_applied());
@@ -292,9 +295,9 @@ class Shard final : public Group {
   Term last_expiry_scan_term_;  // the term in which expiry_scheduler_ was last used
   ApplyLagTracker apply_lag_tracker_;
   CommitStallDetector commit_stall_detector_;
-  Index last_index_at_startup_;  // the end of the log when this node started
-  // The time at which this node last was caught up with the leader, or last invalidated its
-  // clients' caches.
+  Index last_index_at_startup_;
+  // When this node was last caught up with the leader. Invalidating all client caches also resets
+  // this time.
   std::uint64_t caught_up_at_ms_ = 0;
   std::uint64_t apply_rate_sampled_at_ms_ = 0;
   // The applied index when applied_entries_per_sec_ was last computed.
@@ -333,7 +336,8 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
 // ---- Clients that cache values ------------------------------------------------------------------
 
 // Returns the keys that have changed since the last call. A node that is cut off does not learn of
-// changes, so it reports all keys as changed every kMaxClientCacheStalenessMs until it has caught up.
+// changes. Until it has caught up, the node therefore reports all keys as changed, once every
+// kMaxClientCacheStalenessMs.
 inline ChangedKeys Shard::take_changed_keys() {
   ChangedKeys changed =
       state_machine_.changed_key_reports().take_reports_up_to(raft().last_applied());
@@ -346,7 +350,7 @@ inline ChangedKeys Shard::take_changed_keys() {
 
 // ---- Replication --------------------------------------------------------------------------------
 
-// Counts the other voters that have all committed entries. In a joint configuration, it counts the
+// Counts the other voters that have all committed entries. In a joint configuration, counts the
 // old and the new voters separately and returns the smaller count.
 inline std::optional<std::size_t> Shard::caught_up_replica_count() const {
   if (!raft().is_leader()) return std::nullopt;

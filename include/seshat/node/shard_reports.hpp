@@ -9,7 +9,7 @@
 //
 // Blocked clients (BLPOP) need the ready keys: those that have gained elements. Clients that cache
 // values need the changed keys. Subscribers need the keyspace events. A node requests ready keys
-// and changed keys in its status message. It always gets the events.
+// and changed keys in its status message. Events are sent without a request.
 //
 // Guarantees: If a report about keys may be missing, all keys count as changed. This happens when a
 //             report is lost or late, the leader changes, or the node gains or loses its replica.
@@ -41,7 +41,8 @@
 
 namespace seshat {
 
-// A message in which a shard's leader tells another node what applied entries have changed.
+// A message in which a shard's leader tells another node about the effects of newly applied
+// entries.
 struct ShardReport {
   // A key that has gained elements, and so may unblock a client (BLPOP).
   struct ReportedReadyKey {
@@ -54,15 +55,16 @@ struct ShardReport {
   // The report's sequence number, counted from 1 for each receiver. A report that contains only
   // keyspace events has the number 0.
   std::uint64_t number = 0;
-  bool has_all_gained = false;                // any key may have gained elements
-  bool has_all_changed = false;               // any key may have changed
+  bool has_all_gained = false;                // treat all keys as having gained elements
+  bool has_all_changed = false;               // treat all keys as changed
   std::vector<ReportedReadyKey> gained = {};  // keys that have gained elements
   std::vector<std::string> changed = {};      // keys that have changed
   // The keyspace events. The events of one log entry are never split between reports.
   std::vector<KeyEvent> events = {};
 };
 
-// Tells this node's clients which keys a shard has changed, even if the node has no replica of it.
+// Tells this node's clients which keys have changed in a shard, even if the shard has no local
+// replica.
 class ShardChangeNotifier final : public KeyChangeTracker {
  public:
   // Creates the notifier for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
@@ -113,12 +115,12 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   }
 
   // ---- events
-  // Delivers the events of entries that this node has applied to local subscribers. If only some
+  // Notifies local subscribers of the events of newly applied entries. If only some
   // nodes have a replica of the shard, its leader also sends the events to all non-voters.
   void distribute_events(GroupId id, std::span<const KeyEvent> events);
   // Handles an encoded ShardReport from a shard's leader.
   void receive_report(std::string_view body);
-  // Records which reports the node `from` requests in its status.
+  // Reads the status message of node `from`, and records which kinds of report that node wants.
   void update_listening_nodes(NodeId from, const NodeStatus& status);
   // Handles a change of the shard's replicas or leader. Call it when
   // Placement::refresh_shard_states() has returned `id`.
@@ -171,23 +173,24 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Another node that has asked this leader for reports.
   struct ListeningNode {
     WantedReports wanted_reports;
-    WantedReports last_sent_kinds = {};    // the kinds of keys that the last report covered
-    std::uint64_t last_report_number = 0;  // sequence number of the last report
+    // Whether the last report covered ready keys and changed keys.
+    WantedReports last_sent_kinds = {};
+    std::uint64_t last_report_number = 0;
     std::uint64_t last_sent_at_ms = 0;
   };
   // The state of the reports about one shard's ready keys and changed keys.
   struct ShardReportingState {
     WantedReports wanted_locally;  // the reports that the clients of this node need
-    ReadyKeys ready_keys;      // keys that have gained elements, until take_ready_keys() takes them
-    ChangedKeys changed_keys;  // changed keys, until take_changed_keys() takes them
+    ReadyKeys ready_keys;          // collected for take_ready_keys()
+    ChangedKeys changed_keys;      // collected for take_changed_keys()
     bool has_missed_reports = false;
     std::uint64_t replica_generation = 1;  // changes when this node gains or loses its replica
     Index last_delivered_index;            // the last entry whose events were delivered
     // The next two fields are used only on the shard's leader.
     std::map<NodeId, ListeningNode> listening_nodes;
     std::uint64_t sends_events_until_ms = 0;
-    // The remaining fields are used only on a node without a replica. `term` and `number` identify
-    // the last report that the node has received.
+    // The remaining fields are used only on a node without a replica. They track the reports from
+    // the leader.
     Term last_report_term;
     std::uint64_t last_report_number = 0;
     std::uint64_t last_report_at_ms = 0;
@@ -243,7 +246,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   std::array<ShardReportingState, kMaxGroups> shard_states_;
   // Whether another node has asked this node to report the key changes of some shard.
   bool has_listening_nodes_ = false;
-  // Whether this node must resend its status, which tells the leaders which reports it wants.
+  // Whether this node must resend its status. The status tells the leaders which reports to send.
   bool must_resend_status_ = false;
 };
 
@@ -292,7 +295,7 @@ inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
 inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& gained,
                                                         const ChangedKeys& changed,
                                                         WantedReports wants) {
-  constexpr std::size_t kKeyOverheadBytes = 16;  // bytes per key, in addition to its name
+  constexpr std::size_t kKeyOverheadBytes = 16;  // added to the length of each key
   ShardReport report;
   std::size_t size_bytes = 0;
   if (wants.ready_keys) {
@@ -377,8 +380,9 @@ inline void ShardChangeNotifier::tick() {
 
 // ---- Events -------------------------------------------------------------------------------------
 
-// Delivers `events` to local subscribers. If only some nodes have a replica of the shard, its
-// leader also sends them to all non-voters. That includes learners, which may be far behind.
+// Delivers `events` to local subscribers. If only some nodes have a replica of the shard, the
+// shard's leader also sends the events to all non-voters. Learners are included, because their
+// replicas may be far behind.
 inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const KeyEvent> events) {
   deliver_events_locally(id, events);
   const raft::Raft& raft = groups_[id].raft();

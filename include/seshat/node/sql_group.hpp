@@ -2,11 +2,11 @@
 // seshat/node/sql_group.hpp - the Raft group for SQL on one node. It implements sql/group.hpp.
 //
 // Every node with sql.enabled is a member. SQL may be enabled long after a cluster was created, so
-// the group has no initial members. The system group names one node to bootstrap it as the only
-// voter. ClusterChangeCoordinator then adds the other nodes.
+// the group has no initial members. The system group names one node to start the SQL group as its
+// only voter. ClusterChangeCoordinator then adds the other nodes.
 //
-// Threads: the event loop only; any thread may call the functions of sql::Group.
-// Needs:   cluster/replica.hpp, node/sql_machine.hpp. The simulator for SQL uses it, too.
+// Threads: the event loop only; any thread may call the functions of sql::RaftGroup.
+// Needs:   cluster/replica.hpp, node/sql_machine.hpp. The SQL simulator also uses this header.
 #ifndef SESHAT_NODE_SQL_GROUP_HPP
 #define SESHAT_NODE_SQL_GROUP_HPP
 
@@ -72,13 +72,14 @@ class SqlGroup final : public Group, public sql::RaftGroup {
 
   // ---- the event loop
   void tick() override;
-  // Copies the cluster's state into the sql::RaftGroupView that other threads read. `roles` lists the
-  // voters and learners of the cluster. Call it every tick, even before start().
+  // Copies the cluster's state into the sql::RaftGroupView that other threads read. `roles` lists
+  // the voters and learners of the cluster. Call this function every tick, even before start().
   void update_cluster_view(const raft::Configuration& roles,
                            const std::optional<ClusterMembership>& record, bool disk_low);
-  // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other threads
-  // read. Sending a vote or a leadership transfer gives up this node's lease, so the view is also
-  // updated before any message is sent.
+  // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
+  // threads read. Sending a vote or a leadership transfer gives up this node's lease, and other
+  // threads must stop using the lease first. So the view is also updated before any message is
+  // sent.
   void end_loop_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_leader_and_lease();
@@ -94,7 +95,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     notify_listener([&](Listener& listener) { listener.on_message(from, message); });
   }
   // Offers a message to the listener without waiting for the event loop. Returns false if the
-  // listener declines; the caller must then pass the message to receive(). Any thread may call it.
+  // listener declines. The caller must then pass the message to receive(). Any thread may call this
+  // function.
   [[nodiscard]] bool try_receive_off_event_loop(NodeId from, const EncodedMessage& message) {
     bool is_taken = false;
     notify_listener(
@@ -114,7 +116,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
         status.restoring || (group_view_.wal_metadata.database.token != 0 && !has_postgres_copy_);
   }
 
-  // ---- sql::Group
+  // ---- sql::RaftGroup
   void set_listener(Listener* listener) override {
     const std::lock_guard lock(listener_mutex_);
     listener_ = listener;
@@ -135,7 +137,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
                                   }));
         });
   }
-  // Reads about 4 MB of PostgreSQL's WAL at most, from piece number `first` on. Blocks on the disk.
+  // Reads up to about 4 MB of PostgreSQL's WAL, starting at the sql::WalPiece with the number
+  // `first`. Blocks on the disk.
   [[nodiscard]] Result<std::vector<sql::WalPiece>> read_wal(std::uint64_t first) override {
     if (id_.load() == GroupId{}) return std::vector<sql::WalPiece>();
     constexpr std::size_t kMaxReadBytes = 4 << 20;
@@ -162,7 +165,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     });
   }
   // Queues `done` until the committed entries are replicated; see
-  // sql::Group::await_replica_majority().
+  // sql::RaftGroup::await_replica_majority().
   void await_replica_majority(Term term, std::function<void()> done) override {
     constexpr std::size_t kMaxReplicationWaiters = 1024;
     const std::lock_guard lock(mutex_);
@@ -191,7 +194,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     });
   }
   void set_has_copy(bool has_copy) override { has_postgres_copy_ = has_copy; }
-  // Makes an idle leader write to its disk, so that it notices if the disk has stalled.
+  // Makes an idle leader write to its disk, to detect a stalled disk.
   void probe_disk() override {
     environment_.post([this] {
       if (replica_) replica_->probe_disk_for_stall();
@@ -208,8 +211,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
     std::function<void()> done;
   };
 
-  // Returns whether this node leads and has applied an entry of its own term, and thus all entries
-  // of earlier leaders. The caller holds mutex_.
+  // Returns whether this node leads and has applied an entry of its own term. The node has then
+  // also applied all entries of earlier leaders. The caller holds mutex_.
   [[nodiscard]] bool is_caught_up_leader() const {
     return group_view_.leader == group_view_.self && applied_term_ == group_view_.term;
   }
@@ -228,7 +231,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   // Runs the callbacks of await_replica_majority() that need not wait any longer.
   void notify_replication_waiters();
   // Updates the view after entries were applied. Notifies the listener, unless this node leads and
-  // the WAL has merely continued on its timeline.
+  // the entries have only extended the WAL on the same PostgreSQL timeline.
   void on_entries_applied(const sql::WalMetadata& log, Term applied_term) {
     std::unique_lock lock(mutex_);
     const bool is_routine = is_caught_up_leader() &&

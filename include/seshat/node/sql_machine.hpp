@@ -4,7 +4,7 @@
 //   row key (hex)                value
 //   00                           MachineState
 //   80                           WalMetadata
-//   81  NN NN NN NN NN NN NN NN  the sql::Entry with WAL piece number NN (big-endian)
+//   81  NN NN NN NN NN NN NN NN  the sql::SqlLogEntry with WAL piece number NN (big-endian)
 //
 // Because the WAL is stored as rows, log compaction and snapshots work as in every other group.
 //
@@ -39,8 +39,7 @@ class SqlStateMachine final : public StateMachine {
   explicit SqlStateMachine(EntriesVisibleCallback on_committed)
       : on_entries_visible_(std::move(on_committed)) {}
 
-  // Applies entries. An entry's Outcome is the integer 1 if it took effect, and 0 if it was
-  // ignored.
+  // Applies entries. An entry's Outcome is the integer 1 if the entry took effect, and 0 otherwise.
   using StateMachine::apply;
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
@@ -79,7 +78,7 @@ class SqlStateMachine final : public StateMachine {
   // Returns the hashes of recent writes, which replicas compare to detect divergence.
   [[nodiscard]] const StateDigestTracker& digests() const { return digests_; }
 
-  // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first`. It stops at
+  // Returns consecutive pieces of PostgreSQL's WAL, starting with piece number `first`. Stops at
   // a missing piece, or when the total size reaches `max_bytes`.
   [[nodiscard]] static Result<std::vector<sql::WalPiece>> read_wal(const OrderedMap& map,
                                                                    std::uint64_t first,
@@ -107,7 +106,6 @@ class SqlStateMachine final : public StateMachine {
  private:
   static constexpr std::string_view kWalMetadataRowKey = "\x80";
 
-  // Returns the row key of the WAL piece with the number `piece`.
   [[nodiscard]] static std::string wal_piece_key(std::uint64_t piece) {
     std::string key = "\x81";
     append_big_endian(key, piece, 8);
@@ -131,8 +129,8 @@ class SqlStateMachine final : public StateMachine {
     return log.is_established;
   }
 
-  // Deletes the WAL pieces with numbers below `before`. Returns false if there are none, or if
-  // `before` is beyond the log's end.
+  // Deletes the WAL pieces with numbers below `before`. Returns false if there are no such pieces,
+  // or if `before` is beyond the log's end.
   [[nodiscard]] static Result<bool> trim_wal(Batch& batch, std::uint64_t before,
                                              sql::WalMetadata& log) {
     if (before <= log.first || before > log.next) return false;

@@ -35,16 +35,17 @@ class WriteLimits {
     return seshat::max_memory_per_write_bytes(config_.storage.memory_mb,
                                               configured_limits_.max_memory_per_write_mb);
   }
-  // Returns the timeout of a forwarded request, which may have to wait for the slowest write.
+  // Returns the timeout of a forwarded request. The timeout is long, because the request may have
+  // to wait for the slowest write.
   [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
     constexpr std::uint64_t kAssumedWorkStepsPerSecond = 250'000'000;
     return 1000 * (configured_limits_.raft_rpc_timeout_secs +
                    configured_limits_.max_steps_per_write / kAssumedWorkStepsPerSecond);
   }
 
-  // Checks `operation` against the size limits of all nodes, which may be lower than this node's.
-  // Lowers the operation's reply size limit if necessary. Returns false if some node could not
-  // receive or hold the operation.
+  // Checks `operation` against the size limits of all nodes. Other nodes may have lower limits than
+  // this node. Lowers the operation's reply size limit if necessary. Returns false if some node
+  // could not receive or hold the operation.
   [[nodiscard]] bool try_fit_to_cluster_limits(Operation& operation) const {
     const std::uint64_t usual_reply_bytes =
         kv::max_transaction_size(configured_limits_.max_value_size_bytes);

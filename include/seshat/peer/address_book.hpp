@@ -63,9 +63,9 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   explicit AddressBook(Resolver resolver = resolve_host) : resolver_(std::move(resolver)) {}
 
   // Returns the IP addresses to try for `addr`, and refreshes the DNS lookup. The result is empty
-  // if no address is known yet. `source` is the IP address from which that node has connected to
-  // this node. Since `source` may belong to a proxy, it is tried only after every second failure,
-  // or if no other address is known.
+  // if no address is known yet. `source` is the IP address from which the peer has connected to
+  // this node, and may belong to a proxy. So `source` is tried only on every second retry, or if no
+  // other address is known.
   [[nodiscard]] IpAddresses candidate_ips(const std::string& addr, const std::string& source = {}) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];
@@ -101,7 +101,7 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
     const std::lock_guard lock(mutex_);
     return std::ranges::count(entries_[addr].resolved_ips, ip) != 0;
   }
-  // Returns why the DNS lookup of `addr` has not succeeded, for the log, or "" if it has.
+  // Returns a log text if the DNS lookup of `addr` has failed or is slow. Otherwise returns "".
   [[nodiscard]] std::string dns_error(const std::string& addr) {
     const std::lock_guard lock(mutex_);
     const Entry& entry = entries_[addr];

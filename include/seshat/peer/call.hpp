@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/call.hpp - a single request to another node, outside the streams.
 //
-//   GrpcNetwork::call ──> OutgoingCall ── CallRequest ──> IncomingCall ──> PeerEvents::on_call
-//   done <─────────────────────────────── CallReply ───── answer <──────── now, later, or never
+//   GrpcNetwork::send_rpc ──> OutgoingCall ── CallRequest ──> IncomingCall ──> PeerEvents::on_call
+//   done <─────────────────────────────────── CallReply ───── answer <──────── now, later, or never
 //
 // A call uses the unary gRPC method "/seshat.Peer/Call", on its own connection and without a
 // handshake. The request names its sender, and on_call decides whether to accept the request.
@@ -62,8 +62,8 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
                           std::chrono::milliseconds(timeout_ms_));
     send_request(channel, kCallMethod, request_buffer_);
   }
-  // Cancels the call if it has timed out. gRPC's own deadline usually comes first, but gRPC may
-  // keep a call whose connection accepts no data.
+  // Cancels the call if it has timed out. gRPC's own deadline usually expires first. But gRPC may
+  // fail to end a call if the connection accepts no data.
   void tick() override {
     if (core_->now_ms() - began_at_ms_ > timeout_ms_ + 2 * core_->tick_interval_ms) {
       abort_call("no answer within " + std::to_string(timeout_ms_) + " ms");
@@ -116,12 +116,12 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
   grpc::ByteBuffer request_buffer_;
 
   std::mutex mutex_;
-  CallResultCallback on_result_;  // the caller's callback; empty after it was called
+  CallResultCallback on_result_;  // the caller's callback; cleared when the result is delivered
 };
 
 // ---- A call to us -------------------------------------------------------------------------------
 
-// A call from another node: it reads one request and writes one reply. The thread that sets
+// Serves a call from another node: reads one request and writes one reply. The thread that sets
 // is_finished_ ends the call, with or without a reply.
 class IncomingCall final : public ServerStreamReactor,
                            public std::enable_shared_from_this<IncomingCall> {
@@ -147,7 +147,7 @@ class IncomingCall final : public ServerStreamReactor,
                      grpc::StatusCode::DEADLINE_EXCEEDED);
     }
   }
-  // Ends the call with an error status. Any thread may call it.
+  // Ends the call with an error status. Thread-safe.
   void end_with_error(const std::string& reason, grpc::StatusCode code) {
     if (!try_mark_finished()) return;
     finish({code, reason});

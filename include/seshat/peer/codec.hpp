@@ -2,7 +2,7 @@
 // seshat/peer/codec.hpp - encodes and decodes the messages between nodes: frames, calls and
 // snapshots.
 //
-// It works like format/codec.hpp, which encodes the records within these messages. Input is
+// The records inside these messages are encoded by format/codec.hpp, in the same style. Input is
 // untrusted: malformed bytes give an error, and no length is trusted. All encode() functions append
 // to `out`.
 //
@@ -34,7 +34,7 @@ namespace seshat::codec {
 // ---- Fields -------------------------------------------------------------------------------------
 
 // The maximum number of forwarded, published or encoded messages in a frame. Without a limit, a
-// frame of empty requests would take far more memory than bytes on the wire.
+// frame of empty requests would be small on the wire but huge in memory.
 inline constexpr std::size_t kMaxItemsPerFrame = 65'536;
 inline constexpr std::size_t kMaxTraceSteps = 256;  // ample: a typical trace has about 20 steps
 
@@ -87,14 +87,14 @@ struct RaftMessageScalarFields {
   bool asks_for_times = false;  // the leader requests held_us and sync_us, for tracing
   std::uint32_t held_us = 0;    // how long the follower took to reply
   std::uint32_t sync_us = 0;    // how long the follower's disk sync took
-  // After losing entries, a follower must reach this index to count towards commits again. It is 0
-  // if nothing was lost.
+  // After losing entries, a follower must reach this index to count towards commits again. The
+  // index is 0 if nothing was lost.
   Index catch_up_index;
   bool is_empty = false;  // the follower has no data and needs a snapshot
 };
 
-// A Raft message in its wire layout. For encoding, it refers to its entries and configuration; for
-// decoding, it owns them.
+// A Raft message in its wire layout. A message that is being encoded only points to its entries and
+// configuration. A decoded message owns them.
 template <class Entries, class Configuration>
 struct WireRaftMessage : RaftMessageScalarFields {
   Entries entries = {};
@@ -170,7 +170,8 @@ inline WireRaftMessageView to_wire_message(const PeerMessage& message) {
   return out;
 }
 
-// Converts the wire message `in` to a Raft message of type Body, and stores it in `message`.
+// Converts the wire message `in` to a Raft message of type Body, and stores the result in
+// `message`.
 template <class Body>
 bool from_wire_message_as(OwnedWireRaftMessage& in, PeerMessage& message) {
   auto& [from, to, term, any] = message.message;
@@ -212,8 +213,9 @@ WireRaftMessageView record_to_encode(const PeerMessage& message, const FieldWrit
   return detail::to_wire_message(message);
 }
 
-// Decodes a Raft message and appends it to `messages`. Returns false if it is malformed. Unknown
-// types from newer nodes are skipped; the protocol version says which types both nodes know.
+// Decodes a Raft message and appends it to `messages`. Returns false if `bytes` is malformed.
+// Unknown message types from newer nodes are skipped. The protocol version says which types both
+// nodes know.
 inline bool decode_list_element(std::vector<PeerMessage>& messages, std::string_view bytes,
                                 const FieldReader& /*by*/) {
   OwnedWireRaftMessage in;

@@ -54,10 +54,10 @@ inline constexpr const char* kHeartbeatsMethod = "/seshat.Peer/Heartbeats";
 inline constexpr std::size_t kMaxHelloSizeBytes = 16 * 1024;
 // The maximum number of incoming streams that have not finished their handshake.
 inline constexpr std::size_t kMaxPendingHandshakes = 16;
-inline constexpr std::size_t kMaxIncomingCalls = 16;  // at the same time
+inline constexpr std::size_t kMaxIncomingCalls = 16;  // calls served at the same time
 inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
-// The size limit of a call's messages. It is large because a reply may contain the membership
-// record.
+// The size limit of a call's messages. The limit is large because a reply may contain the
+// membership record.
 inline constexpr std::size_t kMaxCallMessageBytes = 1 << 20;
 inline constexpr std::uint64_t kMaxCallDurationMs = 60'000;
 inline constexpr std::size_t kMaxIncomingSnapshots = 8;
@@ -89,8 +89,8 @@ std::string encode_message(const Message& message, std::size_t size_hint = 0) {
   return bytes;
 }
 
-// Calls `decode` with the bytes in `buffer` and returns its result, which must not point into the
-// bytes.
+// Calls `decode` with the bytes in `buffer` and returns the result. The result must not point into
+// those bytes.
 template <class Decode>
 auto decode_buffer(const grpc::ByteBuffer& buffer, Decode decode) -> decltype(decode("")) {
   grpc::Slice slice;
@@ -109,7 +109,7 @@ inline std::size_t max_frame_size_bytes(const PeerQueueLimits& limits) {
   return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
 }
 
-// Returns the size limit of a snapshot chunk, which may contain a row as large as a log entry.
+// Returns the size limit of a snapshot chunk. A chunk may contain a row as large as a log entry.
 inline std::size_t max_snapshot_chunk_bytes(const PeerQueueLimits& limits) {
   const std::size_t size_bytes = limits.max_message_size_bytes + kSnapshotChunkSizeBytes;
   return std::min<std::size_t>(size_bytes, std::numeric_limits<int>::max());
@@ -129,16 +129,16 @@ class OutgoingRpc {
  public:
   virtual ~OutgoingRpc() = default;
   virtual void tick() = 0;
-  // Cancels the stream or call. Any thread may call it. Only the first reason is kept.
+  // Cancels the stream or call. Thread-safe. Only the first reason is kept.
   virtual void abort_call(std::string reason) = 0;
   // Returns whether the stream is up, and needs no timer except the one for keepalive frames.
   [[nodiscard]] virtual bool is_established() const { return false; }
-  // Returns whether this is a stream to `peer` whose end has not been reported yet. `peer` can't be
-  // dialed again while such a stream exists.
+  // Returns whether this is a stream to `peer` that has not yet been reported as closed. `peer`
+  // can't be dialed again while such a stream exists.
   [[nodiscard]] virtual bool is_unfinished_stream_to(NodeId /*peer*/) const { return false; }
 };
 
-// The state of the outgoing connection to one peer. If the address changes, a new Peer replaces it.
+// The state of the outgoing connection to one peer. If the address changes, a new Peer is created.
 struct Peer {
   Peer(NodeId peer, std::string address, const PeerOptions& options)
       : id(peer),
@@ -149,7 +149,7 @@ struct Peer {
   const std::string addr;
   mutable std::mutex mutex;  // guards everything below, and the state of `stream`
   PeerLink link;
-  std::shared_ptr<OutgoingPeerStream> stream;  // the stream that is being dialed or is up
+  std::shared_ptr<OutgoingPeerStream> stream;  // null unless connecting or connected
   bool is_removed = false;  // the peer was removed or replaced, and is never dialed again
 
   [[nodiscard]] std::shared_ptr<OutgoingPeerStream> current_stream() const {
@@ -166,8 +166,8 @@ struct SnapshotWriterClaim {
 
 using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 
-// The state that all streams and calls share. It outlives the GrpcNetwork while the node still
-// holds an `answer` callback of PeerEvents, or gRPC holds a call.
+// The state that all streams and calls share. This object can outlive the GrpcNetwork. It stays
+// alive while gRPC holds a call, or while the node holds an `answer` callback of PeerEvents.
 struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
 
@@ -180,10 +180,10 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // A counter that grows whenever `peers` is replaced, so that streams know when to look up their
   // Peer again.
   std::atomic<std::uint64_t> peers_version = 1;
-  // The gRPC completion queue, which the Listener creates. The queue outlives the GrpcNetwork if
+  // The gRPC completion queue, created by GrpcListener. The queue outlives the GrpcNetwork if
   // gRPC can't release a call.
   std::shared_ptr<CallbackQueue> callback_queue;
-  // The gRPC server, which incoming calls use until they end. It must be destroyed before the
+  // Incoming calls use the gRPC server until they end. The server must be destroyed before the
   // completion queue.
   std::unique_ptr<grpc::Server> server;
 
@@ -192,7 +192,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::condition_variable state_changed;
   bool should_wake_timer = false;   // the timer thread must wake up, to dial or to tick more often
   bool is_accepting_calls = false;  // gRPC waits for the next incoming call
-  bool has_callback_thread_ended = false;  // run_callback_thread() has finished
+  bool has_callback_thread_ended = false;
   std::optional<Hello> hello;
   std::shared_ptr<const PeerMap> peers;  // the peers to dial; the map is replaced, never modified
   // These maps keep streams and calls alive until gRPC has released them.
@@ -204,7 +204,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::map<IncomingSnapshotStream*, std::shared_ptr<IncomingSnapshotStream>> incoming_snapshots;
   std::map<std::weak_ptr<SnapshotWriter>, SnapshotWriterClaim, std::owner_less<>> snapshot_writers;
   std::shared_ptr<ThreadPool> disk_threads;  // threads for disk I/O; null after shutdown
-  std::map<NodeId, IncomingPeerStream*> accepted_streams;  // the newest one from each peer
+  std::map<NodeId, IncomingPeerStream*> accepted_streams;  // each peer's newest stream
   // When a fault was last logged. Further faults within a second are only counted.
   std::optional<std::uint64_t> fault_logged_at_ms;
   // The number of faults that rate limiting has kept out of the log since the last logged fault.
@@ -226,8 +226,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     const std::lock_guard lock(mutex);
     return hello;
   }
-  // Returns the monotonic time, excluding pauses of the process. Any thread may call it, under any
-  // lock. Times that are read under the same lock never decrease.
+  // Returns the monotonic time, excluding pauses of the process. Any thread may call this function,
+  // even while holding a lock. Times that are read under the same lock never decrease.
   [[nodiscard]] std::uint64_t now_ms() { return clock_.now_ms(); }
   void wake_timer() {
     const std::lock_guard lock(mutex);
@@ -252,12 +252,12 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     disk_threads->post(std::move(work));
     return true;
   }
-  // Releases `object` on a disk thread, because its destructor may block.
+  // Releases `object` on a disk thread, because the object's destructor may block.
   void destroy_on_disk_thread(std::shared_ptr<void> object) {
     static_cast<void>(try_post_disk_work([kept = std::move(object)] {}));
   }
-  // Returns how long a stream to or from a live peer may deliver no data before it counts as
-  // broken.
+  // Returns the time without data after which a stream counts as broken, even though the peer is
+  // alive.
   [[nodiscard]] std::uint64_t stream_stall_timeout_ms() const {
     return 5 * options.liveness_timeout_ms;
   }
@@ -289,7 +289,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   template <class Notify>
   void notify_event_handler(Notify notify);
   // Calls work(), which reports the result of a call or snapshot transfer. Unlike
-  // notify_event_handler(), it also runs during shutdown, and shutdown waits for it.
+  // notify_event_handler(), this function also works during shutdown. Shutdown waits until work()
+  // returns.
   template <class Work>
   void run_completion_callback(Work work);
   [[nodiscard]] bool is_stopping() const { return is_stopping_; }
@@ -304,7 +305,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
 
  private:
-  // Records that a PeerEvents callback has returned. During shutdown, the last one wakes the
+  // Records that a PeerEvents callback has returned. During shutdown, the last callback wakes the
   // waiting thread.
   void on_callback_returned() {
     if (--running_callback_count_ > 0 || !is_stopping_) return;
@@ -456,7 +457,8 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
 }
 
 // Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `call`. The channel
-// tries the IP addresses in `candidates` in order. If there are none, gRPC resolves the host name.
+// tries the IP addresses in `candidates` in order. If `candidates` is empty, gRPC resolves the host
+// name.
 [[nodiscard]] inline std::shared_ptr<grpc::Channel> open_peer_channel(
     NetworkCore& core, const std::string& addr, const IpAddresses& candidates,
     grpc::ClientContext& call, grpc::ChannelArguments arguments) {

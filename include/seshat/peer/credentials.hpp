@@ -2,12 +2,14 @@
 // seshat/peer/credentials.hpp - TLS and the shared secret between nodes, and readable errors about
 // both.
 //
-//   dialer    open_channel() ── TLS, if configured ──> server_credentials()    listener
-//             attach_cluster_secret()   ── with every call ─────> authentication_error()
+//   dialing node                                       listening node
+//   open_channel() ─────────── TLS, if configured ───> server_credentials()
+//   attach_cluster_secret() ── with every call ──────> authentication_error()
 //
 // TLS is mutual: both sides present a certificate signed by the authority in peer_tls.ca_file. The
-// secret is sent as metadata of each call and compared in constant time. Without TLS, anyone who
-// can read the network, or listen at an address that a node dials, can read the secret.
+// secret is sent as metadata of each call and compared in constant time. Without TLS, the secret is
+// exposed to anyone who can read the network traffic. It is also exposed to any program that
+// listens at a peer's address.
 //
 // Threads: see peer.hpp. Needs: config/peer_security.hpp, base/crypto.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CREDENTIALS_HPP
@@ -62,8 +64,8 @@ inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
 [[nodiscard]] std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
                                                           const PeerSecurity& security,
                                                           grpc::ChannelArguments arguments);
-// Returns the credentials for the listener. Each new connection uses the current certificate of
-// `security`, which must outlive the server.
+// Returns the credentials for the listener. Each new connection uses the current certificate.
+// `security` must outlive the server.
 [[nodiscard]] std::shared_ptr<grpc::ServerCredentials> server_credentials(
     const ReloadablePeerSecurity& security);
 
@@ -76,7 +78,7 @@ using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
 [[nodiscard]] std::optional<std::string> authentication_error(const Metadata& metadata,
                                                               const PeerSecurity& security);
 
-// Returns gRPC's reason for a failed connection, with advice added if it points to a TLS problem.
+// Returns gRPC's reason for a failed connection. Adds advice if the reason suggests a TLS problem.
 [[nodiscard]] std::string with_tls_advice(const std::string& reason, const PeerSecurity& security);
 
 // Starts to collect gRPC's log lines about handshakes and errors, instead of writing them to
@@ -86,7 +88,7 @@ void start_grpc_log_capture(const PeerSecurity& security);
 
 struct GrpcLogLine {
   std::string text;         // the message for this node's log
-  std::string remote_addr;  // the remote address, such as "ipv4:10.0.0.1:34567"; empty: unknown
+  std::string remote_addr;  // such as "ipv4:10.0.0.1:34567"; empty if unknown
 
   friend auto operator<=>(const GrpcLogLine&, const GrpcLogLine&) = default;
 };
@@ -179,7 +181,8 @@ inline std::optional<std::string> authentication_error(const Metadata& metadata,
   const std::string_view given(sent_secret->second.data(), sent_secret->second.size());
   bool is_known = false;
   for (const std::string& secret : security.secrets) {
-    is_known = constant_time_equals(given, secret) || is_known;  // no early exit, for constant time
+    // Check all secrets, so that timing reveals nothing.
+    is_known = constant_time_equals(given, secret) || is_known;
   }
   if (is_known) return std::nullopt;
   return "the calling node sent a wrong secret: cluster.secret or cluster.secret_file must be the "
@@ -207,8 +210,8 @@ inline constexpr auto kTlsErrorAdvice = std::to_array<TlsErrorAdvice>({
     {"alert", "the other node does not accept the certificate of this one: see its log"},
 });
 
-// Returns `text` in lower case and with spaces for underscores, because TLS libraries spell the
-// same error in both ways.
+// Returns `text` in lower case and with underscores replaced by spaces. TLS libraries spell the
+// same error in different ways.
 inline std::string normalize_error_text(std::string_view text) {
   std::string out = to_lower(text);
   std::ranges::replace(out, '_', ' ');
@@ -237,7 +240,6 @@ inline std::string with_tls_advice(const std::string& reason, const PeerSecurity
                        : "; perhaps it speaks TLS: then this node needs peer_tls too");
 }
 
-// The log lines that were collected from gRPC.
 struct CapturedGrpcLog {
   static constexpr std::size_t kMaxLines = 16;
   std::mutex mutex;

@@ -50,8 +50,8 @@ class AppendEntriesQueue {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }
 
-  // Queues `next`, which must have entries. If they directly follow the entries of the group's last
-  // queued message, the two messages are merged.
+  // Queues `next`, which must have entries. If these entries directly follow the entries of the
+  // group's last queued message, the two messages are merged.
   void push(QueuedAppend next) {
     size_bytes_ += next.size_bytes;
     const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);
@@ -72,7 +72,7 @@ class AppendEntriesQueue {
     queue_.pop_front();
     return message;
   }
-  // Splits the first message, so that it has at most `max_size_bytes`, or only one entry.
+  // Splits the first message if it exceeds `max_size_bytes`. A single entry is never split.
   void split_front_to_fit(std::size_t max_size_bytes) {
     if (empty() || front().size_bytes <= max_size_bytes ||
         queue_.front().append_entries_rpc().entries.size() == 1)

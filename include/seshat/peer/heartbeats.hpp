@@ -24,19 +24,21 @@
 
 namespace seshat::peer_detail {
 
-// The sending side of a second connection to a peer. It carries copies of heartbeats, so that they
-// do not wait behind log entries.
+// The sending side of a second connection to a peer. The connection carries copies of heartbeats,
+// so that heartbeats do not wait behind log entries.
 class OutgoingHeartbeatStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
   OutgoingHeartbeatStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)
       : ClientStreamReactor(core->callback_queue), core_(std::move(core)), peer_(std::move(peer)) {}
 
-  // Opens the heartbeat connection. `stream_token` tells the peer which main stream it belongs to.
+  // Opens the heartbeat connection. `stream_token` tells the peer which main stream this connection
+  // belongs to.
   void start(std::uint64_t stream_token) {
     Frame frame;
     frame.stream_token = stream_token;
     write_buffer_ = to_grpc_buffer(encode_message(frame));
-    // Keep this object alive for writes from other threads. on_read_done() or on_write_done() releases it.
+    // Keep this object alive for writes from other threads. on_read_done() or on_write_done()
+    // releases the reference.
     add_ref();
     open_stream(open_peer_channel(
                     *core_, peer_->addr, core_->address_book->candidate_ips(peer_->addr), context_,
@@ -44,9 +46,8 @@ class OutgoingHeartbeatStream final : public ClientStreamReactor, public Outgoin
                                            max_frame_size_bytes(core_->options.limits))),
                 kHeartbeatsMethod, write_buffer_, read_buffer_);
   }
-  // Sends the pending duplicates of heartbeats, votes and replies. On an idle connection, it sends
-  // an empty frame now and then, so that firewalls keep the connection open. Any thread may call
-  // it.
+  // Sends the pending duplicates of heartbeats, votes and replies. On an idle connection, sends
+  // an empty frame now and then, so that firewalls keep the connection open. Thread-safe.
   void tick() override {
     std::unique_lock lock(peer_->mutex);
     if (is_writing_ || has_ended_) return;
@@ -99,7 +100,7 @@ class OutgoingHeartbeatStream final : public ClientStreamReactor, public Outgoin
   grpc::ByteBuffer read_buffer_;
   grpc::ByteBuffer write_buffer_;
   // The peer's mutex guards the members below.
-  bool is_writing_ = true;  // a write is in progress; start() begins the first one
+  bool is_writing_ = true;  // a write is in progress; initially true, because start() writes
   bool has_ended_ = false;
   bool has_read_ended_ = false;  // on_read_done() was called, so the call is over
   std::uint64_t last_write_at_ms_ = core_->now_ms();

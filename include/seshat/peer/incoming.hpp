@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/incoming.hpp - how incoming streams end; shared by peer streams and snapshots.
 //
-// gRPC requires exactly one call of Finish. No write may be in progress then, and no other call may
-// follow. So a thread pins the stream before it calls gRPC, and unpins it afterwards. Once the
-// stream is ending, the thread that removes the last pin calls Finish.
+// gRPC requires exactly one call of Finish. No write may be in progress then, and the stream must
+// not be used afterwards. So a thread takes a hold on the stream before calling gRPC, and then
+// releases the hold. Once the stream is ending, the thread that releases the last hold calls
+// Finish.
 //
 // Threads: see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_INCOMING_HPP
@@ -28,7 +29,7 @@ class IncomingStream : public ServerStreamReactor {
  public:
   // Starts to read the next message.
   void start() { read(read_buffer_); }
-  // Ends the stream with this status. Any thread may call it. Only the first reason is kept.
+  // Ends the stream with this status. Thread-safe. Only the first reason is kept.
   void end(std::string reason, grpc::StatusCode code) {
     if (!try_hold_open()) return;
     {
@@ -60,7 +61,8 @@ class IncomingStream : public ServerStreamReactor {
     ++hold_open_count_;
     return true;
   }
-  // Undoes one try_hold_open(). Calls gRPC's Finish if the stream is ending and no other pin remains.
+  // Undoes one try_hold_open(). Calls gRPC's Finish if the stream is ending and no other hold
+  // remains.
   void release_hold() {
     grpc::Status status;
     {
@@ -71,8 +73,8 @@ class IncomingStream : public ServerStreamReactor {
     }
     finish(status);
   }
-  // Cancels the gRPC call and ends the stream. Use it instead of end() if the connection may be
-  // unable to deliver a final status.
+  // Cancels the gRPC call and ends the stream. Use this function instead of end() if the connection
+  // may be unable to deliver a final status.
   void cancel(std::string reason) {
     if (!try_hold_open()) return;
     context().TryCancel();
@@ -82,11 +84,12 @@ class IncomingStream : public ServerStreamReactor {
 
   const std::shared_ptr<NetworkCore> core_;
   const std::string remote_addr_;
-  grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
-  grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
+  grpc::ByteBuffer read_buffer_;
+  grpc::ByteBuffer write_buffer_;
 
-  std::mutex mutex_;  // guards the members below, and those of derived classes that say so
-  // The number of operations that are using the stream. gRPC's Finish is deferred until it is 0.
+  std::mutex mutex_;  // guards the members below, and the marked members of derived classes
+  // The number of operations that are using the stream. gRPC's Finish is deferred until this count
+  // is 0.
   int hold_open_count_ = 0;
   bool is_writing_ = false;
   // Whether the stream was asked to end. It finishes once `hold_open_count_` drops to 0.

@@ -12,10 +12,12 @@
 //           reconnect. Messages that do not fit are dropped and counted; Raft repeats them.
 // Order:    Raft messages without entries (heartbeats, votes, replies) are "urgent" and go first.
 //           Entries keep their order, and so do forwarded requests. A large value is split into
-//           pieces, so an urgent message waits for one piece at most. Pub/Sub and each EncodedMessageKind
-//           have their own queue and share of a frame, so a flood of one kind delays no other.
-// Window:   non-urgent messages wait for room in the send window (peer/send_window.hpp). While they
-//           flow, urgent messages are duplicated on a second connection (peer/heartbeats.hpp).
+//           pieces, so an urgent message waits for one piece at most. Pub/Sub and each
+//           EncodedMessageKind have their own queue and their own share of a frame. A flood of one
+//           kind therefore does not delay the other kinds.
+// Window:   all non-urgent messages are "bulk data", and wait for room in the send window
+//           (peer/send_window.hpp). While bulk data flows, urgent messages are duplicated on a
+//           second connection (peer/heartbeats.hpp).
 // Time:     milliseconds, passed in by the caller.
 // Threads:  none inside; peer/stream.hpp calls a PeerLink under a lock. Needs: format/records.hpp.
 #ifndef SESHAT_PEER_LINK_HPP
@@ -52,14 +54,14 @@ namespace seshat::peer_detail {
 //   Frame{ AppendEntries without its entry's data, body_size_bytes }
 //   Frame{ piece }  Frame{ heartbeat }  Frame{ piece }  ...  ──> the complete AppendEntries
 //
-// PeerLink takes the value out of a message and sends it as pieces; FrameAssembler reassembles
-// them. A frame that announces a large value contains one message and nothing else.
+// PeerLink takes the value out of a message and sends the value in pieces. FrameAssembler joins the
+// pieces. A frame that announces a large value contains one message and nothing else.
 //
 // Input is untrusted. The stream ends if a value is too large, if its message can't carry a value,
 // or if a piece arrives unannounced.
 
-// Returns the data of the only entry in `message`, which can be sent in pieces. Returns null unless
-// the message has exactly one entry.
+// Returns the data of the only entry in `message`. Such data can be sent in pieces. Returns null
+// unless the message has exactly one entry.
 inline std::shared_ptr<const std::string> single_entry_payload(const raft::Message& message) {
   const auto* append = std::get_if<raft::AppendEntries>(&message.body);
   return append != nullptr && append->entries.size() == 1 ? append->entries.front().data : nullptr;
@@ -111,7 +113,7 @@ inline Result<std::optional<Frame>> FrameAssembler::add_frame(Frame frame) {
     const bool fits = !incomplete_frame_ && frame.body_size_bytes <= max_value_size_bytes_;
     if (!fits || !try_attach_large_value(frame, {}))
       return Error{"a frame with a body that it can't have"};
-    partial_value_.reserve(frame.body_size_bytes);  // untouched pages take no memory
+    partial_value_.reserve(frame.body_size_bytes);  // uses no physical memory until it is filled
     incomplete_frame_ = std::move(frame);
     return std::optional<Frame>{};
   }
@@ -146,14 +148,16 @@ struct PeerQueueLimits {
   // The total size of queued entries at which no more are accepted. The last message that is
   // accepted may be of any size. Entries share their memory with the log.
   std::size_t max_queued_entry_bytes = 64u << 20;
-  // The size of the largest message that is sent or accepted. It does not depend on the configured
-  // size limits, because existing entries and rows may have been written under higher limits.
+  // The size of the largest message that is sent or accepted. This size does not depend on the
+  // configured size limits, because existing entries and rows may have been written under higher
+  // limits.
   std::size_t max_message_size_bytes = 2040u << 20;
   // The maximum message size that follows from the nodes' configured limits. A peer that runs
   // release 1.0 refuses larger messages.
   std::size_t configured_message_size_bytes = 32u << 20;
-  // The target size of a frame. Each kind of message may fill a quarter of it, or a quarter of the
-  // send window if that is smaller. A value that exceeds this quota is sent in pieces.
+  // The preferred size of a frame. Each kind of message may fill a quarter of this size. If the
+  // send window is smaller, the quota is a quarter of the window. A value that exceeds this quota
+  // is sent in pieces.
   std::size_t target_frame_size_bytes = 1u << 20;
   std::size_t min_window_bytes = 128u << 10;  // minimum size of the send window
   // The limits of the queue of forwarded requests and replies.
@@ -178,7 +182,7 @@ struct PeerStats {
   std::size_t queued_size_bytes = 0;  // size of the waiting messages that have entries
   // The counters below are totals since the link was created.
   std::uint64_t dropped_messages = 0;
-  std::uint64_t dropped_pubsub_messages = 0;  // published messages that did not fit into the queue
+  std::uint64_t dropped_pubsub_messages = 0;  // dropped because they did not fit into the queue
 };
 
 struct PeerOptions {
@@ -186,8 +190,9 @@ struct PeerOptions {
   std::string listen_addr;                   // host:port
   std::map<NodeId, std::string> peer_addrs;  // the peers to dial at first, and their addresses
   std::uint64_t rpc_timeout_ms = 5000;       // time limit of a handshake
-  std::uint64_t liveness_timeout_ms = 3000;  // silence after which a stream is broken
-  PeerQueueLimits limits;                    // limits of each peer's send queue
+  // A stream that is silent for this long counts as broken.
+  std::uint64_t liveness_timeout_ms = 3000;
+  PeerQueueLimits limits;  // limits of each peer's send queue
   // Whether the timer thread resends the last Raft heartbeat, for 5 s at most, while the event loop
   // is busy. Otherwise, a very large request could make the followers start an election.
   bool repeats_heartbeats = false;
@@ -203,24 +208,24 @@ class PeerEvents {
  public:
   // Called when a node opens a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A
   // refusal ends the stream. The implementation must verify the identity in `hello`, and check that
-  // it is not this node's own. If HelloReply::self has no node id, it is replaced by the Hello that
-  // was passed to set_hello().
+  // the peer does not claim to be this node. If HelloReply::self has no node id, the network fills
+  // in the Hello that was passed to set_hello().
   virtual void on_hello(Hello hello, std::function<void(HelloReply)> answer) = 0;
   // Delivers a frame from a peer whose handshake was accepted. `incarnation` is the id of the
   // peer's data directory. There is no flow control, so the implementation must bound its queue and
   // drop the excess.
   virtual void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) = 0;
-  // Called after one or more calls of on_frame, on the same thread and without locks, so the
-  // implementation may process the frames here and send messages. It may take some milliseconds but
-  // must not block, because nothing is received during the call.
+  // Called after one or more calls of on_frame, on the same thread and without locks. The
+  // implementation may therefore process the frames here and send messages. This function may take
+  // some milliseconds but must not block, because nothing is received during the call.
   virtual void on_batch_end() {}
   // Called when `peer` has accepted this node's stream. `self` is the peer's description of itself.
   virtual void on_peer_up(NodeId peer, Hello self) = 0;
   // Called each time `peer` refuses this node's stream. `refusal` says why, and which node
   // answered. The peer is dialed again every second.
   virtual void on_peer_refused(NodeId peer, HelloReply refusal) = 0;
-  // Called when an established stream to or from `peer` has ended, unless a newer stream from the
-  // same peer has replaced it.
+  // Called when an established stream to or from `peer` has ended. Not called for a stream that the
+  // peer has replaced with a newer stream.
   virtual void on_peer_down(NodeId peer, std::string reason) = 0;
 
   // Called when a node, possibly an unknown one, sends a unary request. Call `answer` once, on any
@@ -228,12 +233,12 @@ class PeerEvents {
   virtual void on_call(CallRequest request, std::function<void(CallReply)> answer) = 0;
 
   // Called when a node offers a snapshot. The implementation must verify the offer's cluster,
-  // sender (message.from) and term. It must call `answer` once, on any thread, within
-  // rpc_timeout_ms. If the connection breaks, the sender makes a new offer; answer with the same
-  // SnapshotWriter to resume. Only one stream uses a writer at a time. The transfer ends with
-  // on_snapshot_received(), on_snapshot_interrupted() or on_snapshot_write_failed(). None of them
-  // is called if a newer stream takes over the writer, if the stream ends before the answer, or if
-  // the network shuts down.
+  // sender (message.from) and term. Call `answer` once, on any thread, within
+  // rpc_timeout_ms. If the connection breaks, the sender makes a new offer. To resume the transfer,
+  // answer that offer with the same SnapshotWriter. Only one stream uses a writer at a time. The
+  // transfer ends with on_snapshot_received(), on_snapshot_interrupted() or
+  // on_snapshot_write_failed(). There is no such callback if a newer stream takes over the writer
+  // or the network shuts down. Nor is there one if the stream ends before `answer` is called.
   virtual void on_snapshot_offer(SnapshotOffer offer,
                                  std::function<void(SnapshotOfferDecision)> answer) = 0;
   // Called when all rows of a snapshot have arrived and the writer's finish() has succeeded. The
@@ -297,16 +302,16 @@ class PeerLink {
   // Returns the next frame to send, or nullopt if there is nothing to send. The frame includes this
   // node's status if one is due. Sets `size_bytes` to an estimate of the frame's size.
   [[nodiscard]] std::optional<Frame> take_next_frame(std::size_t& size_bytes);
-  // Sets the node status that the next frame and all later keepalives carry. A frame with a status
-  // also tells the peer whether this node has received anything from it since the previous status.
+  // Sets the node status that the next frame and all later keepalives carry. Such frames also set
+  // Frame::heard if anything has arrived from the peer since the previous status was sent.
   void set_node_status(const NodeStatus& status) {
     node_status_ = status;
     ++status_number_;
     is_status_due_ = true;
   }
   void request_keepalive() { is_status_due_ = true; }
-  // Queues the latest heartbeat of each group again if a newer one is overdue. Call it on each tick
-  // if the event loop may be too busy to send heartbeats. Raft tolerates the duplicates.
+  // Repeats a group's last heartbeat if the next heartbeat is overdue. Call this function on each
+  // tick if the event loop may be too busy to send heartbeats. Raft tolerates the duplicates.
   void repeat_heartbeats(std::uint64_t now_ms);
   // Stops repeating the heartbeat of `group`. Call it when this node no longer leads the group.
   void stop_repeating_heartbeat(GroupId group) {
@@ -317,7 +322,8 @@ class PeerLink {
 
   // ---- flow control, and duplicates for the heartbeat connection
   // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
-  // it after on_connected(), unless the peer runs release 1.0, which supports neither.
+  // this function after on_connected(), unless the peer runs release 1.0. That release supports
+  // neither feature.
   void enable_send_window() { send_window_.emplace(limits_.min_window_bytes); }
   // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
   // in the send window, so take_next_frame() may return another frame.
@@ -333,16 +339,15 @@ class PeerLink {
   // Returns whether the stream has recently carried bulk data, which may delay heartbeats and
   // votes.
   [[nodiscard]] bool is_carrying_bulk_data() const { return is_carrying_bulk_data_; }
-  // Returns whether the stream is busy, and heartbeats, votes or a new status wait to be duplicated
-  // on the separate heartbeat connection.
+  // Returns whether urgent messages or a new status wait to be duplicated on the heartbeat
+  // connection. Always false unless the main stream carries bulk data.
   [[nodiscard]] bool has_urgent_duplicates() const {
     return is_carrying_bulk_data_ &&
            (!urgent_duplicates_.empty() || last_duplicated_status_number_ != status_number_);
   }
-  // Returns a frame for the heartbeat connection. It has a duplicate of the newest urgent message
-  // (heartbeat, vote or reply) of each group and type, and the node's status if that has changed.
-  // Returns nullopt if there is nothing to send, or within kMinDuplicateIntervalMs of the previous
-  // frame.
+  // Returns a frame for the heartbeat connection. The frame duplicates the newest urgent message of
+  // each group and type. It also carries the node's status if the status has changed. Returns
+  // nullopt if there is nothing to send, or within kMinDuplicateIntervalMs of the previous frame.
   [[nodiscard]] std::optional<Frame> take_urgent_duplicates(std::uint64_t now_ms);
 
   // ---- the dialing schedule
@@ -350,7 +355,8 @@ class PeerLink {
   void clear_dial_delay() { next_dial_at_ms_ = 0; }
   // Records the time of a connection attempt.
   void on_dial_started(std::uint64_t now_ms) { last_dial_at_ms_ = now_ms; }
-  // Marks the stream as established. `protocol_version` is the highest that the peer supports.
+  // Marks the stream as established. `protocol_version` is the highest version that the peer
+  // supports.
   void on_connected(std::uint64_t now_ms, std::uint32_t protocol_version = kMaxPeerProtocolVersion);
   // Marks the stream as down, drops all queued messages, and schedules the next dial.
   void on_disconnected(std::uint64_t now_ms);
@@ -366,8 +372,8 @@ class PeerLink {
     if (now_ms < disconnected_at_ms_ + grace_period_ms) return false;
     return !std::exchange(is_outage_logged_, true);
   }
-  // Records that the peer refused the stream. Returns true if the reason has changed, so that it
-  // should be logged.
+  // Records that the peer refused the stream. Returns true if the reason is new and should be
+  // logged.
   [[nodiscard]] bool on_handshake_refused(std::uint64_t now_ms, const std::string& reason) {
     delay_next_dial(now_ms);
     return std::exchange(last_logged_refusal_, reason) != reason;
@@ -381,23 +387,26 @@ class PeerLink {
  private:
   using QueuedAppend = peer_detail::AppendEntriesQueue::QueuedAppend;
   using NonRaftMessage = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
-  // A send queue for non-Raft messages. The first lane holds forwarded requests and replies, and
-  // the last holds Pub/Sub messages. Each EncodedMessageKind has its own lane in between.
+  // A send queue ("lane") for non-Raft messages. The first lane holds forwarded requests and
+  // replies, and the last holds Pub/Sub messages. Each EncodedMessageKind has its own lane in
+  // between.
   struct SendQueue {
-    std::deque<std::pair<NonRaftMessage, std::size_t>>
-        items;  // each message with its size in bytes
+    // Message, size in bytes.
+    std::deque<std::pair<NonRaftMessage, std::size_t>> items;
     std::size_t size_bytes = 0;
   };
   // The number of send queues (lanes) for messages other than Raft's.
   static constexpr std::size_t kNonRaftQueueCount = 9;
-  static constexpr std::size_t kEntryQueueIndex = kNonRaftQueueCount;  // stands for entry_queue_
+  // The lane number that means `entry_queue_`.
+  static constexpr std::size_t kEntryQueueIndex = kNonRaftQueueCount;
   struct RepeatableHeartbeat {
     PeerMessage message;
-    std::optional<std::uint64_t> first_seen_at_ms = {};  // set by repeat_heartbeats()
-    std::uint64_t sent_at_ms = 0;                        // roughly when `message` was last sent
+    // When repeat_heartbeats() first saw `message`.
+    std::optional<std::uint64_t> first_seen_at_ms = {};
+    std::uint64_t sent_at_ms = 0;  // roughly when `message` was last sent
   };
 
-  static constexpr std::size_t kFrameOverheadBytes = 64;  // estimated overhead of a frame
+  static constexpr std::size_t kFrameOverheadBytes = 64;  // an estimate
   // The link repeats a group's last heartbeat if none was sent for this long.
   static constexpr std::uint64_t kHeartbeatOverdueMs = 100;
   // The minimum time between two frames with duplicates of urgent messages.
@@ -482,7 +491,7 @@ class PeerLink {
     if (large_value_sent_bytes_ == large_value_->size()) large_value_.reset();
     return frame;
   }
-  // Returns a frame that announces the next large value, which later frames carry in pieces.
+  // Returns a frame that announces the next large value. Later frames carry the value in pieces.
   [[nodiscard]] Frame take_large_value_header();
   // Builds a frame from queued messages that need no splitting, and adds their size to
   // `size_bytes`.
@@ -521,12 +530,12 @@ class PeerLink {
   }
 
   PeerQueueLimits limits_;
-  std::uint32_t peer_protocol_version_ = kMaxPeerProtocolVersion;  // the peer's version
-  std::deque<PeerMessage> urgent_messages_;                        // Raft messages without entries
-  peer_detail::AppendEntriesQueue entry_queue_;                    // Raft messages with entries
+  std::uint32_t peer_protocol_version_ = kMaxPeerProtocolVersion;
+  std::deque<PeerMessage> urgent_messages_;      // Raft messages without entries
+  peer_detail::AppendEntriesQueue entry_queue_;  // Raft messages with entries
   // The send queues for non-Raft messages, such as forwarded requests and Pub/Sub messages.
   std::array<SendQueue, kNonRaftQueueCount> non_raft_queues_;
-  std::map<GroupId, RepeatableHeartbeat> last_heartbeats_;  // the latest heartbeat of each group
+  std::map<GroupId, RepeatableHeartbeat> last_heartbeats_;
 
   // The large value that is being sent in pieces, or null. The rest of its message was sent first.
   std::shared_ptr<const std::string> large_value_;
@@ -545,15 +554,14 @@ class PeerLink {
 
   std::optional<peer_detail::SendWindow> send_window_;
   bool is_carrying_bulk_data_ = false;
-  bool sent_bulk_data_this_tick_ =
-      false;  // bulk data (any non-urgent message) was sent since tick()
+  bool sent_bulk_data_this_tick_ = false;
   std::uint64_t last_bulk_data_at_ms_ = 0;
   // Copies of the latest urgent messages (heartbeats, votes and replies), which wait to be sent on
   // the heartbeat connection.
   std::vector<PeerMessage> urgent_duplicates_;
   // The sequence number of the last status that was also sent on the heartbeat connection.
   std::uint64_t last_duplicated_status_number_ = 0;
-  // The earliest time at which urgent_duplicates_ may be sent again.
+  // The earliest time at which the next frame of duplicates may be sent.
   std::uint64_t next_duplicate_send_at_ms_ = 0;
 
   PeerStats stats_;
@@ -563,8 +571,8 @@ class PeerLink {
   std::uint64_t connected_at_ms_ = 0;
   std::uint64_t disconnected_at_ms_ = 0;
   std::uint32_t failed_dial_count_ = 0;  // failed dials since the last stable connection
-  bool is_outage_logged_ = false;        // the current outage was logged
-  std::string last_logged_refusal_;      // the last refusal that was logged in this outage
+  bool is_outage_logged_ = false;
+  std::string last_logged_refusal_;  // the last refusal that was logged in this outage
   std::mt19937_64 random_;
 };
 
@@ -678,8 +686,8 @@ inline Frame PeerLink::take_small_messages_frame(std::size_t& size_bytes, bool i
 inline Frame PeerLink::take_large_value_header() {
   Frame frame;
   do {
-    large_value_queue_index_ =
-        (large_value_queue_index_ + 1) % (kNonRaftQueueCount + 1);  // round robin over the lanes
+    // Round robin over the lanes.
+    large_value_queue_index_ = (large_value_queue_index_ + 1) % (kNonRaftQueueCount + 1);
   } while (!is_next_message_large(large_value_queue_index_));
   if (large_value_queue_index_ != kEntryQueueIndex) {
     SendQueue& lane = non_raft_queues_[large_value_queue_index_];

@@ -98,9 +98,10 @@ class IncomingPeerStream final : public IncomingStream,
   }
   void on_write_done(bool ok) override;
   void on_done() override;
-  // Handles a received frame. Returns an error text if it violates the protocol, or nullopt.
+  // Handles a received frame. Returns an error text if the frame violates the protocol, and nullopt
+  // otherwise.
   [[nodiscard]] std::optional<std::string> receive_frame(const grpc::ByteBuffer& in);
-  // Handles the first frame, which must be a handshake. Returns an error text if it is not.
+  // Handles the first frame, which must be a handshake. Returns an error text for any other frame.
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
   // Passes `frame` to PeerEvents::on_frame(), after removing a stale status and misaddressed
   // messages.
@@ -118,8 +119,8 @@ class IncomingPeerStream final : public IncomingStream,
     const std::lock_guard lock(outgoing_link_state_->mutex);
     outgoing_link_state_->link.on_frame_received();
   }
-  // Returns whether this node has recently acknowledged the peer's frames on its outgoing stream.
-  // If so, this incoming stream need not send a keepalive.
+  // Returns whether this node has recently used its outgoing stream to acknowledge the peer's
+  // frames. If so, this incoming stream need not send a keepalive.
   [[nodiscard]] bool has_recently_acked_peer() {
     NodeId from;
     {
@@ -133,20 +134,20 @@ class IncomingPeerStream final : public IncomingStream,
   // Sends the handshake reply, which accepts or refuses the stream.
   void send_hello_reply(HelloReply reply);
   void register_accepted_stream();
-  // Writes `frame`. The caller must have incremented hold_open_count_ and set is_writing_; on_write_done()
-  // undoes both.
+  // Writes `frame`. The caller must have incremented hold_open_count_ and set is_writing_;
+  // on_write_done() undoes both.
   void send_frame(const Frame& frame) {
     write_buffer_ = to_grpc_buffer(encode_message(frame));
     write(write_buffer_);
   }
 
-  FrameAssembler frame_assembler_;  // reassembles large values; used only by read callbacks
-  // The state of the outgoing link to the same peer; null if this node does not dial it. It is
-  // looked up again when the set of peers changes. Used by read callbacks only.
+  FrameAssembler frame_assembler_;  // reassembles large values; used only by gRPC's read callbacks
+  // The state of the outgoing link to the same peer; null if this node does not dial that peer. The
+  // pointer is refreshed when the set of peers changes. Used only by gRPC's read callbacks.
   std::shared_ptr<Peer> outgoing_link_state_;
   std::uint64_t cached_peer_map_version_ = 0;
-  // The sequence number of the peer's newest status report; older reports are dropped. Only read
-  // callbacks use it.
+  // The sequence number of the peer's newest status report; older reports are dropped. Used only by
+  // gRPC's read callbacks.
   std::uint64_t newest_status_number_ = 0;
   // The random id by which the peer's heartbeat connection refers to this stream.
   const std::uint64_t stream_token_ = system_random() | 1;
@@ -266,8 +267,8 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
     peer_id_ = frame.hello->node_id;
     peer_incarnation_ = frame.hello->incarnation;
   }
-  // Refuse a Hello that is meant for another node: accepting it would replace the sender's existing
-  // stream to this node.
+  // Refuse a Hello that is meant for another node. Accepting such a Hello would replace the
+  // sender's existing stream to this node.
   if (const NodeId to = frame.hello->to; to != NodeId{} && to != core_->options.self) {
     send_hello_reply({false, "it is meant for node " + std::to_string(to.value), {}});
     return std::nullopt;
@@ -405,14 +406,14 @@ class GrpcListener final {
   // be used.
   [[nodiscard]] Result<void> start();
   // Ends all streams and connections, and returns when no new ones can arrive. Callbacks may still
-  // run afterwards, but they use only the shared NetworkCore, not this Listener.
+  // run afterwards, but they use only the shared NetworkCore, not this GrpcListener.
   void stop();
   [[nodiscard]] int port_number() const { return peer_port_.port_number(); }
 
  private:
   struct StreamLimit {
     std::size_t max_streams;
-    const char* error_text;  // the error text when the limit is reached
+    const char* error_text;  // sent to the caller when the limit is reached
   };
 
   void build_server();
@@ -448,18 +449,19 @@ class GrpcListener final {
 
   const std::shared_ptr<NetworkCore> core_;
   grpc::AsyncGenericService service_;
-  // The slot for the next incoming call. After start(), only the callback thread uses it.
+  // gRPC stores the next incoming call here. After start(), only the callback thread uses this
+  // member.
   std::unique_ptr<ServerCall> next_call_;
   std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> acceptor_;
   PeerPort peer_port_;
 };
 
 // Initializes gRPC for the lifetime of the process. Otherwise gRPC shuts down when its last object
-// is destroyed. That can take 10 s, and the next start would wait for it.
+// is destroyed. That shutdown can take 10 s, and would delay the next start.
 //
 // gRPC uses Abseil's mutexes. In a build of Abseil without NDEBUG, such as Debian's, each lock
 // updates a global graph to detect deadlocks, under one spin lock. That is slow and only helps
-// developers of gRPC, so it is switched off.
+// developers of gRPC, so this function turns the detection off.
 inline void initialize_grpc() {
   [[maybe_unused]] static const bool kept = [] {
     absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);

@@ -41,10 +41,10 @@ class Network : public Transport, public SnapshotTransport {
   // TLS can't be switched on or off.
   virtual void set_security(PeerSecurity security) = 0;
   // Replaces the set of nodes to dial, and their addresses; this node itself is ignored. New peers
-  // are dialed at once. Streams to and from removed peers end, and on_peer_down follows for each
-  // that was up. A peer with a new address is dialed there after its old stream has ended, and its
-  // counters restart. The set does not restrict which nodes may connect; only on_hello decides
-  // that.
+  // are dialed at once. The streams to and from removed peers are closed, and on_peer_down is
+  // called for each stream that was up. If a peer's address has changed, the new address is dialed
+  // once the old stream has ended. That peer's statistics are reset. The set does not restrict
+  // which nodes may connect; only on_hello decides that.
   virtual void set_peers(const std::map<NodeId, std::string>& dial) = 0;
 
   // Queues a forwarded request or reply; flush() sends it. Returns kDropped if the stream is down
@@ -54,7 +54,7 @@ class Network : public Transport, public SnapshotTransport {
   // Queues an encoded message, with the same results as send_forwarded(). Messages of one kind keep
   // their order.
   virtual PeerLink::PushResult send_encoded(NodeId to, EncodedMessage message) = 0;
-  // Sends an encoded message without waiting for flush(). Any thread may call it.
+  // Sends an encoded message without waiting for flush(). Thread-safe.
   virtual void send_encoded_now(NodeId to, EncodedMessage message) {
     send_encoded(to, std::move(message));
     flush();
@@ -66,23 +66,24 @@ class Network : public Transport, public SnapshotTransport {
   // Sets the status that all peers get with the next flush(), with every keepalive, and on every
   // new stream.
   virtual void send_status(NodeStatus status) = 0;
-  // Starts a write to each peer with queued messages and no write in progress. Messages queued
-  // during a write are sent when it ends.
+  // Starts to send the queued messages to each peer. If a write to a peer is in progress, that
+  // peer's messages are sent after the write.
   virtual void flush() = 0;
   // Stops repeating the heartbeats of `group`. Call it when this node no longer leads the group.
   virtual void stop_repeating_heartbeats(GroupId group) = 0;
 
-  // Ends the streams to and from `peer`; on_peer_down follows for each that was up. The peer may
-  // reconnect at any time. This node dials the peer after a second, or as soon as the peer
+  // Ends the streams to and from `peer`; on_peer_down is called for each stream that was up. The
+  // peer may reconnect at any time. This node dials the peer after a second, or as soon as the peer
   // reconnects.
   virtual void disconnect(NodeId peer, std::string reason) = 0;
   // Returns whether the streams to and from `peer` are both up.
   [[nodiscard]] virtual bool is_connected(NodeId peer) const = 0;
 
-  // Sends a request to the node at `addr`, which need not be a peer, over a separate connection.
-  // `done` is called exactly once with the reply or an error, at the latest soon after timeout_ms
-  // or at shutdown. `done` may run on any thread, even before send_rpc() returns, and must not block.
-  // After an error, the request may still have been executed.
+  // Sends a request to the node at `addr` over a separate connection. That node need not be a peer.
+  // `done` is called exactly once, with the reply or an error. A request that is still unanswered
+  // fails soon after `timeout_ms`, or at shutdown. `done` may run on any thread, even before
+  // send_rpc() returns, and must not block. After an error, the request may still have been
+  // executed.
   virtual void send_rpc(const std::string& addr, const CallRequest& request,
                         std::uint64_t timeout_ms, std::function<void(Result<CallReply>)> done) = 0;
 };
@@ -94,7 +95,7 @@ struct NetworkSettings {
   std::size_t max_operation_size_bytes{};  // size of the largest operation that a message must hold
 };
 
-// Opens the peer port of the daemon. It is a template so that its body, which is in peer.hpp, can
+// Opens the peer port of the daemon. This function is a template so that its body (in peer.hpp) can
 // be compiled in another translation unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Network>> open_network(const Config& config,

@@ -11,7 +11,7 @@
 // Bounds:  at most `max_connections`; each counts until gRPC has closed it. If the port is full, a
 //          new connection replaces an unauthenticated one (base/unauthenticated.hpp). If all are
 //          authenticated, the new connection waits in the kernel's queue.
-// Threads: one of its own, from start() to stop(). Any thread may call mark_authenticated().
+// Threads: PeerPort runs its own thread. Any thread may call mark_authenticated().
 // Needs:   asio, POSIX. Not gRPC.
 #ifndef SESHAT_PEER_PORT_HPP
 #define SESHAT_PEER_PORT_HPP
@@ -62,8 +62,8 @@ class PeerPort {
   PeerPort(const PeerPort&) = delete;
   PeerPort& operator=(const PeerPort&) = delete;
 
-  // Listens on all addresses of host:port. A wildcard host means IPv4 and IPv6. The error says why
-  // none of them can be used.
+  // Listens on all addresses of host:port. A wildcard host means IPv4 and IPv6. Fails if no address
+  // can be used.
   [[nodiscard]] Result<void> listen(const std::string& addr);
   [[nodiscard]] int port_number() const { return port_number_; }
   void start(Options options) {
@@ -85,7 +85,7 @@ class PeerPort {
     int fd;
     ino_t inode;  // the socket's inode, which reveals whether `fd` was closed or reused
     HostPort remote_addr;
-    Clock::time_point auth_deadline;  // when the connection is closed unless it has authenticated
+    Clock::time_point auth_deadline;  // the connection must authenticate by this time
     bool is_disconnected = false;
   };
 
@@ -133,7 +133,7 @@ class PeerPort {
   return {normalize_host(host), parse_number<std::uint16_t>(peer.substr(colon + 1)).value_or(0)};
 }
 
-// Returns the inode of `fd`, or 0 if it is not an open socket.
+// Returns the inode of `fd`, or 0 if `fd` is not an open socket.
 [[nodiscard]] inline ino_t socket_inode(int fd) {
   struct stat status{};
   return ::fstat(fd, &status) == 0 && S_ISSOCK(status.st_mode) ? status.st_ino : 0;
@@ -224,7 +224,8 @@ inline void PeerPort::close_overdue_connections() {
 }
 
 // Shuts down a connection's socket. gRPC may close the descriptor at any time, and its number may
-// be reused, so the check and the shutdown use a duplicate of the descriptor.
+// be reused. To avoid shutting down the wrong socket, the inode check and the shutdown use a
+// duplicate of the descriptor.
 inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   unauthenticated_connections_.remove(id);
   Connection& connection = connections_.at(id);

@@ -2,12 +2,12 @@
 // seshat/peer/reactor.hpp - gRPC calls as objects with callbacks that all run on one thread.
 //
 //   any thread       read, write, finish ──> gRPC ──> completion queue
-//   the callback thread                                 └──> on_read_done, on_write_done, on_done
+//   the callback thread                               └──> on_read_done, on_write_done, on_done
 //
 // The callback thread polls the completion queue, and thus the sockets. So an incoming message
 // wakes only one thread. gRPC's own callback API looks similar, but runs at least two threads.
-// There, a thread that gets a socket event first wakes another thread to continue polling. With few
-// cores, this extra wake-up is a large part of the cost of a message.
+// In that API, a thread that gets a socket event first wakes another thread to continue polling.
+// With few cores, this extra wake-up is a large part of the cost of a message.
 //
 // Guarantees: each call has at most one read and one write in progress. Their buffers must live
 //             until the callback. Callbacks run one at a time, in the queue's order. on_done() runs
@@ -42,12 +42,14 @@ namespace seshat::peer_detail {
 
 // ---- The queue and its thread -------------------------------------------------------------------
 
-// The completion callback of a gRPC operation, such as a read. `ok` says whether it succeeded.
+// The completion callback of a gRPC operation, such as a read. `ok` says whether the operation
+// succeeded.
 class CompletionCallback {
  public:
   explicit CompletionCallback(std::function<void(bool ok)> call) : callback_(std::move(call)) {}
   // Returns the completion queue tag for an operation. gRPC synchronizes the start of an operation
-  // with its completion, but ThreadSanitizer can't see that; the atomic counter makes it visible.
+  // with its completion, but ThreadSanitizer can't see that. The atomic counter makes the
+  // synchronization visible.
   [[nodiscard]] void* completion_queue_tag() {
     tsan_sync_counter_.fetch_add(1, std::memory_order_release);
     return this;
@@ -59,7 +61,8 @@ class CompletionCallback {
 
  private:
   const std::function<void(bool)> callback_;
-  // Makes gRPC's synchronization visible to ThreadSanitizer; see completion_queue_tag(). The value is unused.
+  // Makes gRPC's synchronization visible to ThreadSanitizer; see completion_queue_tag(). The value
+  // is unused.
   std::atomic<std::uint64_t> tsan_sync_counter_ = 0;
 };
 
@@ -70,19 +73,19 @@ class CallbackQueue {
       : completion_queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* completion_queue() { return completion_queue_.get(); }
-  // Runs callbacks as their operations complete, and calls `then` after each. Returns once close()
-  // was called and all gRPC calls have ended. This is the main function of the callback thread,
-  // which is named "seshat-peers".
+  // Runs callbacks as their operations complete, and calls then() after each callback. Returns once
+  // close() was called and all gRPC calls have ended. This is the main function of the callback
+  // thread, which is named "seshat-peers".
   void run(const std::function<void()>& then = [] {});
   // Calls start(), which must start an operation whose callback is `done`. Returns true if the
   // operation completed within that call, as a small write usually does. `done` is then not called,
   // which saves waking the callback thread.
   [[nodiscard]] bool try_complete_inline(const CompletionCallback& done,
                                          const std::function<void()>& start);
-  // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must have
-  // called register_call(), and not yet unregister_call().
+  // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must be
+  // registered (see register_call()).
   void post(CompletionCallback& callback, bool ok);
-  // Registers a gRPC call, which keeps the queue open until the matching unregister_call().
+  // Registers a gRPC call. The queue then stays open until the matching unregister_call().
   // Registration must precede the gRPC call's first operation. After close(), only a registered
   // call may register another.
   void register_call() { active_call_count_.fetch_add(1); }
@@ -97,7 +100,7 @@ class CallbackQueue {
   void run_posted_callbacks();
 
   const std::unique_ptr<grpc::ServerCompletionQueue> completion_queue_;
-  std::atomic<int> active_call_count_ = 1;  // calls in progress, plus one until close()
+  std::atomic<int> active_call_count_ = 1;  // the registered calls, plus 1 that close() subtracts
   CompletionCallback alarm_callback_{[this](bool) { run_posted_callbacks(); }};
 
   std::mutex posted_callbacks_mutex_;  // guards the members below
@@ -107,8 +110,8 @@ class CallbackQueue {
 
 // ---- Reactors -----------------------------------------------------------------------------------
 
-// The reference-counted base of a gRPC call in progress. The call is registered with the
-// CallbackQueue from its start to its end.
+// The reference-counted base of a gRPC call in progress. The call stays registered with the
+// CallbackQueue until the call ends.
 class GrpcCallReactor {
  public:
   GrpcCallReactor(const GrpcCallReactor&) = delete;
@@ -125,7 +128,7 @@ class GrpcCallReactor {
   void release_ref() {
     if (ref_count_.fetch_sub(1) != 1) return;
     const std::shared_ptr<CallbackQueue> callbacks = callback_queue_;
-    on_last_ref_released();  // this object may be destroyed now
+    on_last_ref_released();  // may destroy this object
     callbacks->unregister_call();
   }
   // Called when the last reference is released. It may destroy this object.
@@ -180,8 +183,8 @@ class ClientStreamReactor : public StreamReactor {
   }
 
   // Writes `out`, and returns true if the write has already completed; on_write_done() is then not
-  // called. The caller must add_ref() the object. A large write always completes on the callback
-  // thread, so that a long series of large writes does not occupy the caller.
+  // called. The caller must hold a reference (add_ref()). A large write always completes on the
+  // callback thread, so that a long series of large writes does not occupy the caller.
   [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& out) {
     constexpr std::size_t kMaxInlineWriteBytes = 128 << 10;
     if (out.Length() > kMaxInlineWriteBytes) {
@@ -204,8 +207,9 @@ class ClientStreamReactor : public StreamReactor {
  private:
   void on_last_ref_released() override { on_done(final_status_); }
 
-  // A mutex that shows ThreadSanitizer the order of consecutive reads. CompletionCallback::completion_queue_tag()
-  // does not suffice, because gRPC's first Read sets a flag in context_ after completion_queue_tag() has returned.
+  // A mutex that shows ThreadSanitizer the order of consecutive reads.
+  // CompletionCallback::completion_queue_tag() does not suffice, because gRPC's first Read sets a
+  // flag in context_ after completion_queue_tag() has returned.
   std::mutex read_order_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status final_status_;
@@ -253,7 +257,7 @@ struct ServerCall {
   void on_ended();
 };
 
-// The server end of a gRPC stream. The Listener has already registered the call with
+// The server end of a gRPC stream. GrpcListener has already registered the call with
 // CallbackQueue::register_call().
 class ServerStreamReactor : public StreamReactor {
  protected:
@@ -272,8 +276,8 @@ class ServerStreamReactor : public StreamReactor {
     add_ref();
     server_call_->stream.Write(out, write_callback_.completion_queue_tag());
   }
-  // Ends the call with `status`. Call it once, while no write is in progress. No read or write may
-  // follow; on_done() is called later.
+  // Ends the RPC with `status`. Use this function only once, while no write is in progress. No read
+  // or write may follow; on_done() is called later.
   void finish(const grpc::Status& status) {
     server_call_->stream.Finish(status, finish_callback_.completion_queue_tag());
   }
@@ -310,7 +314,7 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
   }
 }
 
-// Starts an operation and returns whether it completed on this thread. It works like
+// Starts an operation and returns whether it completed on this thread. Works like
 // grpc::CompletionQueue::DoThenAsyncNext(), but never takes the events of other threads.
 inline bool CallbackQueue::try_complete_inline(const CompletionCallback& done,
                                                const std::function<void()>& start) {

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/peer/send_window.hpp - limits the bytes in flight to a peer to what its link delivers in
-// half a second.
+// seshat/peer/send_window.hpp - flow control for the stream to a peer.
 //
 //   frames ── Frame::sent_bytes, several times in a window ──> the peer
 //          <── Frame::delivered_bytes: the same number ───────┘
@@ -22,7 +21,8 @@
 
 namespace seshat::peer_detail {
 
-// Limits the bytes in flight to a peer to what the link delivers in half a second.
+// Limits how many bytes are in flight to a peer. The limit is the amount that the link delivers in
+// half a second.
 class SendWindow {
  public:
   explicit SendWindow(std::size_t min_size_bytes) : min_size_bytes_(min_size_bytes) {}
@@ -43,15 +43,16 @@ class SendWindow {
     return now_ms - ack_awaited_since_ms_.value_or(now_ms);
   }
 
-  // Counts a frame as sent. After every `interval_bytes`, returns the total number of bytes sent,
-  // which the peer must acknowledge. Otherwise returns 0.
+  // Counts a frame as sent. The peer must send an acknowledgement after every `interval_bytes`. If
+  // this frame needs one, returns the total number of bytes sent. Otherwise returns 0.
   [[nodiscard]] std::uint64_t on_bytes_sent(std::size_t size_bytes, std::size_t interval_bytes) {
     total_sent_bytes_ += size_bytes;
     if (total_sent_bytes_ - total_bytes_to_ack_ < interval_bytes) return 0;
     return total_bytes_to_ack_ = total_sent_bytes_;
   }
   // Records that the peer has acknowledged `total_bytes` in total. Ignores an outdated
-  // acknowledgement, and one for more bytes than the peer was asked to acknowledge.
+  // acknowledgement. Also ignores an acknowledgement of more bytes than the peer was asked to
+  // acknowledge.
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (total_bytes <= total_delivered_bytes_ || total_bytes > total_bytes_to_ack_) return;
     recent_deliveries_.push_back(
@@ -71,8 +72,8 @@ class SendWindow {
   }
 
  private:
-  // The period over which acknowledged bytes are summed to give the window's size. It spans several
-  // round trips, so that TCP has data to send while it repairs a loss.
+  // The period over which acknowledged bytes are summed to give the window's size. The period spans
+  // several round trips, so that TCP has data to send while it repairs a loss.
   static constexpr std::uint64_t kMeasurementPeriodMs = 500;
 
   // How many bytes the peer has newly acknowledged, and when.

@@ -2,7 +2,7 @@
 // seshat/peer/snapshot_receiver.hpp - receives snapshots from other nodes.
 //
 //   kAwaitingOffer     until the offer arrives
-//   kAwaitingApproval  until the node answers the offer; it may refuse or already have the snapshot
+//   kAwaitingApproval  until this node accepts or declines the offer
 //   kAwaitingWriter    until no other stream uses the SnapshotWriter
 //   kReceiving         until the last chunk is written
 //   kFinishing         until the writer has finished
@@ -12,10 +12,11 @@
 //
 // Flow:     the next chunk is read from gRPC after the previous one was written, so a slow disk
 //           slows down the sender.
-// Writer:   only one stream and one thread use a writer at a time, and never a gRPC thread. If a
-//           new stream needs the same writer, it ends the old stream and waits for the writer.
-// Limits:   at most kMaxIncomingSnapshots at once. A chunk that comes before the offer, out of
-//           order, with a wrong checksum, or with invalid rows ends the stream.
+// Writer:   only one stream and one thread use a SnapshotWriter at a time. Rows are never written
+//           on a gRPC thread. A new stream that needs the same writer ends the old stream, and
+//           waits for the writer.
+// Limits:   at most kMaxIncomingSnapshots streams run at once. A stream ends if a chunk comes
+//           before the offer or out of order. A wrong checksum or an invalid row also ends it.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
 #ifndef SESHAT_PEER_SNAPSHOT_RECEIVER_HPP
 #define SESHAT_PEER_SNAPSHOT_RECEIVER_HPP
@@ -45,7 +46,8 @@
 
 namespace seshat::peer_detail {
 
-// The size limit of a SnapshotOffer. It is large because an offer contains the membership record.
+// The size limit of a SnapshotOffer. The limit is large because an offer contains the membership
+// record.
 inline constexpr std::size_t kMaxOfferSizeBytes = 1 << 20;
 
 class IncomingSnapshotStream final : public IncomingStream,
@@ -110,8 +112,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     try_begin_receiving();
   }
   void try_begin_receiving();
-  // Decodes the chunk in read_buffer_, and has a disk thread store it. Returns an error text if the
-  // chunk violates the protocol.
+  // Decodes the chunk in read_buffer_, and passes the chunk to a disk thread for storing. Returns
+  // an error text if the chunk violates the protocol.
   [[nodiscard]] std::optional<std::string> receive_chunk();
 
   // The result of try_acquire_writer(). kBusy means that another stream still uses the writer, and
@@ -129,13 +131,13 @@ class IncomingSnapshotStream final : public IncomingStream,
     if (use->second.owning_stream.lock().get() == this) use->second.owning_stream.reset();
     return !use->second.is_closed;
   }
-  // Marks `writer` as unusable, because it has finished or failed.
+  // Marks `writer` as unusable, after the writer has finished or failed.
   void mark_writer_closed(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
     core_->snapshot_writers[writer].is_closed = true;
   }
 
-  // Writes a chunk, then reads the next one or finishes the snapshot. It runs on a disk thread. The
+  // Writes a chunk, then reads the next one or finishes the snapshot. Runs on a disk thread. The
   // caller must have incremented hold_open_count_ and set is_writer_busy_.
   void store_chunk(const SnapshotChunk& chunk) {
     const bool written = try_write_rows(chunk);
@@ -158,7 +160,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   }
   // Completes the snapshot after its last chunk, and calls PeerEvents::on_snapshot_received().
   void finish_snapshot();
-  // Reports that the snapshot could not be stored, both to this node and to the sender.
+  // Tells this node and the sender that the snapshot could not be stored.
   void report_write_failure(const std::string& reason) {
     std::shared_ptr<SnapshotWriter> writer;
     {
@@ -227,7 +229,7 @@ class IncomingSnapshotStream final : public IncomingStream,
   bool is_replaced_ = false;
   std::uint64_t received_chunk_count_ = 0;
   std::optional<SnapshotReply> pending_reply_;
-  bool has_final_reply_ = false;  // pending_reply_, or the reply being written, is the final one
+  bool has_final_reply_ = false;  // the final reply has been queued or sent
 };
 
 // Returns what is wrong with `rows`, or nullopt. `last_key` is the key of the preceding row.
@@ -321,7 +323,8 @@ inline std::optional<std::string> IncomingSnapshotStream::receive_offer() {
   return std::nullopt;
 }
 
-// Asks the sender for the rows after the writer's last key, once no other stream uses the writer.
+// Acquires the writer, and asks the sender for the rows that follow the writer's last key. Returns
+// early if another stream still uses the writer.
 inline void IncomingSnapshotStream::try_begin_receiving() {
   std::shared_ptr<SnapshotWriter> writer;
   {
@@ -419,8 +422,8 @@ inline bool IncomingSnapshotStream::try_write_rows(const SnapshotChunk& chunk) {
   return static_cast<bool>(done);
 }
 
-// Finishes the writer after the last chunk and passes it to PeerEvents::on_snapshot_received(),
-// even if the stream breaks during this call.
+// Finishes the writer after the last chunk and passes the writer to
+// PeerEvents::on_snapshot_received(). That happens even if the stream breaks during this call.
 inline void IncomingSnapshotStream::finish_snapshot() {
   std::shared_ptr<SnapshotWriter> writer;
   {

@@ -44,10 +44,10 @@
 namespace seshat::peer_detail {
 
 inline constexpr std::size_t kMaxRowBatchesInFlight = 4;
-// The size of the chunks into which a batch of rows is split, so that both ends see progress on a
+// A batch of rows is split into chunks of this size, so that both ends see progress on a
 // slow link.
 inline constexpr std::size_t kPartialChunkSizeBytes = 128 << 10;
-// The size limit of a SnapshotReply, which may contain the key to resume after.
+// The size limit of a SnapshotReply. A reply may contain the last key that the receiver has stored.
 inline constexpr std::size_t kMaxSnapshotReplySizeBytes = 256 * 1024;
 
 using SnapshotResultCallback = std::function<void(Result<Index>)>;
@@ -68,8 +68,8 @@ class OutgoingSnapshot final : public SnapshotTransfer,
     return progress_;
   }
 
-  // Dials the receiver if an attempt is due. Fails the transfer if it has made no progress for too
-  // long.
+  // Dials the receiver if an attempt is due. Fails the transfer if there has been no progress for
+  // too long.
   void tick();
   // Ends the snapshot transfer, and reports `reason` as its error.
   void fail_transfer(const std::string& reason) { finish_transfer(make_error(reason)); }
@@ -96,7 +96,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   void schedule_next_read();
 
  private:
-  // Reads the snapshot's next chunk of rows after `after_key`, for `stream` to send.
+  // Reads the batch of rows that follows `after_key`, and queues the rows on `stream`.
   void read_and_enqueue_rows(const std::shared_ptr<OutgoingSnapshotStream>& stream,
                              const std::string& after_key);
   // Marks the read as finished. If the transfer has ended, destroys the reader on this thread.
@@ -132,7 +132,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
 
   // Guards the members below. The mutex of `stream_` may be locked while this one is held.
   mutable std::mutex mutex_;
-  SnapshotResultCallback on_result_;  // the caller's callback; empty after it was called
+  SnapshotResultCallback on_result_;  // the caller's callback; cleared when the result is delivered
   std::shared_ptr<SnapshotReader> reader_;
   bool is_end_reported_ = false;
   bool is_reading_rows_ = false;
@@ -148,8 +148,8 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   SnapshotProgress progress_;
 };
 
-// The gRPC stream of one attempt to send a snapshot. Like OutgoingPeerStream (peer/stream.hpp), it
-// treats a failed read as the end of the stream.
+// The gRPC stream of one attempt to send a snapshot. Like OutgoingPeerStream (peer/stream.hpp),
+// this class treats a failed read as the end of the stream.
 class OutgoingSnapshotStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
   OutgoingSnapshotStream(std::shared_ptr<NetworkCore> core,
@@ -212,7 +212,8 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
     context_.TryCancel();  // ends a write that is still in progress
     if (idle) release_ref();
   }
-  // Reports the end of this attempt to the transfer, which may then retry. Later calls do nothing.
+  // Tells the transfer that this attempt has ended. The transfer may then retry. Later calls do
+  // nothing.
   void report_attempt_ended(const std::string& reason) {
     std::string first;
     {
@@ -233,8 +234,8 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
 
   const std::shared_ptr<NetworkCore> core_;
   const std::shared_ptr<OutgoingSnapshot> transfer_;
-  grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
-  grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
+  grpc::ByteBuffer read_buffer_;
+  grpc::ByteBuffer write_buffer_;
 
   // Whether the receiver accepts rows that are split over several chunks. Release 1.0 does not.
   std::atomic<bool> can_send_partial_chunks_ = false;
@@ -250,7 +251,7 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   std::uint64_t last_write_at_ms_ = 0;
   std::string last_queued_key_;              // the next read of rows starts after this key
   bool are_all_rows_queued_ = false;         // the last rows are queued or sent
-  std::deque<SnapshotChunk> unsent_chunks_;  // write_next_chunk() numbers them
+  std::deque<SnapshotChunk> unsent_chunks_;  // a chunk gets its number when it is sent
   std::uint64_t sent_chunk_count_ = 0;
   std::uint64_t acknowledged_chunk_count_ = 0;
 };
@@ -339,7 +340,7 @@ inline void OutgoingSnapshot::read_and_enqueue_rows(
     progress_.is_snapshot_unreadable = !rows;
   }
   if (rows) stream->enqueue_rows(std::move(*rows));  // ignored if the stream has ended
-  // Allow the next read only now, after enqueue_rows() has recorded the key at which it must start.
+  // Allow the next read only now, after enqueue_rows() has recorded where that read must start.
   on_rows_read();
   rows ? schedule_next_read() : fail_transfer("its rows can't be read: " + rows.error().text);
 }
@@ -394,8 +395,8 @@ inline void OutgoingSnapshotStream::start(const std::string& addr, std::string o
                         make_channel_arguments(kMaxSnapshotReplySizeBytes,
                                                max_snapshot_chunk_bytes(core_->options.limits)));
   write_buffer_ = to_grpc_buffer(std::move(offer));
-  // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done() releases
-  // it.
+  // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done()
+  // releases the reference.
   add_ref();
   open_stream(channel, kSnapshotMethod, write_buffer_, read_buffer_);
 }

@@ -8,8 +8,8 @@
 //         <──────────── Frame{} ──────────                keepalive, unless the
 //                                                         peer's own stream confirms receipt
 //
-// Writes:   one at a time on each stream; the buffer lives until on_write_done. No lock is held while
-//           a frame is encoded, or during calls to gRPC or PeerEvents.
+// Writes:   each stream has one write at a time, whose buffer lives until on_write_done(). No lock
+//           is held while a frame is encoded, or during calls to gRPC or PeerEvents.
 // Dialing:  each attempt has its own channel and connection, to an IP from peer/address_book.hpp.
 //           gRPC's backoff (up to 120 s) therefore never delays the next attempt, and a new stream
 //           never uses a dead connection.
@@ -46,7 +46,7 @@ namespace peer_detail {
 //
 // A read is always in progress, and its failure reveals the end of the stream. abort_call() only
 // cancels the call. gRPC may keep a canceled call for a long time if the connection accepts no
-// data. After two ticks, the end is therefore reported without waiting for gRPC.
+// data. After two ticks, the stream is therefore reported as closed without waiting for gRPC.
 class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
   OutgoingPeerStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)
@@ -57,14 +57,14 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
         began_at_ms_(core_->now_ms()) {}
 
   void start(const Hello& hello, const IpAddresses& candidates);
-  // Writes the queued frames, unless a write is in progress. Any thread may call it.
+  // Writes the queued frames, unless a write is in progress. Thread-safe.
   void write_queued_frames();
   // Checks the stream's timeouts, and requests a keepalive if one is due.
   void tick() override;
   void abort_call(std::string reason) override;
   // Cancels the stream, and delays the next dial by a second.
   void abort_and_back_off(std::string reason);
-  // Records the peer's confirmation that it receives this stream's frames. The peer sends the
+  // Records the peer's confirmation that this stream's frames are arriving. The peer sends the
   // confirmation on its own stream to this node.
   void on_peer_confirmed_receipt() {
     const std::lock_guard lock(peer_.mutex);
@@ -81,7 +81,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
     const std::lock_guard lock(peer_.mutex);
     return state_ == State::kUp && !ended_at_ms_;
   }
-  // Returns whether this is the current stream to `peer`. While it is, `peer` is not dialed again.
+  // Returns whether this is the current stream to `peer`. A peer with a current stream is not
+  // dialed again.
   [[nodiscard]] bool is_unfinished_stream_to(NodeId peer) const override {
     return peer_.id == peer && peer_.current_stream().get() == this;
   }
@@ -111,8 +112,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
     if (idle) release_ref();
   }
   void report_stream_ended(const std::string& reason);
-  // Schedules the next dial after this stream has ended. Returns whether to log the end. The caller
-  // holds the peer's mutex.
+  // Schedules the next dial after this stream has ended. Returns whether the failure should be
+  // logged. The caller holds the peer's mutex.
   [[nodiscard]] bool schedule_redial() {
     const std::uint64_t now_ms = core_->now_ms();
     bool should_log = true;
@@ -130,8 +131,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   const std::shared_ptr<NetworkCore> core_;
   const std::shared_ptr<Peer> owning_peer_ptr_;
   Peer& peer_;
-  grpc::ByteBuffer read_buffer_;   // buffer of the read in progress
-  grpc::ByteBuffer write_buffer_;  // buffer of the write in progress
+  grpc::ByteBuffer read_buffer_;
+  grpc::ByteBuffer write_buffer_;
 
   // The peer's mutex guards the members below.
   State state_ = State::kDialing;
@@ -147,8 +148,8 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t last_write_at_ms_ = 0;
   // When this stream last acknowledged the peer's frames.
   std::optional<std::uint64_t> last_ack_sent_at_ms_;
-  // The id by which the heartbeat connection refers to this stream. It is 0 if the peer accepts no
-  // heartbeat connection.
+  // The id by which the heartbeat connection refers to this stream. The id is 0 if the peer accepts
+  // no heartbeat connection.
   std::uint64_t stream_token_ = 0;
   std::weak_ptr<OutgoingHeartbeatStream> heartbeat_stream_;
   std::uint64_t next_heartbeat_dial_at_ms_ = 0;
@@ -162,8 +163,8 @@ inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& can
   frame.hello = hello;
   frame.hello->to = peer_.id;
   write_buffer_ = to_grpc_buffer(encode_message(frame));
-  // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done() releases
-  // it.
+  // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done()
+  // releases the reference.
   add_ref();
   open_stream(channel, kStreamMethod, write_buffer_, read_buffer_);
 }
@@ -256,7 +257,7 @@ inline void OutgoingPeerStream::abort_call(std::string reason) {
     if (end_reason_.empty()) end_reason_ = std::move(reason);
     if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
   }
-  core_->wake_timer();  // tick() reports the stream's end if gRPC is slow to do so
+  core_->wake_timer();  // if gRPC is slow to end the call, tick() reports the stream as closed
   context_.TryCancel();
 }
 
@@ -375,7 +376,8 @@ inline void OutgoingPeerStream::report_stream_ended(const std::string& reason) {
                        : state == State::kDialing
                            ? "can't reach peer; still trying"
                            : "a peer refuses this node; trying again each second";
-    // A refused handshake is logged by the PeerEvents handler, which knows whether it is temporary.
+    // A refused handshake is logged by the PeerEvents handler, which knows whether the refusal is
+    // temporary.
     if (should_log && state != State::kRefused && end_reason_ != kPeerRemovedReason) {
       log.warn(what, {{"peer", peer_.id},
                       {"addr", peer_.addr},

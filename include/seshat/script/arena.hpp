@@ -16,7 +16,7 @@
 // Guarantees: The lower 32 bits of every address depend only on the sequence of calls to the arena.
 //             Lua hashes an address by these bits alone. So a table has the same iteration order on
 //             every node, even if its keys are tables.
-// Threads:    one owner makes every call, except that any thread may call try_reserve_address_space().
+// Threads:    one owner makes every call. Any thread may call try_reserve_address_space().
 // Copy:       this file alone; it needs mmap() and the standard library.
 #ifndef SESHAT_SCRIPT_ARENA_HPP
 #define SESHAT_SCRIPT_ARENA_HPP
@@ -39,8 +39,9 @@ namespace seshat::script {
 // The memory allocator of a Lua interpreter. It can save and restore all of its memory at once.
 class Arena {
  public:
-  // The offset at which the memory of scripts begins. It is fixed, so that the interpreter's memory
-  // below it can grow in a later release without changing the addresses that scripts see.
+  // The offset at which the memory of scripts begins. The interpreter lies below this fixed offset.
+  // A later release can therefore enlarge the interpreter without changing the addresses that
+  // scripts see.
   static constexpr std::uint32_t kScriptRegionOffset = 256 << 10;
 
   // The size of an arena's address space, which bounds the memory of a script.
@@ -62,22 +63,21 @@ class Arena {
   // requested for `block`. Returns null if there is no room. Shrinking a block never fails.
   [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t size);
   // Makes all later allocations start at kScriptRegionOffset. Returns false if the interpreter has
-  // already grown beyond it.
+  // already reached that offset.
   [[nodiscard]] bool try_begin_script_region();
   [[nodiscard]] std::size_t used_bytes() const { return allocator_state().end; }
   // Sets the memory limit. It covers the arena, plus the memory outside the arena that
   // try_charge_external_bytes() counts.
   void set_limit_bytes(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
-  // Counts memory that a script needs outside the arena, until release_external_bytes(). Returns
-  // false, and counts nothing, if there is no room.
+  // Counts memory allocated outside the arena towards the memory limit, until
+  // release_external_bytes() is called. Returns false, and counts nothing, if there is no room.
   [[nodiscard]] bool try_charge_external_bytes(std::size_t bytes) {
     if (!has_room(bytes)) return false;
     external_bytes_ += bytes;
     return true;
   }
-  // Stops counting `bytes` of memory outside the arena, which try_charge_external_bytes() has
-  // counted.
+  // Undoes try_charge_external_bytes() for `bytes`.
   void release_external_bytes(std::size_t bytes) { external_bytes_ -= bytes; }
   // Returns the pages above kRetainedMemoryBytes to the operating system, if the last script has
   // used any. Call restore() before the arena is used again.
@@ -100,7 +100,7 @@ class Arena {
   void restore(const Image& image);
 
  private:
-  using Offset = std::uint32_t;  // distance from base_; 0: none
+  using Offset = std::uint32_t;  // bytes from base_; 0 means no block
 
   // The granularity of small blocks. Blocks up to kMaxSmallBlockBytes are carved out of chunks, and
   // have one free list per size class. Larger blocks are multiples of kPageBytes, and share one
@@ -222,7 +222,7 @@ class Arena {
     free = block;
   }
 
-  // Frees a large block. Merges it with adjacent free blocks, and with the free memory at the end.
+  // Frees a large block. Merges it with adjacent free blocks and with the unused end of the arena.
   void deallocate_large(Offset block, std::size_t size) {
     Offset* link = &allocator_state().large_free_list;
     Offset* link_to_previous = nullptr;
@@ -290,7 +290,7 @@ inline char* map_aligned_range() {
   return nullptr;
 }
 
-// The address ranges that Arena::try_reserve_address_space() has mapped and no arena uses yet.
+// The address ranges mapped by Arena::try_reserve_address_space() that are still unused.
 struct ReservedRanges {
   std::mutex mutex;
   std::vector<char*> base_addresses;

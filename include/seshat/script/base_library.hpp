@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/base_library.hpp - Lua's basic functions and coroutines, sandboxed.
 //
-// Most functions come from Lua itself. This header replaces those that could catch the error that
-// stops a script, reveal an address, load bytecode, or escape the script's work limit:
+// Most functions come from Lua itself. This header replaces the unsafe ones. The originals could
+// keep a stopped script running, reveal an address, load bytecode, or escape the work limit:
 //
 //   pcall xpcall coroutine.resume .wrap     rethrow the error that stops a script
 //   tostring                                shows the position in the arena, not an address
@@ -118,11 +118,11 @@ inline int protected_call_with_handler(lua_State* lua) {
 
 inline constexpr std::size_t kStepsPerSourceByte = 8;
 
-// Returns the next piece of the source to Lua's compiler; it is a lua_Reader. The compiler looks up
+// A lua_Reader that passes the next piece of the source to Lua's compiler. The compiler looks up
 // each name and constant in hash tables. An attacker can make all keys collide, so that 1 MB of
-// source takes a minute. This function therefore charges each piece to the script's work limit
-// according to the longest hash chain. Larger tables take longer to inspect, so they get larger
-// pieces.
+// source takes a minute to compile. This function therefore charges each piece to the script's work
+// limit according to the longest hash chain. Finding that chain takes longer in large tables, so
+// the piece size grows with the tables.
 inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kMinPieceBytes = 1024;
   constexpr std::size_t kMinBytesPerIdentifier = 2;  // one letter plus a separator
@@ -149,7 +149,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 [[nodiscard]] inline std::optional<std::string> charge_and_rewrite_operators(
     lua_State* lua, std::string_view text) {
   constexpr std::size_t kStepsPerByte = 4;
-  // The work charged for each replaced operator. The charge also bounds the memory of the rewrite.
+  // The work charged for each replaced operator. This also bounds the memory used for rewriting.
   constexpr std::size_t kStepsPerOperator = 100;
   const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
   const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
@@ -163,10 +163,10 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 //
 // The operators ^, % and / are replaced before Lua sees the source, even for a syntax check.
 // Otherwise, Lua would evaluate constant expressions itself, with results that can differ between
-// platforms. Equal constants are stored once, so even the addresses of later objects could differ
-// between nodes.
+// platforms. Lua stores equal constants only once, so a different result could also shift the
+// addresses of later objects.
 //
-// The garbage collector stops until the text is compiled. Otherwise, Lua 5.1.5 may free the name of
+// The garbage collector is paused during compilation. Otherwise, Lua 5.1.5 may free the name of
 // the chunk too early.
 [[nodiscard]] inline int compile(lua_State* lua, std::string_view text, const char* chunk_name) {
   if (text.starts_with(LUA_SIGNATURE[0])) {
@@ -196,7 +196,7 @@ inline int load_string(lua_State* lua) {
   return push_load_result(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
-// Implements load(): calls a function for pieces of source until it returns nil or "".
+// Implements load(): collects the source from a reader function until the reader returns nil or "".
 inline int load_from_function(lua_State* lua) {
   luaL_checktype(lua, 1, LUA_TFUNCTION);
   const char* const name = luaL_optstring(lua, 2, "=(load)");
@@ -230,9 +230,9 @@ inline std::uint64_t key_identity(lua_State* lua, int index) {
   }
 }
 
-// Implements next(). A traversal of a large table is charged to the script's work limit when it
-// begins, for all slots at once. A call that does not continue a traversal is charged as a new
-// traversal, because a script could repeat a call that skips many empty slots.
+// Implements next(). When a traversal of a large table begins, all of the table's slots are charged
+// to the work limit. A call that does not continue from the last returned key counts as a new
+// traversal. Otherwise, a script could cheaply repeat a call that skips many empty slots.
 inline int next(lua_State* lua) {
   constexpr std::size_t kMaxSmallTableSlots = 256;
   luaL_checktype(lua, 1, LUA_TTABLE);
@@ -317,8 +317,8 @@ inline int unpack(lua_State* lua) {
 
 inline constexpr std::string_view kWhitespace = " \f\n\r\t\v";
 
-// Parses `text` as an integer in `base`, as strtoul() does, and pushes it. Returns false if `text`
-// is not an integer.
+// Parses `text` as an integer in `base`, as strtoul() does, and pushes the result. Returns false if
+// `text` is not an integer.
 inline bool parse_and_push_integer(lua_State* lua, std::string_view text, int base) {
   const std::size_t first = text.find_first_not_of(kWhitespace);
   if (first == text.npos) return false;
@@ -378,7 +378,7 @@ inline constexpr int kResumeFailed = -1;
 }
 
 // Resumes `thread` with the arguments at the top of the stack. Returns how many results were
-// pushed, or kResumeFailed with the error at the top.
+// pushed. On failure, pushes the error and returns kResumeFailed.
 inline int resume_with_arguments(lua_State* lua, lua_State* thread, int arguments) {
   if (std::string_view(coroutine_status_name(lua, thread)) != "suspended") {
     lua_pushfstring(lua, "cannot resume %s coroutine", coroutine_status_name(lua, thread));

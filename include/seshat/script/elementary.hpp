@@ -2,12 +2,12 @@
 // seshat/script/elementary.hpp - exp, log, sin and others, with the same result on every machine.
 //
 // Replicas must compute identical results, but the C library's results differ in the last digit
-// between versions and processors. The functions here compute with pairs of doubles, about 31
-// digits, and round once at the end. They use only +, -, *, /, sqrt and fma, whose results IEEE 754
-// defines.
+// between versions and processors. The functions here compute with pairs of doubles (about 31
+// digits) and round once at the end. They use only +, -, *, /, sqrt and fma, whose results are
+// fixed by IEEE 754.
 //
-// sin, cos and asin take about 0.3 us, the others a few microseconds. Beyond 10^15, sin, cos and
-// tan are not exact, but still the same everywhere.
+// sin, cos and asin take about 0.3 us, the others a few microseconds. For angles above 10^15, the
+// results of sin, cos and tan lose accuracy but remain the same on every machine.
 //
 // Needs:   a compiler that does not contract a * b + c by itself (-ffp-contract=off).
 // Threads: none inside.
@@ -80,8 +80,8 @@ inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 inline constexpr double kExpOverflowThreshold = 710;
 inline constexpr double kExpUnderflowThreshold = -746;
 
-// Returns e^x. The result must not overflow. Splits x into k * log 2 + r, and computes e^r as
-// (e^(r/256))^256.
+// Returns e^x, assuming that the result does not overflow. Splits x into k * log 2 + r, and
+// computes e^r as (e^(r/256))^256.
 inline DoubleDouble double_double_exp(DoubleDouble x) {
   constexpr int kArgumentHalvings = 8;
   const double k = std::nearbyint(x.high / kLn2.high);
@@ -210,8 +210,8 @@ inline ReducedAngle reduce_angle(double x) {
   constexpr double kMaxExactAngle = 1e15;
   if (std::abs(x) > kMaxExactAngle) x = std::fmod(x, 4 * kHalfPi.high);
   const double k = std::nearbyint(x / kHalfPi.high);
-  // Subtract k * pi / 2. For precision, pi / 2 is a sum of three doubles; multiply and subtract
-  // them one by one, the largest first.
+  // Subtract k * pi / 2. For precision, pi / 2 is stored in three parts. Subtract k times each
+  // part, starting with the largest.
   const double first = k * kHalfPi.high;
   const double second = k * kHalfPi.low;
   DoubleDouble remainder =

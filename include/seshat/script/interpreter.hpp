@@ -8,11 +8,11 @@
 // The result depends on nothing but the script, its keys and arguments, the seed, and the replies
 // of its commands:
 //
-//   memory     each run begins with the same bytes (arena.hpp), so it can't see an earlier one
+//   memory     each run begins with the same bytes (arena.hpp), so earlier runs leave no trace
 //   time       counted in steps (runtime.hpp), not by a clock
-//   addresses  only offsets in the arena are visible, in the order of tables and in tostring()
+//   addresses  table iteration order and tostring() depend only on offsets within the arena
 //   numbers    operators whose results depend on the processor are replaced (operators.hpp)
-//   the rest   no clock, files, bytecode or real collectgarbage(); weak tables are strong
+//   the rest   no clock, files, bytecode or weak tables; collectgarbage() does nothing
 //
 // A script is compiled once, and an image of Lua's memory is saved. Each run begins by restoring
 // that image, which takes a few microseconds. For a library, the image is saved after loading. So a
@@ -89,14 +89,15 @@ class Interpreter {
   // function may be called.
   [[nodiscard]] std::string_view init_error() const { return init_error_; }
 
-  // Selects the cluster version whose rules all later calls follow. The default is the newest.
+  // Makes all later calls follow the rules of this cluster version. The default is the newest
+  // version.
   void set_cluster_version(ClusterVersion version) { runtime_.cluster_version = version; }
 
   // Runs a script and appends its reply, which may be an error. If the script is stopped, returns
   // the reason and appends nothing.
   [[nodiscard]] StopReason run(const ScriptCall& script, const Limits& limits, ScriptHost& commands,
                                resp::Writer& reply);
-  // Returns the cost of the last run() in steps (simple Lua instructions), without compilation.
+  // Returns the cost of the last run() in steps (simple Lua instructions), excluding compilation.
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const ScriptCall& script, resp::Writer& reply) {
@@ -107,7 +108,7 @@ class Interpreter {
   // The cost and result of compiling, as of the last run(), compile() or load_library(). All
   // fields except `was_cache_miss` are the same on every node.
   struct CompileResult {
-    std::uint64_t steps = 0;  // cost of compiling, and for a library also of loading
+    std::uint64_t steps = 0;  // cost of compiling; includes loading for a library
     bool succeeded = false;
     bool is_cached = false;       // the compiled code is in the cache now
     bool was_cache_miss = false;  // the compiled code was not in the cache before
@@ -118,22 +119,23 @@ class Interpreter {
   struct LoadedLibrary {
     std::vector<LibraryFunction> functions;
     std::uint64_t steps = 0;  // cost of compiling and loading the library
-    // Whether compiling or loading made a value so large that each instruction must be metered.
+    // Whether compiling or loading created a very large value. If so, the cost of every instruction
+    // must be measured.
     bool needs_exact_metering = false;
   };
-  // Runs the body of a library, without its header line, and returns what it registered. The result
-  // is valid until the next call of this interpreter. On failure, appends an error and returns
-  // null.
+  // Runs a library and returns the functions that it registered. `body` must not include the
+  // "#!lua" header line. The result is valid until the next call to this interpreter. On failure,
+  // appends an error and returns null.
   [[nodiscard]] const LoadedLibrary* load_library(std::string_view sha1, std::string_view body,
                                                   resp::Writer& reply);
 
-  // Returns whether the compiled script is cached, so that run() does not need its body.
+  // Returns whether the compiled script is cached. If so, run() does not need the script's body.
   [[nodiscard]] bool is_script_cached(std::string_view sha1) const {
     return script_cache_.contains(cache_key({sha1, {}}));
   }
 
-  // Records that a script or function has executed a write, so that callers do not try to run it as
-  // a read. The record is lost when the script is evicted from the cache.
+  // Records that a script or function has executed a write. Callers then know not to try that
+  // script as a read-only request. The record is lost when the script is evicted from the cache.
   void record_script_write(const ScriptCall& script) {
     const auto known = script_cache_.find(cache_key(script));
     if (known != script_cache_.end())
@@ -147,7 +149,7 @@ class Interpreter {
   }
 
  private:
-  // A cache entry: an image of the interpreter's memory just after it has compiled a script.
+  // A cache entry: an image of the interpreter's memory taken right after a script was compiled.
   struct CachedScript {
     Arena::Image image;
     // The value of `lru_clock_` when this entry was last used.
@@ -164,16 +166,16 @@ class Interpreter {
                        script.function_name ? 'l' : 's'}
         .append(script.sha1);
   }
-  // Returns how many steps have been used, if the initial budget was `given`.
+  // Returns how many steps have been used. `given` is the initial step budget.
   [[nodiscard]] std::uint64_t steps_used_of_budget(std::int64_t given) const {
     return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
   // Creates a Lua state for the selected cluster version, and returns an image of its memory.
   [[nodiscard]] Arena::Image create_initial_image();
   void collect_garbage();
-  // Compiles a script or library, or restores it from the cache, and leaves its functions in Lua's
-  // registry. The returned pointer is valid until compile_or_load_cached() is called again. On failure,
-  // appends an error to `reply` and returns null.
+  // Puts the compiled code of a script or library into Lua's registry. Compiles only if the code is
+  // not cached. The returned pointer is valid until compile_or_load_cached() is called again. On
+  // failure, appends an error to `reply` and returns null.
   [[nodiscard]] const LoadedLibrary* compile_or_load_cached(const ScriptCall& script,
                                                             bool is_urgent, resp::Writer& reply);
   [[nodiscard]] bool compile_body(const ScriptCall& script, std::int64_t steps,
@@ -188,13 +190,14 @@ class Interpreter {
   // again for each run; a library with a larger image is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxScriptCacheBytes = 16 << 20;  // total size of all cached images
-  // The memory limit while compiling. It does not depend on Limits. One node may have cached a
-  // script under earlier Limits while another compiles it now, and both must get the same result.
+  // The memory limit while compiling. One node may compile a script now, while another has cached
+  // it under earlier Limits. Both nodes must get the same result, so this limit is a constant.
   static constexpr std::size_t kMaxCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
   // The lower step limit for compiling on a thread that must return quickly.
   static constexpr std::int64_t kMaxQuickCompileSteps = 1'000'000;
-  // The limit for running a library's body. It is low, because loading may block the event loop.
+  // The step limit for running a library's body. The limit is low, because loading may block the
+  // event loop.
   static constexpr std::int64_t kMaxLibraryLoadSteps = 2'000'000;
   // The fixed costs of restoring Lua's memory from an image before a run, and of saving an image
   // after compiling.
@@ -239,7 +242,7 @@ inline int raise_unknown_global_error(lua_State* lua) {
 // string keeps its old hash. Its new content hashes to another bucket, so no lookup can find it.
 inline void disable_weak_tables(lua_State* lua) {
   lua_pushliteral(lua, "__mode");
-  const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: it is in our arena
+  const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: the arena is writable
   lua_pop(lua, 1);
 }
 
@@ -363,7 +366,7 @@ struct RunArguments {
   resp::Writer& reply;
 };
 
-// Runs a script or function inside a protected Lua call. The first Lua argument points to its
+// Runs a script or function inside a protected Lua call. The first Lua argument points to a
 // RunArguments.
 inline int run_script_in_pcall(lua_State* lua) {
   const RunArguments& run = *static_cast<const RunArguments*>(lua_touserdata(lua, 1));
@@ -423,8 +426,8 @@ inline Arena::Image Interpreter::create_initial_image() {
   return runtime_.arena.save();
 }
 
-// Runs a full garbage collection. The next one begins when ten times as much memory is in use,
-// which few scripts reach.
+// Runs a full garbage collection. The next collection begins only when memory use has grown
+// tenfold. Few scripts allocate that much.
 inline void Interpreter::collect_garbage() {
   constexpr int kFirstGcPausePercent = 1000;
   constexpr int kGcPausePercent = 200;  // Lua's default

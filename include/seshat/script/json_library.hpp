@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/json_library.hpp - the table `cjson`, as Redis has it (Lua CJSON 2.1).
+// seshat/script/json_library.hpp - the table `cjson`, as in Redis (Lua CJSON 2.1).
 //
 //   cjson.encode({1, 2, {a = cjson.null}})  ──>  [1,2,{"a":null}]
 //
@@ -80,7 +80,7 @@ class Encoder {
   void append_json_string(std::string_view text) {
     charge_steps(lua_, text.size() / kCharsScannedPerStep);
     out_.append('"');
-    std::size_t unwritten_from = 0;  // start of the part of `text` that is not written yet
+    std::size_t unwritten_from = 0;  // offset in `text` of the first byte not yet written
     for (std::size_t i = 0; i < text.size(); ++i) {
       const std::string_view escaped = escape_sequence_for(text[i]);
       if (escaped.empty()) continue;
@@ -278,8 +278,8 @@ class Decoder {
     }
   }
 
-  // Consumes the literal `word`, such as "true", as the next token. Returns false if the input
-  // differs.
+  // Consumes `word` (for example "true") as the next token. Returns false if the input does not
+  // continue with `word`.
   [[nodiscard]] bool try_read_literal(std::string_view word) {
     if (!text_.substr(position_).starts_with(word)) return false;
     token_type_ = word[0];
@@ -494,11 +494,13 @@ inline int decode(lua_State* lua) {
 
 // ---- Settings -----------------------------------------------------------------------------------
 
-// Each function below returns a cjson setting, after changing it if the script passed a value.
+// Each function below returns a cjson setting. If the script passes a value, the setting is changed
+// first.
 
 inline constexpr int kMaxInt = std::numeric_limits<int>::max();
 
-// Sets a cjson setting from the optional integer argument at `index`, and pushes its current value.
+// Sets a cjson setting from the optional integer argument at `index`, and pushes the setting's
+// value.
 inline int update_and_push_setting(lua_State* lua, int index, int& setting, int minimum,
                                    int maximum = kMaxInt) {
   if (!lua_isnoneornil(lua, index)) {
@@ -521,7 +523,7 @@ inline int update_and_push_setting(lua_State* lua, int index, bool& setting) {
   return 1;
 }
 
-// Gets or sets the cjson setting that the member pointer kSetting selects. For an integer setting,
+// Gets or sets the cjson setting selected by the member pointer kSetting. For an integer setting,
 // kLimits holds the minimum and, optionally, the maximum.
 template <auto kSetting, int... kLimits>
 int get_or_set_setting(lua_State* lua) {

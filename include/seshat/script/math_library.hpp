@@ -3,7 +3,7 @@
 //
 // If IEEE 754 defines a function's result, the standard implementation is used. The other functions
 // come from elementary.hpp. For the same seed, math.random() returns the same numbers as in Redis.
-// Each script starts with a seed that is part of the log entry.
+// Each script starts with a seed taken from its Raft log entry.
 //
 // The operator `^` is in script/operators.hpp.
 //
@@ -29,7 +29,8 @@ namespace seshat::script {
 
 namespace math_library {
 
-// Wraps the math function kFunction as a Lua function. Each call costs the script kSteps steps.
+// Wraps the math function kFunction as a Lua function. Each call charges kSteps to the script's
+// work limit.
 template <double (*kFunction)(double), std::uint64_t kSteps = 200>
 int call_unary_function(lua_State* lua) {
   charge_steps(lua, kSteps);
@@ -45,8 +46,8 @@ int call_binary_function(lua_State* lua) {
   return 1;
 }
 
-// These call the C library directly. That is safe for replication, because IEEE 754 fixes the
-// results of sqrt and fmod, except for the sign of a NaN.
+// The next two functions use the C library directly. That is safe for replication, because IEEE 754
+// fixes the results of sqrt and fmod, except for the sign of a NaN.
 inline double square_root(double number) { return std::sqrt(number); }
 inline double truncated_remainder(double number, double divisor) {
   return std::fmod(number, divisor);

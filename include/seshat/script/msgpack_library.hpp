@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/msgpack_library.hpp - the table `cmsgpack`, as Redis has it: MessagePack.
+// seshat/script/msgpack_library.hpp - the table `cmsgpack` (MessagePack), as in Redis.
 //
 // A table with the keys 1 to n becomes an array; other tables become maps. Functions become nil.
 //
@@ -89,7 +89,8 @@ struct TableShape {
   bool is_array = true;
 };
 
-// Counts the keys of the table at the top of the Lua stack, and checks whether it is an array.
+// Counts the keys of the table at the top of the Lua stack, and checks whether the table is an
+// array.
 [[nodiscard]] inline TableShape measure_table_shape(lua_State* lua) {
   TableShape shape;
   double greatest = 0;
@@ -106,7 +107,7 @@ struct TableShape {
   return shape;
 }
 
-// Pops the value at the top of the Lua stack, and appends it to `out` as MessagePack.
+// Pops a value off the Lua stack and appends that value to `out` as MessagePack.
 inline void pop_and_append_value(lua_State* lua, StringBuilder& out, int depth);
 
 inline void append_table(lua_State* lua, StringBuilder& out, int depth) {
@@ -262,7 +263,7 @@ class Decoder {
 inline constexpr std::int64_t kUnlimitedValueCount = std::numeric_limits<std::int64_t>::max();
 
 // Decodes up to `max_values` MessagePack values from the first Lua argument, starting at byte
-// `offset`, and pushes them.
+// `offset`. Pushes the decoded values.
 inline int unpack_values(lua_State* lua, std::int64_t max_values, std::int64_t offset) {
   const std::string_view data = string_argument(lua, 1);
   if (offset < 0 || max_values < 0) {

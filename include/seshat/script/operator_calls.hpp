@@ -4,10 +4,11 @@
 //   x = a % b ^ 2    becomes    x = (("")["%"](a , (("")["^"](b , 2))))
 //
 // script/operators.hpp explains why, and defines the functions. They are looked up as methods of an
-// empty string, because a script can neither hide nor change those. Line numbers stay the same.
+// empty string, because a script can neither shadow nor change string methods. Line numbers stay
+// the same.
 //
 // This header ignores statements: it only has to find where operands begin and end (Lua 5.1 manual,
-// 2.5.6). It accepts any text, and leaves it to Lua to find the errors in the result.
+// 2.5.6). It accepts any text, because Lua reports syntax errors when it compiles the result.
 //
 // Threads: any.
 #ifndef SESHAT_SCRIPT_OPERATOR_CALLS_HPP
@@ -53,7 +54,6 @@ class Lexer {
     return token_text() == symbol_or_keyword;
   }
   [[nodiscard]] std::size_t token_begin() const { return token_begin_; }
-  // Returns the offset in the source at which the previous token ends.
   [[nodiscard]] std::size_t previous_token_end() const { return previous_token_end_; }
   void advance() {
     previous_token_end_ = token_end_;
@@ -97,7 +97,7 @@ class Lexer {
     token_end_ = found == std::string_view::npos ? source_.size() : found + closing.size();
     return true;
   }
-  // Scans the next token, moves token_end_ past it, and returns its kind.
+  // Moves token_end_ past the next token, and returns the token's kind.
   [[nodiscard]] TokenKind scan_token();
 
   std::string_view source_;
@@ -133,7 +133,7 @@ inline Lexer::TokenKind Lexer::scan_token() {
   return TokenKind::kSymbol;
 }
 
-// A recursive descent parser that records the edits that turn operators into calls.
+// A recursive descent parser. It records the text edits needed to turn operators into calls.
 class OperatorRewriter {
  public:
   explicit OperatorRewriter(std::string_view source) : source_(source), lexer_(source) {}
@@ -143,8 +143,8 @@ class OperatorRewriter {
 
  private:
   using Kind = Lexer::TokenKind;
-  // The text that an edit adds to the source: a call's opening, comma or closing parenthesis, or a
-  // semicolon between statements.
+  // The text that an edit adds to the source. The first three kinds are parts of a call; kSemicolon
+  // separates statements.
   enum class EditKind : std::uint8_t { kCallOpening, kComma, kCallClosing, kSemicolon };
   // A change to the source text, made to turn operators into calls.
   struct Edit {
@@ -182,8 +182,8 @@ class OperatorRewriter {
       if (source_[at] == '%' || (source_[at] == '/' && !is_nonzero_literal(divisor)))
         replace_operator_with_call(begin, at);
     }
-    // If the next statement begins with "(", insert a semicolon. Otherwise Lua would parse that
-    // statement as arguments for the result of the inserted call.
+    // If the next statement begins with "(", insert a semicolon. Otherwise Lua would join the two
+    // statements into a chained call, as in f(a, b)(c).
     const bool ends_with_call =
         !edits_.empty() && edits_.back().offset == lexer_.previous_token_end();
     if (ends_with_call && lexer_.token_equals("("))
@@ -224,7 +224,7 @@ class OperatorRewriter {
     if (++nesting_depth_ <= kMaxNestingDepth) return;
     while (lexer_.token_kind() != Kind::kEnd) lexer_.advance();
   }
-  // Consumes the current token if it equals `text`, and returns whether it did.
+  // Consumes the current token if it equals `text`, and returns true in that case.
   [[nodiscard]] bool accept_token(std::string_view text) {
     if (!lexer_.token_equals(text)) return false;
     lexer_.advance();
@@ -246,8 +246,8 @@ class OperatorRewriter {
     return text.size() < 20 && text.find_first_not_of("0123456789.") == text.npos &&
            text.find_first_of("123456789") != text.npos;
   }
-  // Turns the operator at offset `at` into a call. Its left operand starts at `begin`, and its
-  // right operand ends with the previous token.
+  // Turns an operator into a call. `at` is the operator's offset. The left operand starts at
+  // `begin`, and the right operand ends with the previous token.
   void replace_operator_with_call(std::size_t begin, std::size_t at) {
     add_edit(begin, EditKind::kCallOpening, source_[at]);
     add_edit(at, EditKind::kComma);

@@ -7,10 +7,10 @@
 //   a % b   is a - floor(a / b) * b, which compilers for ARM64 fuse into one step with one rounding
 //   0 / 0   is "-nan" on x86, and "nan" on ARM64
 //
-// So scripts are rewritten to call the functions in this file (script/operator_calls.hpp). These
-// give the same results as Redis on x86, except for the last digit of some powers. Like the
-// operators, they convert strings to numbers and use metamethods. Unlike Lua's error messages,
-// theirs do not name the offending variable.
+// So scripts are rewritten to call the functions in this file (script/operator_calls.hpp). The
+// functions give the same results as Redis on x86, except for the last digit of some powers. Like
+// the operators, they convert strings to numbers and use metamethods. One difference remains: error
+// messages do not name the offending variable.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_OPERATORS_HPP
@@ -45,7 +45,8 @@ inline int call_metamethod(lua_State* lua, const char* event) {
 // calls the metamethod named `event` instead.
 template <class Compute>
 int apply_operator(lua_State* lua, const char* event, Compute compute) {
-  // Keep exactly two operands: the right one may have been a call with any number of results.
+  // Keep exactly two operands. The right-hand operand may be a call, which can return any number of
+  // values.
   lua_settop(lua, 2);
   if (lua_isnumber(lua, 1) == 0 || lua_isnumber(lua, 2) == 0) return call_metamethod(lua, event);
   lua_pushnumber(lua, with_canonical_nan(compute(lua_tonumber(lua, 1), lua_tonumber(lua, 2))));

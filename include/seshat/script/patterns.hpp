@@ -1,13 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/patterns.hpp - the patterns of string.find, match, gmatch and gsub.
 //
-//   PatternMatcher(lua, "key = value", "(%w+) = (%w+)").match(0) ──> end of the match; push_captures()
+//   PatternMatcher matcher(lua, "key = value", "(%w+) = (%w+)");
+//   const std::size_t end = matcher.match(0);  // 11
+//   matcher.push_captures(0, end);             // pushes "key" and "value"
 //
-// The language is that of the Lua 5.1 reference manual, §5.4.1. The matcher backtracks at every
+// The pattern syntax follows the Lua 5.1 reference manual, §5.4.1. The matcher backtracks at every
 // `*`, `+`, `-` and `?`, so even a short pattern can take years. Therefore each attempt to match a
 // character is charged to the script's work limit.
 //
-// Letters and digits are those of ASCII, whatever the locale is.
+// Character classes such as %a and %d follow ASCII, regardless of the locale.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_PATTERNS_HPP
@@ -28,15 +30,15 @@ class PatternMatcher {
  public:
   static constexpr std::size_t kNoMatch = std::string_view::npos;
 
-  // Creates a matcher. `subject` and `pattern` must outlive it. A leading `^` has no special
-  // meaning: to anchor a pattern, the caller removes the `^` and tries only one position.
+  // Creates a matcher. `subject` and `pattern` must outlive the matcher. A leading `^` has no
+  // special meaning: to anchor a pattern, the caller removes the `^` and tries only one position.
   PatternMatcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
     if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1)
       charge_steps(lua, pattern_.size() / kBytesCopiedPerStep);
   }
 
-  // Returns the end of the match that begins at `from`, or kNoMatch if there is none.
+  // Returns the end of the match that begins at offset `from`, or kNoMatch if there is none.
   [[nodiscard]] std::size_t match(std::size_t from) {
     capture_count_ = 0;
     recursion_depth_ = 0;
@@ -52,7 +54,8 @@ class PatternMatcher {
     return static_cast<int>(count);
   }
 
-  // Pushes capture `number` (counted from 0) of the last match onto the Lua stack.
+  // Pushes one capture of the last match onto the Lua stack. `number` is the capture's zero-based
+  // index.
   void push_capture(std::size_t number, std::size_t from, std::size_t end) {
     if (number >= capture_count_) {
       if (number != 0) raise_error(lua_, "invalid capture index");
@@ -79,9 +82,9 @@ class PatternMatcher {
   // How many match attempts accumulate before they are charged to the script's work limit.
   static constexpr std::uint32_t kMaxUnchargedAttempts = 256;
 
-  // In the functions below, `from` is an offset in the subject and `at` an offset in the pattern.
-  // The functions up to close_capture_and_match_rest() match the whole remaining pattern. The later functions
-  // match a single pattern item.
+  // In the functions below, `from` is an offset in the subject (the string being searched), and
+  // `at` is an offset in the pattern. The functions up to close_capture_and_match_rest() match the
+  // whole remaining pattern. The later functions match a single pattern item.
 
   [[nodiscard]] std::size_t match_remaining_pattern(std::size_t from, std::size_t at) {
     if (++recursion_depth_ > kMaxRecursionDepth) raise_error(lua_, "pattern too complex");
@@ -198,7 +201,7 @@ class PatternMatcher {
   }
 
   [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
-    const auto number = static_cast<std::size_t>(digit - '1');  // "%0" wraps around and is rejected
+    const auto number = static_cast<std::size_t>(digit - '1');  // "%0" gives SIZE_MAX: rejected
     if (number >= capture_count_ || captures_[number].size == kUnfinishedCapture)
       raise_error(lua_, "invalid capture index");
     if (captures_[number].size == kPositionCapture) return kNoMatch;
@@ -208,8 +211,8 @@ class PatternMatcher {
     return subject_.substr(from).starts_with(captured) ? from + captured.size() : kNoMatch;
   }
 
-  // Matches %f: returns whether `from` lies between a character outside the set and one inside it.
-  // Both ends of the subject count as '\0'.
+  // Matches %f[set]. Returns true if the character at offset `from` is in the set and the previous
+  // character is not. Both ends of the subject count as '\0'.
   [[nodiscard]] bool match_frontier(std::size_t from, std::size_t set, std::size_t set_end) {
     const char before = from == 0 ? '\0' : subject_[from - 1];
     const char after = from < subject_.size() ? subject_[from] : '\0';
@@ -218,7 +221,8 @@ class PatternMatcher {
 
   // ---- Single characters
 
-  // Returns the pattern position after the character class at `at`, such as "x", "%d" or "[a-z]".
+  // Returns the offset just after a pattern item such as "x", "%d" or "[a-z]". `at` is the item's
+  // offset.
   [[nodiscard]] std::size_t find_pattern_item_end(std::size_t at) {
     const char c = pattern_[at++];
     if (c == '%') {
@@ -255,7 +259,8 @@ class PatternMatcher {
     }
   }
 
-  // Returns whether `c` is in the set "[...]" that starts at `at` and ends before `set_end`.
+  // Returns whether `c` is in a set such as "[a-z]". The set occupies the pattern offsets [at,
+  // set_end).
   [[nodiscard]] bool is_in_character_set(char c, std::size_t at, std::size_t set_end) {
     const auto code = static_cast<unsigned char>(c);
     const std::size_t last = set_end - 1;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/read_only.hpp - makes the globals and the tables of libraries read-only.
+// seshat/script/read_only.hpp - makes the globals and the library tables read-only.
 //
 //   math (empty) ── metatable ──> __index ──> the backing table, which holds the real contents
 //                                 __newindex: "Attempt to modify a readonly table"
@@ -9,7 +9,7 @@
 // those that write raise an error, and those that read use the backing table.
 //
 // The purpose is to give script authors the same errors as in Redis. Isolation between scripts does
-// not depend on it, because each run begins with the same memory (interpreter.hpp).
+// not depend on read-only tables, because each run begins with the same memory (interpreter.hpp).
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_READ_ONLY_HPP
@@ -24,15 +24,15 @@ namespace seshat::script {
 
 namespace read_only {
 
-// The metatable of a read-only table has the following three integer keys. The first marks the
-// table as read-only: its value is raise_read_only_error(), which no script can obtain.
+// The metatable of a read-only table has the following three integer keys. The first key marks the
+// table as read-only. Scripts can't forge this mark, because they can't obtain its value, the
+// function raise_read_only_error().
 inline constexpr int kReadOnlyMarkerKey = 1;
 inline constexpr int kBackingTableKey = 2;      // key of the table that holds the real contents
 inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmetatable() returns
 
 inline constexpr const char* kReadOnlyError = "Attempt to modify a readonly table";
 
-// Raises the Lua error for an assignment to a read-only table.
 inline int raise_read_only_error(lua_State* lua) { return luaL_error(lua, kReadOnlyError); }
 
 // Pushes metatable[part] of the read-only table at `index`. Returns false and pushes nothing if the
@@ -76,7 +76,7 @@ inline int getmetatable_wrapper(lua_State* lua) {
                                                                     : call_wrapped_function(lua);
 }
 
-// Replaces each named function of the table at the top of the stack by its wrapper. The original
+// Wraps the named functions in the table at the top of the stack. The original
 // function becomes the wrapper's upvalue.
 inline void install_wrappers(lua_State* lua, std::initializer_list<NamedFunction> wrappers) {
   for (const auto& [name, wrapper] : wrappers) {
@@ -88,7 +88,7 @@ inline void install_wrappers(lua_State* lua, std::initializer_list<NamedFunction
 
 // ---- Protecting ---------------------------------------------------------------------------------
 
-// Pushes a new table, and moves the contents of the table at `index` to it.
+// Moves the contents of the table at `index` into a new table, and pushes the new table.
 inline void move_entries_to_new_table(lua_State* lua, int index) {
   lua_newtable(lua);
   const int contents = lua_gettop(lua);
@@ -103,7 +103,7 @@ inline void move_entries_to_new_table(lua_State* lua, int index) {
 }
 
 // Replaces the metatable at the top of the stack by a read-only copy to show to scripts. Lua itself
-// needs the original, because it reads metatables with raw access.
+// needs the original, because Lua reads metatables with raw access and would find the copy empty.
 void replace_by_read_only_copy(lua_State* lua);
 
 // Makes the table at the top of the stack read-only.
@@ -159,7 +159,8 @@ inline void wrap_raw_access_functions(lua_State* lua) {
 
 }  // namespace read_only
 
-// Makes the globals and the library tables read-only. Call it when all libraries are open.
+// Makes the globals and the library tables read-only. Must be called after all libraries have been
+// opened.
 inline void make_globals_read_only(lua_State* lua) {
   read_only::wrap_raw_access_functions(lua);
   lua_pushliteral(lua, "");

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/redis_library.hpp - the table `redis`: commands, replies, log, libraries.
 //
-// redis.call() raises the errors of commands, redis.pcall() returns them. An error is a table with
-// the field `err`.
+// If a command fails, redis.call() raises the error, whereas redis.pcall() returns it. An error is
+// a table with the field `err`.
 //
-// While a library is being loaded, it can call redis.register_function(), but no commands.
+// While a library is being loaded, it can call redis.register_function() but cannot run commands.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_REDIS_LIBRARY_HPP
@@ -36,7 +36,7 @@ namespace seshat::script {
 inline constexpr const char* kRedisVersion = "7.4.7";
 inline constexpr int kRedisVersionNumber = 0x00070407;
 
-// An index in Lua's registry. The table stored there maps names to the loaded library's functions.
+// The Lua registry index of the table that holds the loaded library's functions by name.
 inline constexpr int kFunctionsRegistryIndex = 2;
 
 namespace redis_library {
@@ -82,7 +82,8 @@ struct CommandArguments {
   }
 };
 
-// Runs the command on the Lua stack and pushes its reply. Returns whether the reply is an error.
+// Reads a command from the Lua stack, runs the command and pushes the reply. Returns whether the
+// reply is an error.
 inline bool run_command_and_push_reply(lua_State* lua) {
   constexpr std::uint64_t kStepsPerCommand = 200;  // about a microsecond
   if (Runtime::from_lua_state(lua).host == nullptr) {
@@ -238,7 +239,8 @@ inline int breakpoint(lua_State* lua) {
 
 // ---- Functions of libraries ---------------------------------------------------------------------
 
-// Returns the string or number at `index` as a string. Raises `problem` for any other type.
+// Returns the string or number at `index` as a string. For any other type, raises an error with the
+// text `problem`.
 inline std::string string_or_raise(lua_State* lua, int index, std::string_view problem) {
   if (lua_isstring(lua, index) == 0) raise_redis_error(lua, problem);
   return std::string(string_at(lua, index));
@@ -327,8 +329,8 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   return function;
 }
 
-// Implements redis.register_function(). Refuses a name that differs from a registered name only in
-// case, because FCALL ignores case.
+// Implements redis.register_function(). FCALL ignores case, so the check for duplicate names does
+// too.
 inline int register_function(lua_State* lua) {
   std::vector<LibraryFunction>* const functions = Runtime::from_lua_state(lua).registered_functions;
   if (functions == nullptr) {
@@ -360,7 +362,8 @@ inline int register_function(lua_State* lua) {
 
 }  // namespace redis_library
 
-// Adds redis.register_function() to the table at `index`, or removes it.
+// Adds redis.register_function() to the table at `index` if `is_allowed` is true. Otherwise removes
+// that function.
 inline void set_register_function_visible(lua_State* lua, int index, bool is_allowed) {
   lua_pushliteral(lua, "register_function");
   if (is_allowed) {

@@ -4,8 +4,8 @@
 //   redis.call():  ":1\r\n" ──> 1      "+OK\r\n" ──> {ok = "OK"}      "$-1\r\n" ──> false
 //   return value:  1 ──> ":1\r\n"      {1, 2, nil, 3} ──> 1 and 2     {err = "X y"} ──> "-X y\r\n"
 //
-// The rules are those of Redis 7.4 ("Data type conversion" in its documentation of scripts), for
-// RESP2 and, after redis.setresp(3), for RESP3.
+// The conversions follow Redis 7.4 (see "Data type conversion" in the Redis scripting
+// documentation). Scripts use RESP2 until they call redis.setresp(3).
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_REPLY_HPP
@@ -93,8 +93,8 @@ class RespToLuaConverter {
     unread_input_.remove_prefix(end + 2);
     return line;
   }
-  // Consumes and returns the contents of a bulk or verbatim string. `size` is its length in
-  // decimal.
+  // Consumes and returns the contents of a bulk or verbatim string. `size` is the length field from
+  // the string's header.
   [[nodiscard]] std::string_view take_bulk_string(std::string_view size) {
     const std::string_view text =
         unread_input_.substr(0, static_cast<std::size_t>(parse_integer_or_zero(size)));
@@ -154,7 +154,7 @@ class LuaToRespConverter {
   LuaToRespConverter(lua_State* lua, resp::Writer& reply, std::size_t max_bytes)
       : lua_(lua), reply_(reply), reply_start_offset_(reply.size()), max_reply_bytes_(max_bytes) {}
 
-  // Pops the value at the top of the Lua stack, and appends it to the RESP reply.
+  // Pops a value off the Lua stack and appends that value to the RESP reply.
   void pop_and_append_value(int depth) {
     if (depth > kMaxNestingDepth || lua_checkstack(lua_, 4) == 0) {
       reply_.error("ERR reached lua stack limit");
@@ -249,8 +249,8 @@ class LuaToRespConverter {
     lua_pop(lua_, 1);
   }
 
-  // Appends the table at the top of the stack as a map if `with_values` is set, or else as a set of
-  // its keys.
+  // Appends the table at the top of the stack as a map if `with_values` is true. Otherwise appends
+  // only the keys, as a set.
   void append_map_or_set(int depth, bool with_values) {
     std::size_t count = 0;
     begin_table_traversal(lua_, -1);
@@ -271,7 +271,7 @@ class LuaToRespConverter {
     }
   }
 
-  // Appends the table at the top of the stack as an array, up to its first nil.
+  // Appends the table at the top of the stack as an array, stopping at the first nil element.
   void append_array(int depth) {
     int count = 0;
     for (bool is_end = false; !is_end;) {

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/runtime.hpp - counts what a running script uses, and stops it at its limits.
+// seshat/script/runtime.hpp - measures a running script's resource use and enforces limits.
 //
 //   instructions ── hook ──┬──> Runtime::try_spend_steps() <── charge_steps() ── library functions
 //   allocations  ──────────┘      │
 //                                 └── no steps left ──> stop_script(), which no script can catch
 //
 // A step is the time of a simple instruction, about 4 ns. Work that takes longer costs more steps.
-// A library function charges for its work, and an allocation for its size. vm_costs.hpp finds the
-// few instructions that can be slow. Every node counts the same steps, and so stops a script at the
-// same instruction.
+// Library functions are charged by the work they do, and allocations by their size. vm_costs.hpp
+// finds the few instructions that can be slow. Every node counts the same steps, and so stops a
+// script at the same instruction.
 //
 // An ordinary error can't stop a script: Lua would call the script's error handler, and inside a
 // hook, that handler would run unmetered. Only "not enough memory" bypasses the handler, so
@@ -72,8 +72,8 @@ class ScriptHost {
   // the script must stop at once; the script's result is then discarded.
   [[nodiscard]] virtual bool run_command(std::span<const std::string_view> args,
                                          resp::Protocol protocol, std::string& reply) = 0;
-  // Returns what the command in `args` costs beyond the usual cost of run_command(), in steps (simple Lua
-  // instructions).
+  // Returns the cost of the command in `args`, excluding the fixed cost that every command pays.
+  // The unit is steps (simple Lua instructions).
   [[nodiscard]] virtual std::uint64_t extra_steps_for_command(
       std::span<const std::string_view> /*args*/) const {
     return 0;
@@ -166,7 +166,7 @@ class Runtime {
     return *static_cast<Runtime*>(self);
   }
 
-  // Resets the state for a new script, and counts its resource usage until end_script().
+  // Resets the state for a new script. Resource usage is counted from now until end_script().
   void begin_script(lua_State* lua, std::int64_t steps, std::uint32_t seed) {
     constexpr std::uint32_t kSeedMixer = 0x9e3779b9;
     protocol = resp::Protocol::kResp2;
@@ -201,8 +201,8 @@ class Runtime {
   // Returns the script's cost since begin_script(), in steps (simple Lua instructions). The work
   // inside the Redis commands that the script called is not included.
   [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
-  // Synchronizes the script's execution budget with that of the commands it calls. Returns false if
-  // the budget is exceeded.
+  // Synchronizes the remaining step budget with the host, whose commands draw on the same budget.
+  // Returns false if the budget is exceeded.
   [[nodiscard]] bool sync_step_budget() {
     steps_left_ = host->sync_step_budget(steps_left_);
     return steps_left_ >= 0;
@@ -227,7 +227,7 @@ class Runtime {
     if (lua_gethook(thread) != metering_hook || counts_each != is_metering_exact_)
       schedule_metering_hook(thread);
   }
-  // Sets the number of instructions after which Lua next calls the hook that meters `thread`.
+  // Chooses how many instructions `thread` runs before Lua next calls the metering hook.
   void schedule_metering_hook(lua_State* thread) {
     const auto drawn = static_cast<int>(cost_sampling_rng_.next() % kMaxInstructionsBetweenHooks);
     lua_sethook(thread, metering_hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + drawn);
@@ -237,8 +237,9 @@ class Runtime {
   [[nodiscard]] bool should_sample_cost() {
     return cost_sampling_rng_.next() % kCallsPerCostSample == 0;
   }
-  // Meters every instruction from now on instead of a sample, because a single instruction on a
-  // very large string or array can take long. May be called at any time, even during an allocation.
+  // Meters every instruction from now on instead of a sample. Sampling could miss one slow
+  // instruction on a very large string or array. May be called at any time, even during an
+  // allocation.
   void enable_exact_metering() {
     if (is_metering_exact_) return;
     is_metering_exact_ = true;
@@ -274,14 +275,13 @@ class Runtime {
   Arena arena;
   // The cluster version whose rules the script follows.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
-  ScriptHost* host = nullptr;  // runs redis.run_command(); null while a library is being loaded
-  // The list to which redis.register_function() adds; null unless a library is being loaded.
+  ScriptHost* host = nullptr;  // runs redis.call(); null while a library is being loaded
+  // The functions registered by redis.register_function(). Null unless a library is being loaded.
   std::vector<LibraryFunction>* registered_functions = nullptr;
   std::string script_sha1;
-  resp::Protocol protocol =
-      resp::Protocol::kResp2;  // protocol of the replies to redis.run_command()
+  // RESP version of redis.call() replies.
+  resp::Protocol protocol = resp::Protocol::kResp2;
   Random random;
-  // The settings of the cjson library.
   JsonSettings json_settings;
   TraversalCursors traversal_cursors;
   // The instruction hook, which Lua calls to count the script's work.
@@ -307,8 +307,8 @@ class Runtime {
   [[nodiscard]] static bool is_large_allocation(std::size_t old_size, std::size_t size) {
     return size > kLargeAllocationBytes && !is_hash_part_allocation(old_size, size);
   }
-  // Returns the cost of rehashing the table that is now growing. `nodes` is its new number of hash
-  // slots. Small tables cost nothing.
+  // Returns the cost of rehashing the table that is now growing. `nodes` is the table's new number
+  // of hash slots. Small tables cost nothing.
   [[nodiscard]] std::uint64_t steps_to_rehash(std::size_t nodes) const {
     const vm::Table* const table =
         nodes > vm::kMaxUnchargedChainLength ? vm::table_being_rehashed(current_thread_) : nullptr;
@@ -394,12 +394,14 @@ template <class... Values>
   std::abort();
 }
 
-// Returns `number`, but gives a NaN the sign that it has on x86. That sign varies by processor.
+// Returns `number`, with any NaN made negative, as on x86. Otherwise the sign of a NaN would vary
+// by processor.
 [[nodiscard]] inline double with_canonical_nan(double number) {
   return std::isnan(number) ? std::copysign(std::numeric_limits<double>::quiet_NaN(), -1) : number;
 }
 
-// Truncates `number` to an integer. If it is out of range, returns INT64_MIN on every machine.
+// Truncates `number` to an integer. If `number` is out of range, returns INT64_MIN on every
+// machine.
 [[nodiscard]] inline std::int64_t truncate_to_int64(double number) {
   constexpr double kTwoToThe63 = 9223372036854775808.0;  // 2^63
   const bool fits = number >= -kTwoToThe63 && number < kTwoToThe63;
@@ -422,8 +424,8 @@ template <class... Values>
   return lua_isnoneornil(lua, index) ? fallback : integer_argument(lua, index);
 }
 
-// Charges for converting a number at `index` to a string, and normalizes the sign of a NaN. Call it
-// before Lua converts the value.
+// Charges for converting a number at `index` to a string, and normalizes the sign of a NaN. Must be
+// called before Lua converts the value.
 inline void prepare_number_for_tostring(lua_State* lua, int index) {
   if (lua_type(lua, index) != LUA_TNUMBER) return;
   charge_steps(lua, kStepsToFormatNumber);
@@ -505,8 +507,8 @@ class StringBuilder {
   // Charges `size` more bytes to the script's memory and work limits. Stops the script if that
   // exceeds either limit.
   void charge_bytes(std::size_t size) {
-    constexpr std::size_t kBytesAppendedPerStep =
-        8;  // bytes per step of cost, page faults included
+    // Includes the cost of page faults.
+    constexpr std::size_t kBytesAppendedPerStep = 8;
     if (size > kMaxLuaStringBytes - bytes_.size() ||
         !runtime_.arena.try_charge_external_bytes(size))
       stop_script(lua_, StopReason::kMemoryLimit);
@@ -537,7 +539,7 @@ inline void begin_table_traversal(lua_State* lua, int index) {
   lua_pushnil(lua);
 }
 
-// Charges for looking up the key at `key_index` in the table. Call it before the lookup.
+// Charges for looking up the key at `key_index` in the table. Must be called before the lookup.
 inline void charge_table_lookup(lua_State* lua, int index, int key_index) {
   if (!Runtime::from_lua_state(lua).should_sample_cost() || lua_isnil(lua, key_index)) return;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
@@ -575,7 +577,7 @@ inline void charge_integer_key_lookups(lua_State* lua, int index, std::int64_t f
   }
 }
 
-// Returns the length (`#`) of the table at `index`, and charges the script for computing it.
+// Returns the length (`#`) of the table at `index`, and charges the script for the computation.
 [[nodiscard]] inline int table_length(lua_State* lua, int index) {
   vm::LookupCostCounter lookups(lua);
   lookups.add_length_operator_cost(*static_cast<const vm::Table*>(lua_topointer(lua, index)));
@@ -595,7 +597,7 @@ inline void add_functions_to_table(lua_State* lua, std::initializer_list<NamedFu
     lua_setfield(lua, -2, name);
   }
 }
-// Opens one of Lua's standard libraries, and leaves its table at the top of the stack.
+// Opens one of Lua's standard libraries, and pushes the library's table.
 inline void open_lua_library(lua_State* lua, lua_CFunction open, const char* name) {
   lua_pushcfunction(lua, open);
   lua_call(lua, 0, 0);

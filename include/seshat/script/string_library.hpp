@@ -85,7 +85,7 @@ inline int length(lua_State* lua) {
   return 1;
 }
 
-// Copies the first Lua argument, a string, applies `change` to the copy, and pushes the result.
+// Calls change() on a copy of the string in Lua argument 1, and pushes the result.
 template <class Change>
 int push_transformed_string(lua_State* lua, Change change) {
   StringBuilder text(lua);
@@ -211,8 +211,8 @@ struct Match {
   std::size_t end;
 };
 
-// Appends the replacement string of gsub(). In it, "%1" stands for a capture, "%0" for the match,
-// and "%" before any other character for that character.
+// Appends the replacement string of gsub(). "%1" expands to the first capture, and "%0" to the
+// whole match. A "%" before a non-digit escapes that character.
 inline void expand_replacement_string(lua_State* lua, const Match& match, StringBuilder& out) {
   const std::string_view replacement = string_at(lua, 3);
   for (std::size_t i = 0; i < replacement.size(); ++i) {
@@ -303,12 +303,12 @@ struct FormatSpecifier {
   // The conversion character: 'f' for "%.2f".
   char type = '\0';
   bool has_precision = false;
-  unsigned precision = 0;  // 2 for "%.2f"
+  unsigned precision = 0;  // for example, 2 for "%.2f"
 };
 
 [[nodiscard]] inline bool is_digit(char c) { return c >= '0' && c <= '9'; }
 
-// Parses the specifier that follows a "%", and advances `rest` past it.
+// Parses the specifier that follows a "%", and advances `rest` past the specifier.
 inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& rest) {
   constexpr std::string_view kFlagCharacters = "-+ #0";
   const auto at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
@@ -353,7 +353,8 @@ inline void append_quoted(std::string_view text, StringBuilder& out) {
   out.append('"');
 }
 
-// Appends `value` as snprintf() formats it. The output ends at the first '\0', as in Lua 5.1.
+// Formats `value` with snprintf() and appends the result. The output ends at the first '\0', as in
+// Lua 5.1.
 template <class Value>
 void append_with_snprintf(const FormatSpecifier& conversion, Value value, StringBuilder& out) {
   std::array<char, 512> printed{};  // "%99.99f" of the largest number has 409 characters

@@ -2,13 +2,13 @@
 // seshat/script/string_table.hpp - replaces Lua's table of interned strings.
 //
 // Lua 5.1 hashes at most 32 bytes of a string. Long strings, such as the jobs in a queue, often
-// differ only in the other bytes. They then collide, and each new string is compared with all
+// differ only in the unhashed bytes. Such strings collide, and each new string is compared with all
 // earlier ones. Since cluster version 1.1, the hash covers the whole string, as in Redis.
 //
-// Lua has no option for this. Instead, three functions below define the same symbols as Lua's
-// lstring.c, so the linker omits that module. This requires Lua's static library; Interpreter
-// checks that the replacement is linked. The functions behave like Lua's own for log entries of
-// version 1.0, and for any other Lua state in the program.
+// Lua's hash function is not configurable. Instead, three functions below define the same symbols
+// as Lua's lstring.c, so the linker omits that module. This requires Lua's static library;
+// Interpreter checks that the replacement is linked. The functions behave like Lua's own for log
+// entries of version 1.0, and for any other Lua state in the program.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_STRING_TABLE_HPP

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/struct_library.hpp - the table `struct`, as Redis has it: packs binary data.
+// seshat/script/struct_library.hpp - the table `struct`, which packs binary data as in Redis.
 //
 //   struct.pack(">I2 s", 258, "ab")  ──>  01 02 61 62 00
 //
@@ -9,7 +9,7 @@
 //   x                       a byte that is skipped
 //   < > !n                  little or big endian; the alignment
 //
-// Sizes are those of 64-bit Linux on every machine, and the default is little endian.
+// Every machine uses the type sizes of 64-bit Linux. The default byte order is little endian.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_STRUCT_LIBRARY_HPP
@@ -31,7 +31,6 @@ namespace seshat::script {
 
 namespace struct_library {
 
-// The characters that stand for integer types in a format string.
 inline constexpr std::string_view kIntegerFormatCodes = "bBhHlLTiI";
 
 // A parser for the format strings of the `struct` library.
@@ -40,7 +39,7 @@ class FormatParser {
   FormatParser(lua_State* lua, std::string_view text)
       : lua_(lua), unread_format_(text.substr(0, text.find('\0'))) {}
 
-  // Reads the next option of the format string. `position` is the current offset in the packed
+  // Reads the next format code, such as 'i'. `position` is the current offset in the packed
   // data, and determines the padding. Returns false at the end of the format string.
   [[nodiscard]] bool read_next_format_code(std::size_t position) {
     if (unread_format_.empty()) return false;
@@ -63,8 +62,7 @@ class FormatParser {
     return kIntegerFormatCodes.find(format_code_) != kIntegerFormatCodes.npos;
   }
 
-  // Applies the current option, which sets the byte order or alignment. Raises a Lua error if the
-  // option is unknown.
+  // Applies the format code '<', '>' or '!'. Raises a Lua error for any other code except a space.
   void set_byte_order_or_alignment() {
     if (format_code_ == '<' || format_code_ == '>') {
       is_little_endian_ = format_code_ == '<';
@@ -92,8 +90,8 @@ class FormatParser {
     }
     return number;
   }
-  // Returns the size in bytes of the current format option. For 'c', 'i' and 'I', it parses the
-  // size from the format string.
+  // Returns the size in bytes of the value for the current format code. For 'c', 'i' and 'I', the
+  // size is read from the format string.
   [[nodiscard]] std::size_t read_value_size() {
     constexpr std::size_t kMaxIntegerBytes = 32;
     const auto is_one_of = [&](std::string_view options) {
@@ -184,8 +182,8 @@ inline int pack(lua_State* lua) {
   return out.push_result();
 }
 
-// Pushes the string of an "s" or "c" option, and returns how many bytes it takes in the data. For
-// "c0", the previously unpacked value is popped and used as the length.
+// Unpacks and pushes a string for the format code "s" or "c". Returns the number of bytes consumed.
+// For "c0", the previously unpacked value is popped and used as the length.
 inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std::string_view rest,
                                  int& results) {
   std::size_t size = format.value_size();

@@ -170,7 +170,8 @@ inline int call_comparator(lua_State* lua) {
   return 1;
 }
 
-// Implements table.sort(): calls Lua's own sort, which is the upvalue, and charges for its work.
+// Implements table.sort(): calls Lua's own sort and charges the script for the work. Lua's sort is
+// stored in the upvalue.
 inline int sort(lua_State* lua) {
   const int count = table_argument_length(lua);
   charge_integer_key_lookups(lua, 1, 1, count, 2 * std::bit_width(static_cast<unsigned>(count)));

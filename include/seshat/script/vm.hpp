@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/vm.hpp - the internal structures of Lua 5.1. Only string_table.hpp changes them.
 //
-// Slow instructions and hash collisions could let a script run for hours while few steps are
-// counted. Lua's API shows neither the current instruction nor collisions, so this header mirrors
-// the necessary structures from lobject.h, lstate.h and lopcodes.h. These will not change, because
-// 5.1.5 is the last release of Lua 5.1. Before any script runs, is_lua_layout_supported() in vm_costs.hpp
-// checks that they match the linked library.
+// Slow instructions and hash collisions could let a script run for hours without reaching its work
+// limit. Lua's API shows neither the current instruction nor collisions, so this header mirrors the
+// necessary structures from lobject.h, lstate.h and lopcodes.h. The structures will not change,
+// because 5.1.5 is the last release of Lua 5.1. Before any script runs, is_lua_layout_supported()
+// in vm_costs.hpp checks the structures against the linked library.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_HPP
@@ -24,10 +24,9 @@ namespace seshat::script::vm {
 struct GcHeader {
   GcHeader* next;
   std::uint8_t type;
-  // The mark bits of Lua's garbage collector.
   std::uint8_t gc_mark_bits;
   std::uint8_t flags;
-  std::uint8_t log2_hash_node_count;  // tables only: log2 of the number of hash nodes
+  std::uint8_t log2_hash_node_count;  // valid only if the object is a table
 };
 // A Lua value with its type tag (Lua's TValue).
 struct Value {
@@ -147,7 +146,7 @@ enum Opcode : std::uint8_t {
 struct Instruction {
   std::uint32_t code;
   [[nodiscard]] unsigned opcode() const { return code & 0x3f; }
-  // These return the operand fields, under their names in Lua's lopcodes.h.
+  // The operand fields A, B and C, as named in Lua's lopcodes.h.
   [[nodiscard]] unsigned operand_a() const { return code >> 6 & 0xff; }
   [[nodiscard]] unsigned operand_b() const { return code >> 23; }
   [[nodiscard]] unsigned operand_c() const { return code >> 14 & 0x1ff; }
@@ -168,8 +167,8 @@ class Frame {
     return is_in_lua && thread_.next_instruction != closure().prototype->code;
   }
   [[nodiscard]] Instruction current_instruction() const { return {thread_.next_instruction[-1]}; }
-  // Returns the preceding instruction in the code, which usually ran just before. At the start of a
-  // function, returns a no-op.
+  // Returns the instruction that precedes the current one in the bytecode. That instruction has
+  // usually just run. At the start of a function, returns a no-op.
   [[nodiscard]] Instruction previous_instruction() const {
     const bool is_first = thread_.next_instruction - 1 == closure().prototype->code;
     return {is_first ? 0 : thread_.next_instruction[-2]};
@@ -271,7 +270,6 @@ template <class Link>
 // Statistics of the hash tables that Lua uses while it compiles source code.
 struct HashChainStats {
   static constexpr std::size_t kMaxCountedLength = 200;  // chain length at which counting stops
-  // The length of the longest hash chain.
   std::size_t longest_chain_length = 0;
   std::size_t bucket_count = 0;  // total number of buckets in all tables
 };

@@ -5,9 +5,10 @@
 // conversions between numbers and strings, copies of strings and value lists, string comparisons,
 // and accesses to tables whose keys collide.
 //
-// The instruction hook samples one instruction in about 500, and charges all 500 at that cost. The
-// script's seed determines which instructions are sampled. Sampling stops runaway scripts, but a
-// malicious script that predicts the samples could run longer than its limit should allow.
+// The instruction hook samples one instruction in about 500, and charges the sample's cost 500
+// times. The script's seed determines which instructions are sampled. Sampling stops runaway
+// scripts, but a malicious script that predicts the samples could run longer than its limit should
+// allow.
 //
 // Sampling is too inexact if a single instruction can take long: `a .. b` with 10 MB takes 2 ms. So
 // once a script has a large value, every instruction is metered (Runtime::enable_exact_metering).
@@ -28,7 +29,8 @@
 
 namespace seshat::script {
 
-// Returns the cost of converting `value` from a string to a number, or 0 if it is not a string.
+// Returns the cost of converting `value` from a string to a number, or 0 if `value` is not a
+// string.
 [[nodiscard]] inline std::uint64_t steps_to_parse_number(const vm::Value& value) {
   constexpr std::uint64_t kBaseParseSteps = 20;
   if (value.type != LUA_TSTRING) return 0;
@@ -53,8 +55,8 @@ namespace seshat::script {
   return steps;
 }
 
-// Returns how much more the current instruction costs than a simple one, given its operands. Only
-// the instruction hook may call this function.
+// Returns the cost of the current instruction beyond the basic one step. The cost depends on the
+// operands. Only the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t extra_instruction_steps(lua_State* lua) {
   constexpr std::uint64_t kStepsPerIteratorCall = 20;
   constexpr std::uint64_t kStepsPerConcat = 12;
@@ -156,9 +158,9 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
   runtime.schedule_metering_hook(lua);
 }
 
-// Returns whether the structures in vm.hpp match the linked Lua library. To find out, it measures
-// the cost of a string comparison and checks it against the expected cost. No script may be running
-// in `lua`.
+// Returns whether the structures in vm.hpp match the linked Lua library. As a test, runs a string
+// comparison and checks that the expected number of steps is charged. No script may be running in
+// `lua`.
 [[nodiscard]] inline bool is_lua_layout_supported(lua_State* lua) {
   const std::string text(10'000, 'a');
   const auto steps = static_cast<std::int64_t>(steps_to_compare_strings(text, text));

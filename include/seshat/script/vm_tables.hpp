@@ -3,11 +3,12 @@
 //
 //   #t                 searches for the end of the list, with many lookups
 //   t.x, t + 1, t()    may look up a metamethod, and then the key in up to 100 other tables
-//   t[k] = v           moves all keys to new nodes if the table is full
+//   t[k] = v           rehashes all keys if the table is full
 //
 // A script can slow down each of these by choosing keys that collide. A secret hash seed would
 // prevent that, but the order of pairs() must be the same on every node. So the functions here
-// compute the cost in steps, which is charged to the script. They only read Lua's structures.
+// compute the cost in steps, which is charged to the script. Nothing here modifies Lua's
+// structures.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_TABLES_HPP
@@ -33,7 +34,7 @@ inline constexpr int kMaxMetatableChainLength = 100;
   return value.type == LUA_TTABLE ? reinterpret_cast<const Table*>(value.object) : nullptr;
 }
 
-// Simulates Lua's table lookups, and adds up what they cost because of long hash chains.
+// Simulates Lua's table lookups, and adds up the extra cost caused by long hash chains.
 class LookupCostCounter {
  public:
   explicit LookupCostCounter(lua_State* lua)
@@ -81,7 +82,8 @@ class LookupCostCounter {
       next = find_metamethod(*next, global_state_.metamethod_names[is_store ? 1 : 0]);
     }
   }
-  // Adds the cost of looking up `key` in the tables that `value` inherits from through metatables.
+  // Adds the cost of looking up `key` along the __index chain of `value` (the __newindex chain if
+  // `is_store`).
   void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_store) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int tables = 0;
@@ -93,11 +95,11 @@ class LookupCostCounter {
   }
 
  private:
-  // Charges the script for searching a hash chain of `keys` keys, unless the chain is short.
+  // Adds the cost of searching a hash chain of length `keys`. Short chains are free.
   void add_hash_chain_cost(std::size_t keys) {
     steps_ += keys > kMaxUnchargedChainLength ? keys : 0;
   }
-  // Returns table[key], or null if that is nil. `key` must be a string, or a number other than 0.
+  // Returns table[key], or null if the value is nil. `key` must be a string or a nonzero number.
   const Value* find_table_value(const Table& table, const Value& key) {
     const HashNode* node =
         table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count);
@@ -155,8 +157,8 @@ class LookupCostCounter {
 
 // ---- Tables that grow ---------------------------------------------------------------------------
 
-// Returns the table that Lua is rehashing right now, or null. That table is recognized by its
-// `last_free`, which has moved below its first node.
+// Returns the table that Lua is rehashing right now, or null. During a rehash, a table's
+// `last_free` points below the first hash node.
 [[nodiscard]] inline const Table* table_being_rehashed(lua_State* lua) {
   const Table* found = nullptr;
   const auto check_table = [&](const Table& table) {
@@ -181,8 +183,9 @@ class LookupCostCounter {
   return found;
 }
 
-// Returns the cost of the collisions when `table` is rehashed into `nodes` hash nodes. The cost is
-// computed before Lua rehashes, because keys that are well spread now may all collide afterwards.
+// Returns the cost of the collisions when `table` is rehashed. `nodes` is the new number of hash
+// nodes. The cost is computed before Lua rehashes, because keys that are well spread now may all
+// collide afterwards.
 [[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t nodes) {
   std::vector<std::uint32_t> chain_lengths(nodes);
   std::uint64_t steps = 0;

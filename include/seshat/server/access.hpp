@@ -9,7 +9,7 @@
 // client.requirepass is a password of the user "default". ACL SETUSER can add more passwords and
 // more users. Passwords are compared in constant time.
 //
-// Threads: one at a time. It has no clock: callers pass the time.
+// Threads: one at a time. Nothing here reads a clock; callers pass the time.
 #ifndef SESHAT_SERVER_ACCESS_HPP
 #define SESHAT_SERVER_ACCESS_HPP
 
@@ -38,9 +38,9 @@ namespace seshat {
   return host.starts_with(kIpv4MappedPrefix) ? host.substr(kIpv4MappedPrefix.size()) : host;
 }
 
-// Returns whether a client runs on this machine: both ends of its connection are loopback
-// addresses, or the same address. This can't be forged, because the kernel does not accept such
-// packets from the network.
+// Returns whether a client runs on this machine. That is the case if both ends of the connection
+// are loopback addresses or have the same IP address. A remote client can't fake this, because the
+// kernel drops such packets from the network.
 [[nodiscard]] inline bool is_local_client(std::string_view address,
                                           std::string_view local_address) {
   const std::string_view client = host_of_address(address);
@@ -70,9 +70,8 @@ inline constexpr std::string_view kProtectedModeError =
     "you only need to do one of the above things in order for the node to start accepting "
     "connections from the outside.";
 
-// Requests and logins that this node has refused, for ACL LOG. The same denial, repeated within a
-// minute, is counted in one entry. So a client that keeps trying does not push out the other
-// entries.
+// Requests and logins that this node has refused, for ACL LOG. Identical denials within a minute
+// share one entry. So a client that keeps retrying does not evict the other entries.
 class AclLog {
  public:
   struct Entry {
@@ -116,7 +115,7 @@ class AclLog {
   void clear() { entries_.clear(); }
   // Returns the entries, newest first.
   [[nodiscard]] const std::deque<Entry>& entries() const { return entries_; }
-  // Returns how many entries were added with this reason. clear() does not reset the count.
+  // Returns how many denials had this reason. clear() does not reset the count.
   [[nodiscard]] std::uint64_t denial_count(std::string_view reason) const {
     const auto found = denial_counts_.find(reason);
     return found == denial_counts_.end() ? 0 : found->second;
@@ -124,9 +123,9 @@ class AclLog {
   void reset_denial_counts() { denial_counts_.clear(); }
 
  private:
-  // Equal ACL LOG entries are merged into one if they are at most this far apart.
+  // Identical denials are merged into one entry if they occur within this time of each other.
   static constexpr std::uint64_t kMergeWindowMs = 60'000;
-  // add() looks for a duplicate only among this many recent entries, so that it stays fast.
+  // add() looks for a duplicate only among this many recent entries, to keep the search fast.
   static constexpr std::size_t kDuplicateSearchDepth = 10;
   // The texts of an entry are truncated to this length.
   static constexpr std::size_t kMaxTextBytes = 1024;
@@ -141,7 +140,7 @@ class AclLog {
 class AccessControl {
  public:
   // The four fields below may be changed while the server runs.
-  std::string default_user_password;  // the default user's password on this node; empty: none
+  std::string default_user_password;  // this node's client.requirepass; empty if not set
   bool protected_mode = true;
   Users users;
   AclLog acl_log;
@@ -155,8 +154,8 @@ class AccessControl {
     const acl::User& user = users.default_account().user;
     return !default_user_password.empty() || !user.accepts_any_password || !user.is_enabled;
   }
-  // Checks the password in `given`, and returns the user's account. Returns null if the user does
-  // not exist, is disabled, or has another password. As in Redis, a user without a password accepts
+  // Returns the account of `user` if `given` is a valid password for it. Returns null for a wrong
+  // password, an unknown user or a disabled user. As in Redis, a user without a password accepts
   // any password, because some clients always send one. The password is hashed even for an unknown
   // user, so that the timing does not reveal which names exist.
   [[nodiscard]] const Account* authenticate(std::string_view user, std::string_view given) const {
@@ -177,7 +176,8 @@ class AccessControl {
 
   // ---- CLIENT PAUSE
   enum class PauseMode : std::uint8_t { kNone, kWrites, kAll };
-  // Pauses clients. If a pause is active, the stricter mode and the later end apply, as in Redis.
+  // Pauses clients. If a pause is already active, keeps the stricter mode and the later end time,
+  // as in Redis.
   void pause_clients(PauseMode what, std::uint64_t until_ms, std::uint64_t now_ms) {
     if (are_clients_paused() && paused_until_ms_ > now_ms) {
       what = std::max(what, pause_mode_);
@@ -195,8 +195,8 @@ class AccessControl {
   }
 
   // ---- Elections
-  // Whether this node can't reach a leader, but expects an election to end soon. While the server
-  // keeps this flag set, requests that must be forwarded to the leader wait.
+  // Whether this node can't reach a leader, but expects an election to end soon. While this flag is
+  // set, the server delays requests that it would forward to the leader.
   bool should_wait_for_leader = false;
 
  private:

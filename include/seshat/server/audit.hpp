@@ -3,9 +3,10 @@
 //
 //   INFO  a client requests flushall user=ops client=10.0.0.7:51234 database=0 arguments=ASYNC
 //
-// The node that the client is connected to logs the line when it executes the request. The request
-// may still fail. The logger limits the rate of each message text (Logger::enable_rate_limit). Each
-// command therefore has its own text, so that a flood of one command can't hide another.
+// A request is logged by the node that the client is connected to. The line is written when
+// execution starts, so the request may still fail. The logger limits the rate of each message text
+// (Logger::enable_rate_limit). Each command therefore has its own text, so that a flood of one
+// command can't hide another.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_AUDIT_HPP

@@ -1,18 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/blocked_clients.hpp - requests that wait for the elements of keys: BLPOP, XREAD.
+// seshat/server/blocked_clients.hpp - requests that block until a key has data: BLPOP, XREAD.
 //
 //   add() ──> first attempt ──> on_attempt_found_nothing() ──> a key gains elements ──> wake() ─┐
 //                                           ^                                                   │
 //                                           └──────────── the retry found nothing ──────────────┘
 //
-// A client waits on the node that it is connected to. Waiting is not recorded in the log. Each
-// attempt is an ordinary request: one log entry takes an element for one client, or finds nothing.
-// So no element goes to two clients, even if the leader or a connection fails.
+// A client waits on the node that it is connected to. Waiting is not recorded in the Raft log. An
+// attempt is one execution of the command, as an ordinary request. One log entry takes an element
+// for one client, or finds nothing. So no element goes to two clients, even if the leader or a
+// connection fails.
 //
-// Order:   on each node, the client that has waited longest for a key is retried first. It keeps
-//          its place in the queue if another client takes the element.
-// Wake-up: one request is woken for each element of the key; requests already woken for that key
-//          count. If a woken request ends without an element of the key, the next one is woken.
+// Order:   on each node, the client that has waited longest for a key is retried first. That client
+//          keeps its place in the queue if another client takes the element.
+// Wake-up: a key with n elements wakes n requests, including any already woken for that key. If a
+//          woken request ends without taking an element from the key, the next request is woken.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_BLOCKED_CLIENTS_HPP
 #define SESHAT_SERVER_BLOCKED_CLIENTS_HPP
@@ -68,8 +69,8 @@ struct AwaitedKeys {
   std::vector<std::string> keys;
   std::optional<std::uint64_t> deadline_ms = {};  // nullopt: wait forever
   bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
-  // Requests that compete for the same elements have the same value here. The value differs between
-  // data types and between consumer groups.
+  // A label shared by requests that compete for the same elements. Each data type and each stream
+  // consumer group has its own label.
   std::string consumer_group = {};
   std::optional<std::string> destination = {};  // for BLMOVE: the key that gets the element
 };
@@ -88,8 +89,8 @@ class BlockedClients {
   // attempt was forwarded or was a read. Such an attempt may not have seen elements that arrived
   // while it ran.
   void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
-  // Schedules the request to run again at time `ms`. Call it after a temporary failure that changed
-  // no data.
+  // Schedules the request to run again at time `ms`. Meant for an attempt that failed temporarily
+  // without changing any data.
   void retry_at(Id id, std::uint64_t ms);
   // Records that the request's keys have moved to `group`.
   void set_request_raft_group(Id id, GroupId group) {
@@ -104,9 +105,9 @@ class BlockedClients {
   void unblock_request(Id id, UnblockReason why);
 
   // ---- Events
-  // Wakes the next request that waits for `key`. Call it right after proposing a write that may add
-  // elements to `key`, so that the write and the woken request are committed together. If the woken
-  // request is a BLMOVE, also wakes the next request that waits for its destination key, and so on.
+  // Wakes the next request that waits for `key`. Call this function right after proposing a write
+  // that may add elements to `key`. The write and the woken request are then committed together. A
+  // woken BLMOVE in turn wakes the next request that waits for the BLMOVE's destination key.
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
     wake_oldest_waiter({database, std::string(key)});
@@ -114,11 +115,11 @@ class BlockedClients {
   }
   // Ends the blocked request of a client. Returns false if the client has no blocked request.
   bool unblock_client(std::uint64_t client_id, UnblockReason why);
-  // Ends all waiting requests, and any that would start to wait later.
+  // Ends all waiting requests. From now on, new requests end instead of blocking.
   void stop();
-  // Wakes the requests whose keys gained elements, and handles timeouts and redirects. Call it in
-  // each iteration of the event loop. Returns whether requests were retried, which gives the store
-  // more work.
+  // Wakes the requests whose keys gained elements, and handles timeouts and redirects. Must be
+  // called in each iteration of the event loop. Returns true if any request was retried; the store
+  // then has more work to do.
   bool run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms);
 
   // ---- State
@@ -141,9 +142,10 @@ class BlockedClients {
     std::optional<Key> woken_for_key = {};
     // Whether one of the awaited keys changed while the request's attempt was in flight.
     bool has_key_changed = false;
-    // If set, the request ends for this reason unless its attempt in flight gets an element.
+    // Why the request must end if the current attempt finds nothing. With nullopt, it keeps
+    // waiting.
     std::optional<UnblockReason> unblock_reason = {};
-    std::uint64_t due_at_ms = 0;  // time of the next timeout or retry, as in deadlines_; 0: none
+    std::uint64_t due_at_ms = 0;  // time of the next timeout or retry; 0 if there is none
   };
   // The ids of the requests that wait for one key and are not being retried right now. The map key
   // is the pair (`takes_elements`, `consumer_group`) from AwaitedKeys.
@@ -159,7 +161,7 @@ class BlockedClients {
   // Retries a blocked request, unless a retry is already in flight. `woken_for_key` is the key
   // whose change caused the retry, if any.
   void start_attempt(Id id, const std::optional<Key>& woken_for_key);
-  // Retries a blocked request. The retry counts as caused by the key that last woke the request.
+  // Retries a blocked request, and keeps the request's `woken_for_key` unchanged.
   void repeat_attempt(Id id) {
     const auto found = requests_.find(id);
     if (found != requests_.end()) start_attempt(id, std::optional(found->second.woken_for_key));
@@ -177,8 +179,8 @@ class BlockedClients {
       for (const Key& key : std::exchange(blmove_target_keys_, {})) wake_oldest_waiter(key);
     }
   }
-  // Redirects the blocked requests of `group` that only another node can serve now. Skips requests
-  // that are being retried.
+  // Redirects each blocked request of `group` if this node can no longer serve the request. Skips
+  // requests that are being retried.
   void redirect_waiters(GroupId group);
   // Ends the requests that have timed out, and retries those whose retry is due.
   void handle_deadlines(std::uint64_t now_ms);
@@ -188,12 +190,12 @@ class BlockedClients {
   // The blocking requests whose command is being executed right now.
   std::set<Id> in_flight_request_ids_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
-  // For each Raft group, whether this node redirected its clients at the last
+  // For each Raft group, whether this node was redirecting writes during the last
   // run_wakeups_and_timeouts(). Index 0 is for clients that can't follow redirects
   // (client.on_follower = "auto"), index 1 for the others.
   std::map<GroupId, std::array<bool, 2>> last_redirect_state_by_group_;
   // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). Running them at once
-  // would be re-entrant, because a request may end while BlockedClients is calling it.
+  // would be re-entrant, because a request may end during a call from BlockedClients.
   std::vector<Id> request_ids_to_retry_;
   std::vector<Key> keys_with_pending_wakeup_;
   std::vector<Key> blmove_target_keys_;  // see wake_blmove_target_waiters()
@@ -236,8 +238,9 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   return id;
 }
 
-// Records whether a request has an attempt in flight, and moves it between waiting_requests_by_key_
-// and in_flight_request_ids_ accordingly. Tolerates a request that lists the same key twice.
+// Records whether a request has an attempt in flight, and moves the request between
+// waiting_requests_by_key_ and in_flight_request_ids_ accordingly. Tolerates a request that lists
+// the same key twice.
 inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
                                                   bool has_attempt_in_flight) {
   if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;

@@ -46,7 +46,7 @@ class ClientMemoryCounter {
 };
 
 // The state of one client. A socket event may arrive after the client was removed from Clients, so
-// each event holds a shared_ptr to it.
+// each event holds a shared_ptr to the Client.
 struct Client final : ClientSocket {
   // The limit for buffered input while the client's requests are delayed.
   static constexpr std::size_t kMaxInputBytes = 4 << 20;
@@ -59,7 +59,7 @@ struct Client final : ClientSocket {
         memory_counter(total_memory_bytes) {}
 
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
-  // Returns whether a write to the socket is in progress, or output is waiting for one.
+  // Returns whether a write to the socket is in progress, or output is waiting to be written.
   [[nodiscard]] bool has_unsent_output() const {
     return is_writing || !connection.peek_output().empty();
   }
@@ -70,7 +70,7 @@ struct Client final : ClientSocket {
     return !is_in_first_tls_read && !is_refused && connection.session().authenticated;
   }
 
-  // Recomputes `memory` from the sizes of the client's buffers.
+  // Updates `memory_counter` from the sizes of the client's buffers.
   void update_memory_usage() {
     if (!is_reading) input_bytes = input.size();
     if (!is_writing && !is_in_first_tls_read) send_buffer_bytes = send_buffer.capacity();
@@ -100,11 +100,12 @@ struct Client final : ClientSocket {
     return (limit.hard_bytes != 0 && waiting_bytes > limit.hard_bytes) ||
            (is_over_soft && now_ms - over_soft_limit_since_ms > limit.soft_secs * 1000);
   }
-  // Returns whether so many replies are unsent that further requests must wait for the write in
-  // flight. Waiting keeps a client that reads large replies slowly from being disconnected. The
+  // Returns whether the client's next requests must wait because too many replies are unsent.
+  // Without this backpressure, a client that reads large replies slowly would be disconnected. The
   // node keeps reading, because the client may send all its requests before it reads a reply.
-  // With TLS on an I/O thread, a read may reallocate the input buffer. Requests can't wait there,
-  // so the result is always false for such a client.
+  //
+  // Always returns false for a TLS client on an I/O thread. That thread may reallocate the input
+  // buffer during a read, so waiting requests would not be safe in the buffer.
   [[nodiscard]] bool should_wait_for_output_drain() const {
     constexpr std::size_t kOutputHighWatermarkBytes = 4 << 20;
     const bool may_reallocate = tls && io_thread != nullptr;
@@ -112,19 +113,22 @@ struct Client final : ClientSocket {
            connection.output_bytes() >= kOutputHighWatermarkBytes &&
            unconsumed_input().size() < kMaxInputBytes;
   }
-  // Returns whether to keep reading from a blocked client (BLPOP), to notice if it disconnects. Its
-  // next requests wait in the input buffer. With TLS on an I/O thread, a read may reallocate that
-  // buffer, so reading stops once a request waits there; a disconnect is then noticed only after
-  // the client is unblocked.
+  // Returns whether to keep reading from a blocked client (BLPOP). Reading lets the node notice a
+  // disconnect. Any further requests wait in the input buffer.
+  //
+  // For a TLS client on an I/O thread, reading stops as soon as the buffer holds any input. Another
+  // read could reallocate the buffer while the event loop uses it. The node then notices a
+  // disconnect only after the client is unblocked.
   [[nodiscard]] bool should_read_while_blocked() const {
     const bool may_reallocate = tls && io_thread != nullptr;
     return connection.is_blocked() &&
            unconsumed_input().size() < (may_reallocate ? 1 : kMaxInputBytes);
   }
 
-  // Prepares the input buffer for a read, and returns whether to start one. Returns false while the
-  // client has too many requests in flight, so that TCP slows it down. After QUIT or a protocol
-  // error, input is read and discarded: the client may send everything before it reads a reply.
+  // Prepares the input buffer for a read, and returns whether to start the read. Returns false
+  // while the client has too many requests in flight, so that TCP slows the client down. After QUIT
+  // or a protocol error, input is still read, but discarded. Otherwise, a client that sends
+  // everything before reading replies could hang.
   [[nodiscard]] bool try_begin_read(bool saves_memory) {
     if (is_reading || is_closed || has_eof) return false;
     const bool discards = is_lingering || connection.is_closing();
@@ -146,8 +150,8 @@ struct Client final : ClientSocket {
     }
     // With TLS, count the output twice: an encrypted copy exists until the output is sent.
     send_buffer_bytes = send_buffer.capacity() * (tls ? 2 : 1);
-    // A client that pools connections must get the EOF together with the last reply. Otherwise it
-    // may send another request on this connection.
+    // A client that pools connections must get the EOF together with the last reply. Otherwise the
+    // client may send another request on this connection.
     half_close_after_write = connection.is_closing() && connection.are_all_requests_answered() &&
                              connection.peek_output().empty();
     stats.bytes_written += shared_message ? shared_message->size() : send_buffer.size();
@@ -177,8 +181,8 @@ struct Client final : ClientSocket {
   }
 
   Connection connection;
-  ClientMemoryCounter
-      memory_counter;  // memory usage, without messages that are shared with other clients
+  // Excludes messages shared with other clients.
+  ClientMemoryCounter memory_counter;
   // The cached sizes of the buffers `input` and `send_buffer`. The buffers themselves must not be
   // accessed while a read or write is in flight.
   std::size_t input_bytes = 0;
@@ -189,18 +193,20 @@ struct Client final : ClientSocket {
   // Whether a TLS client's first read is in flight. That read performs the handshake, and so also
   // uses the buffer `send_buffer`.
   bool is_in_first_tls_read = false;
-  bool is_in_serve_queue = false;  // the client is served at the end of this loop iteration
-  bool is_waiting_for_output_drain = false;  // requests wait because too many replies are unsent
-  bool is_refused = false;                   // the client gets an error in place of its first reply
-  bool is_login_pending =
-      false;                  // not logged in yet; listed in Clients::unauthenticated_connections_
+  bool is_in_serve_queue = false;  // the client will be served at the end of this loop iteration
+  // Too many replies are unsent, so new requests must wait.
+  bool is_waiting_for_output_drain = false;
+  bool is_refused = false;  // the client gets an error in place of its first reply
+  // The client is in Clients::unauthenticated_connections_.
+  bool is_login_pending = false;
   bool has_eof = false;       // the client sends nothing more, but may still read
   bool is_lingering = false;  // all replies are sent; the node waits for the client to disconnect
   bool is_closed = false;
-  std::uint64_t close_deadline_ms = 0;  // deadline for closing the connection; 0: none
+  std::uint64_t close_deadline_ms = 0;  // when to close the connection; 0 if there is no deadline
   std::uint64_t last_io_at_ms = 0;      // when the client last sent bytes or read replies
   std::uint64_t sent_bytes_at_idle_check = 0;
-  // The time since which the unsent output has exceeded the soft limit; 0 while within the limit.
+  // The time at which the unsent output rose above the soft limit. 0 while the output is within the
+  // limit.
   std::uint64_t over_soft_limit_since_ms = 0;
 };
 using ClientPtr = std::shared_ptr<Client>;

@@ -4,14 +4,14 @@
 //
 //   read(client), write(client) ──> ClientSockets ──> poll_events(): completed reads and writes
 //
-// A ClientSocket is a socket with its buffers. ClientSockets belongs to one event loop: it reads
-// and writes when a socket is ready, and reports each completed operation as a SocketEvent.
+// A ClientSocket is a socket with its buffers. The class ClientSockets does the I/O for all such
+// sockets of one event loop. Each completed read or write is reported as a SocketEvent.
 //
 // With TLS, bytes are decrypted before they are reported and encrypted before they are sent. The
 // first read includes the handshake.
 //
-// Ownership: after read(), only ClientSockets may use the client's `input`, until it reports the
-//            SocketEvent. The same holds for write() and `send_buffer`.
+// Ownership: from a call of read() until the resulting SocketEvent, only ClientSockets may use the
+//            client's `input`. The same holds for write() and `send_buffer`.
 // Threads:   one at a time.
 #ifndef SESHAT_SERVER_CLIENT_SOCKETS_HPP
 #define SESHAT_SERVER_CLIENT_SOCKETS_HPP
@@ -118,7 +118,7 @@ struct ClientSocket : WatchedSocket {
     return {input.data() + input_begin, input_end - input_begin};
   }
 
-  IoThread* io_thread;  // the thread that serves the socket; null: the event loop
+  IoThread* io_thread;  // the thread that does this socket's I/O; null if the event loop does
   InputBuffer input;
   // The unconsumed bytes of `input` are the range [input_begin, input_end).
   std::size_t input_begin = 0;
@@ -130,7 +130,7 @@ struct ClientSocket : WatchedSocket {
   std::size_t sent_bytes = 0;  // bytes of `send_buffer` or `shared_message` that were sent so far
   // Bytes sent since the client connected. Any thread may read this.
   std::atomic<std::uint64_t> total_sent_bytes{0};
-  std::unique_ptr<tls::Session> tls;  // null: no TLS
+  std::unique_ptr<tls::Session> tls;  // null if the client does not use TLS
   // Whether to shut down the sending side once the next write() has sent everything.
   bool half_close_after_write = false;
 
@@ -185,8 +185,8 @@ class ClientSockets {
   // Performs the reads and writes that are possible now, and appends the completed ones to
   // `events`.
   void poll_events(std::vector<SocketEvent>& events);
-  // Returns whether poll_events() has queued reads or events to process. Check it before blocking,
-  // because queued work might not wake the event loop.
+  // Returns whether poll_events() has queued reads or events to process. Call this function before
+  // blocking, because queued work might not wake the event loop.
   [[nodiscard]] bool has_pending_work() const {
     return !readable_sockets_.empty() || !completed_events_.empty();
   }
@@ -251,8 +251,8 @@ inline void reserve_input_space(ClientSocket& client) {
     client.input.resize(detail::kNormalInputBufferBytes);
   }
   if (client.input_end < client.input.size()) return;
-  // The buffer is full: move the unconsumed bytes to the front, and grow it to at least twice their
-  // size.
+  // The buffer is full: move the unconsumed bytes to the front, and grow the buffer so that at
+  // least half of it is free.
   client.input.move_to_front(client.input_begin, client.input_end);
   client.input_end -= client.input_begin;
   client.input_begin = 0;
@@ -323,7 +323,7 @@ inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) 
 }
 
 inline void ClientSockets::half_close(ClientSocket& client) {
-  if (std::exchange(client.is_half_closed, true)) return;  // TLS fails if it is closed twice
+  if (std::exchange(client.is_half_closed, true)) return;  // closing a TLS session twice fails
   asio::error_code ignored;
   if (client.tls) client_sockets_detail::close_tls_session(client);
   client.socket.shutdown(asio::ip::tcp::socket::shutdown_send, ignored);
@@ -370,7 +370,8 @@ inline void ClientSockets::continue_read(ClientSocket& client) {
   const std::size_t size =
       client.socket.read_some(asio::buffer(client.input.data() + client.input_end, room), error);
   const bool was_empty = error == asio::error::would_block;
-  // A short read has usually drained the socket, and the kernel reports any bytes that come later.
+  // If the read did not fill the buffer, the socket is usually empty. The kernel reports any bytes
+  // that come later.
   client.is_readable = !was_empty && (size == room || client.is_readable_after_short_read);
   if (was_empty) return watch_for_readiness(client, SocketInterest::kReadable);
   error ? complete_read(client, error) : handle_received_bytes(client, size);
@@ -392,8 +393,8 @@ inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size
   was_established ? read(client) : continue_handshake(client);
 }
 
-// Sends the next message of the TLS handshake. The send buffer is free for that, because no request
-// has been read or answered yet.
+// Sends the next message of the TLS handshake. The handshake can borrow the send buffer, because no
+// request has been read or answered yet.
 inline void ClientSockets::continue_handshake(ClientSocket& client) {
   if (client.tls->pending_output().empty()) return read(client);
   std::swap(client.send_buffer, client.tls->pending_output());

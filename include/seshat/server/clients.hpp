@@ -82,7 +82,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Applies the limits in `config` that can change while the node runs.
   void apply_config(const Config& config);
-  // Applies a new shard map. Before the node's first map, clients may have been given wrong
+  // Applies a new shard map. Until the first map arrives, the node may give clients wrong
   // information about databases and slots. So if the first map has several shards, all clients are
   // disconnected.
   void apply_shard_map(const Config& config, bool is_first) {
@@ -91,7 +91,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
       return unsubscribe_moved_shard_channels();
     for (const ClientPtr& client : connected_clients()) close(client);
   }
-  // Ends the SSUBSCRIBE subscriptions that another node must serve. Call it after a leader change.
+  // Ends the SSUBSCRIBE subscriptions that another node must serve. Must be called when the leader
+  // has changed.
   void unsubscribe_moved_shard_channels() {
     for (const ClientPtr& client : connected_clients())
       client->connection.unsubscribe_moved_shard_channels();
@@ -109,7 +110,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void process_socket_events() { io_threads_.serve_loop_sockets(); }
   // Executes the buffered requests of the queued clients, and sends their replies.
   void serve();
-  // Retries blocked requests and sends cache invalidations. Call it last in each loop iteration.
+  // Retries blocked requests and sends cache invalidations. Must be the last call in each loop
+  // iteration.
   void end_iteration();
   // Closes half-closed connections whose clients have not disconnected by their deadline.
   void close_expired_lingering_clients() {
@@ -118,9 +120,10 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
       close(ClientPtr(lingering_clients_.front()));
     }
   }
-  // Retries requests that wait for a pause to end, for room in the Raft log, or for other nodes.
+  // Retries paused requests. A request may be paused by CLIENT PAUSE, by a full Raft log, or while
+  // waiting for other nodes.
   void resume_paused_clients();
-  // Sends a Pub/Sub message to the clients in `ids`. Returns how many of them get it.
+  // Sends a Pub/Sub message to the clients in `ids`. Returns the number of recipients.
   std::size_t send_to_subscribers(const PublishedMessage& message, const std::string* pattern,
                                   const Subscriptions::ClientIds& ids);
 
@@ -163,9 +166,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     blocked_clients_.stop();
     resume_paused_clients();
   }
-  // Ends each connection with its next reply, or once the client has been idle for kShutdownIdleTimeoutMs.
-  // Closing at once could leave a client unsure of a request's outcome. During shutdown, call it on
-  // each tick once the node has no work left.
+  // Closes each connection after its next reply, or after kShutdownIdleTimeoutMs of inactivity.
+  // Closing at once could leave a client unsure of a request's outcome. During shutdown, call this
+  // function on each tick once the node has no work left.
   void drain_connections() {
     is_draining_ = true;
     for (const ClientPtr& client : connected_clients()) {
@@ -216,10 +219,11 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
  private:
   using Tcp = asio::ip::tcp;
 
-  static constexpr std::uint64_t kTlsHandshakeTimeoutMs = 10'000;  // TLS time limit, from accept()
-  // Refused clients use resources during their TLS handshake, so their number is limited.
+  static constexpr std::uint64_t kTlsHandshakeTimeoutMs = 10'000;  // measured from accept()
+  // A refused TLS client needs a handshake to receive its error. Handshakes use resources, so their
+  // number is limited.
   static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
-  // How long a closing connection waits for its client before it is closed by force.
+  // How long the node waits for a client to disconnect before closing the connection by force.
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
   // During shutdown, a client is disconnected once it has been idle for this long.
   static constexpr std::uint64_t kShutdownIdleTimeoutMs = 200;
@@ -231,7 +235,6 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Accepting connections
   void add_client(Tcp::socket socket, IoThread* thread, bool by_tls);
   void refuse_client(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
-  // Removes `client` from the set of unauthenticated connections, if it is in that set.
   void remove_from_unauthenticated(Client& client) {
     if (std::exchange(client.is_login_pending, false))
       unauthenticated_connections_.remove(client.id());
@@ -266,7 +269,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     if (error) return close_after_io_error(client);
     add_to_serve_queue(client);
   }
-  // Parses and executes the client's buffered requests, unless it has too much unsent output.
+  // Parses and executes the client's buffered requests, unless the client has too much unsent
+  // output.
   void execute_buffered_requests(const ClientPtr& client) {
     client->is_waiting_for_output_drain = client->should_wait_for_output_drain();
     if (!client->is_waiting_for_output_drain) {
@@ -281,7 +285,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void serve(const ClientPtr& client);
   void write_output(const ClientPtr& client);
   void send_monitor_output();
-  // Queues `client` for the next serve(), unless it is queued already.
+  // Queues `client` for the next serve(), unless the client is already queued.
   void add_to_serve_queue(const ClientPtr& client) {
     client->update_memory_usage();  // count now: many large replies may pile up before serve()
     if (std::exchange(client->is_in_serve_queue, true)) return;
@@ -294,7 +298,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     const bool is_gone = found == clients_.end() || found->second->connection.is_closing();
     return is_gone ? nullptr : &found->second->connection;
   }
-  // Wraps `text` for sending to many clients, so that it counts only once in memory_bytes().
+  // Wraps `text` for sending to many clients, so that the text counts only once in memory_bytes().
   [[nodiscard]] SharedText make_shared_text(std::string text) override;
 
   // Closing connections
@@ -341,8 +345,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   bool disconnects_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
-  std::uint64_t acl_users_load_deadline_ms_ =
-      0;  // requests wait for ACL users until then; 0: unset
+  // 0 until the wait for ACL users has begun.
+  std::uint64_t acl_users_load_deadline_ms_ = 0;
 
   // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
@@ -374,7 +378,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Wakes the event loop at the next deadline of a blocked request, such as BLPOP.
   LoopTimer blocked_request_timer_;
   bool is_stopping_ = false;
-  // Whether the shutdown now closes each connection as soon as it has no more input.
+  // Whether drain_connections() was called. Each connection then closes once its input is
+  // processed.
   bool is_draining_ = false;
   bool is_soft_output_limit_exceeded_ = false;  // some client's output may be above its soft limit
 };
@@ -461,8 +466,8 @@ inline void Clients::refresh_permissions() {
 // ---- Accepting ----------------------------------------------------------------------------------
 
 // Accepts the next client, or refuses it if no file descriptor is left. Descriptors can run out
-// before the client limit is reached, if the process's file limit was lowered or an embedding
-// program has opened many files.
+// before the client limit is reached. For example, a program that embeds the server may have opened
+// many files.
 inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
   IoThread* thread = io_threads_.thread_for_new_client(clients_.size());
   Tcp::socket socket = listener.accept(io_threads_.io_context_for(thread), error);
@@ -525,8 +530,8 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
   start_next_read(client);
 }
 
-// Sends `why` as an error reply, and ends the connection without waiting for a request, as Redis
-// does.
+// Sends an error reply with the text `why`, and ends the connection without waiting for a request,
+// as Redis does.
 inline void Clients::refuse_client(Tcp::socket socket, IoThread* thread, Session session,
                                    std::string_view why) {
   const std::string text = "-" + std::string(why) + "\r\n";
@@ -690,7 +695,8 @@ inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
   return receivers;
 }
 
-// Wraps `text` so that memory_bytes_ counts it until it is freed. Only the event loop may free it.
+// Adds the size of `text` to memory_bytes_ until the last reference is dropped. Only the event loop
+// may drop that reference.
 inline SharedText Clients::make_shared_text(std::string text) {
   auto owned = std::make_unique<const std::string>(std::move(text));
   const std::size_t size_bytes = owned->capacity();
@@ -701,7 +707,8 @@ inline SharedText Clients::make_shared_text(std::string text) {
   });
 }
 
-// Sends new lines to MONITOR clients. Disconnects any that fall behind, to bound their memory.
+// Sends new lines to MONITOR clients. Disconnects clients that read too slowly, to bound their
+// memory usage.
 inline void Clients::send_monitor_output() {
   constexpr std::size_t kMaxMonitorBacklogBytes = 8 << 20;
   const std::string lines = dependencies_.control.monitor_feed.take_lines();
@@ -737,7 +744,8 @@ inline void Clients::begin_lingering_close(const ClientPtr& client) {
   start_next_read(client);
 }
 
-// Closes the socket. The client stays in clients_ while unanswered requests still refer to it.
+// Closes the socket. Unanswered requests refer to the client, so the client stays in clients_ until
+// they finish.
 inline void Clients::close(const ClientPtr& client) {
   if (client->is_closed) return;
   client->is_closed = true;
@@ -788,8 +796,8 @@ inline void Clients::schedule_idle_check() {
   idle_check_timer_.stop();
   if ((idle_timeout_ms_ == 0 && !is_soft_output_limit_exceeded_) || is_stopping_) return;
   idle_check_timer_.start(std::chrono::seconds(1), [this] {
-    is_soft_output_limit_exceeded_ =
-        false;  // enforce_memory_limits() sets the flag again if needed
+    // enforce_memory_limits() may set this again.
+    is_soft_output_limit_exceeded_ = false;
     for (const ClientPtr& client : connected_clients()) {
       if (idle_timeout_ms_ != 0 && client->idle_ms(now_ms()) > idle_timeout_ms_) close(client);
       if (!client->is_closed && client->over_soft_limit_since_ms != 0)
@@ -824,7 +832,8 @@ inline void Clients::on_pause_changed() {
 }
 
 // Resumes all paused clients; a request that still has to wait is paused again. The client that has
-// waited longest goes first, because the awaited resource may not suffice for all.
+// waited longest goes first, because there may not be room for every request, for example in the
+// Raft log.
 inline void Clients::resume_paused_clients() {
   in_process_clients_.on_pause_changed();
   std::vector<ClientPtr> paused;

@@ -2,10 +2,10 @@
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
 //   kv::commands()                   GET, SET, ...     ─┐
-//   kTable of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> lookup_and_validate_command()
+//   kTable of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> lookup_command()
 //
-// To add a command about the node, the cluster or the connection, write one function in a header in
-// server/commands/, and list it in that header's kTable (docs/adding-a-command.md).
+// Commands about the node, the cluster or the connection live in server/commands/. To add one,
+// write a function and list the function in its header's kTable (docs/adding-a-command.md).
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_COMMANDS_HPP

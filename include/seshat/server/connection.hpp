@@ -5,8 +5,8 @@
 //             resp.hpp     commands.hpp     executor.hpp     reply_queue.hpp
 //                          admission.hpp
 //
-// Executor routes each request to the Raft group that holds its keys. A request that may not run
-// yet (server/requests/admission.hpp) stays in the input and is parsed again later.
+// RequestExecutor routes each request to the Raft group that holds the request's keys. A request
+// that must wait (server/requests/admission.hpp) stays in the input and is parsed again later.
 //
 // Bounds:  the number of requests in flight and the size of their possible replies are limited. The
 //          server stops reading from a client that reaches a limit. This class does not limit
@@ -56,9 +56,9 @@ class Connection {
 
   // ---- Input
   void set_parser_limits(const resp::Limits& limits) { parser_.set_limits(limits); }
-  // Executes the complete requests at the front of `input`, until a limit on requests in flight,
-  // output or time is reached. Returns the number of bytes consumed. The caller must drop those
-  // bytes and pass the remaining input to the next call.
+  // Executes the complete requests at the front of `input`. Stops early if too many requests are in
+  // flight, too much output is buffered, or the time slice ends. Returns the number of bytes
+  // consumed. The caller must drop those bytes and pass the remaining input to the next call.
   [[nodiscard]] std::size_t process_input(std::string_view input) {
     if (executor_.is_sending_rdb()) {
       if (can_process_input()) executor_.send_next_rdb_chunk();
@@ -69,7 +69,7 @@ class Connection {
     std::uint64_t now_us = server_control_.now_us();
     const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
     while (can_process_input()) {
-      // Yield after a full block of output or at the end of the time slice, so that the server can
+      // Yield after a full block of output or at the end of the time slice. The server can then
       // serve other clients and check this client's memory use.
       if (reply_queue_.end_block_if_full() || now_us > slice_ends_us) break;
       parser_.set_trusted(session_.authenticated);
@@ -93,14 +93,14 @@ class Connection {
   // request. If this returns false, call process_input() again as soon as can_process_input() is
   // true.
   [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_sending_rdb(); }
-  // Returns whether a blocking command such as BLPOP is pending. The server can notice that such a
-  // client has disconnected only by reading from its socket.
+  // Returns whether a blocking command such as BLPOP is pending. The server must keep reading from
+  // a blocked client in order to notice a disconnect.
   [[nodiscard]] bool is_blocked() const { return in_flight_requests_.has_blocking_request(); }
 
   // ---- Output
   // Returns the next replies to send, or an empty string if there are none.
   [[nodiscard]] const std::string& peek_output() const { return reply_queue_.peek_output(); }
-  // Moves the next replies to send (see peek_output()) into `into`, replacing its contents.
+  // Removes the replies that peek_output() shows, and assigns them to the string `into`.
   void take_output(std::string& into) { reply_queue_.take_output(into); }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
   // copying. Returns null otherwise.
@@ -142,12 +142,11 @@ class Connection {
       in_flight_requests_.host.schedule_connection(session_.id);
     }
   }
-  // Returns whether every request has been answered.
   [[nodiscard]] bool are_all_requests_answered() const { return reply_queue_.empty(); }
   // Returns how many requests have entered the reply queue because they could not be answered at
   // once.
   [[nodiscard]] std::uint64_t enqueued_request_count() const { return reply_queue_.added_count(); }
-  // Returns how many requests have left the reply queue with their reply.
+  // Returns how many requests have been answered and removed from the reply queue.
   [[nodiscard]] std::uint64_t answered_request_count() const {
     return reply_queue_.answered_count();
   }
@@ -155,8 +154,9 @@ class Connection {
   [[nodiscard]] bool is_oldest_request_blocked() const {
     return in_flight_requests_.is_oldest_request_blocked();
   }
-  // Returns whether the connection accepts no more requests, for example after QUIT or a protocol
-  // error. The caller closes the socket once are_all_requests_answered() is true and all output is sent.
+  // Returns whether the connection has stopped accepting requests, for example after QUIT or a
+  // protocol error. The caller closes the socket once are_all_requests_answered() is true and all
+  // output is sent.
   [[nodiscard]] bool is_closing() const { return is_closing_ || session_.close_after_reply; }
   // Returns whether the next request is held back until CLIENT PAUSE ends, the Raft log has room,
   // or a leader is elected.
@@ -167,12 +167,12 @@ class Connection {
   }
 
   // ---- Called by the server
-  // Lets paused requests be tried again. Call it when CLIENT PAUSE has changed, the Raft log has
-  // room again, or a leader was elected.
+  // Lets paused requests be tried again. Must be called when CLIENT PAUSE has changed, the Raft log
+  // has room again, or a leader was elected.
   void resume_paused_requests() { admission_control_.end_pause(); }
   // Updates the session after ACL users or the password requirement have changed. If the client's
   // user was deleted, the connection closes after its pending replies. The same happens if the user
-  // has lost the permission for an open stream, such as a subscription.
+  // has lost the permission for an ongoing command, such as SUBSCRIBE or MONITOR.
   void refresh_permissions() {
     if (!access_control_.requires_authentication()) session_.authenticated = true;
     if (!connection_commands::try_refresh_permissions(session_, access_control_)) {
@@ -182,8 +182,8 @@ class Connection {
     if (session_.permissions != nullptr && !acl_allows_ongoing_commands())
       session_.close_after_reply = true;
   }
-  // Rechecks the client's login. Call it once the node has loaded the cluster's ACL users, after
-  // Users::mark_cluster_users_loaded().
+  // Rechecks the client's login. Must be called once the node has loaded the cluster's ACL users,
+  // after Users::mark_cluster_users_loaded().
   void recheck_login_after_acl_load() {
     connection_commands::recheck_login_after_acl_load(session_, access_control_);
   }
@@ -193,14 +193,14 @@ class Connection {
   void send_monitor_output(std::string_view lines) {
     in_flight_requests_.add_complete_reply([&](std::string& out) { out += lines; });
   }
-  // Sends a Pub/Sub or invalidation message. If the client's own command caused the message, it is
-  // sent after that command's reply.
+  // Sends a Pub/Sub or invalidation message. A message caused by the client's own command is sent
+  // after that command's reply.
   void send_push_message(SharedText message) {
     if (is_executing_request_) return deferred_push_messages_.push_back(std::move(message));
     reply_queue_.add_push_message(std::move(message));
   }
-  // Records that the target of CLIENT TRACKING REDIRECT has disconnected, and notifies a RESP3
-  // client.
+  // Records that the target of CLIENT TRACKING REDIRECT has disconnected. If this client uses
+  // RESP3, also sends it a notification.
   void on_tracking_redirect_broken() {
     session_.tracking.is_redirect_broken = true;
     if (session_.protocol != resp::Protocol::kResp3) return;
@@ -237,7 +237,7 @@ class Connection {
   [[nodiscard]] bool must_delay_next_request() const {
     return executor_.is_sending_rdb() ? !reply_queue_.empty() : admission_control_.must_wait();
   }
-  // Returns whether the user is still permitted to receive what this connection streams: MONITOR,
+  // Returns whether the user is still allowed to run the connection's ongoing commands: MONITOR,
   // CLIENT TRACKING, SYNC and subscriptions.
   [[nodiscard]] bool acl_allows_ongoing_commands() const {
     if (session_.is_monitor && !is_allowed_by_acl({"monitor"})) return false;
@@ -295,7 +295,7 @@ class Connection {
     return true;
   }
   // Executes a command and records its statistics and trace. If the reply is not complete yet,
-  // starts a CommandTimer that records them later.
+  // starts a CommandTimer that records both when the reply is ready.
   void execute_and_record_stats(const Command& command, Args args, std::uint64_t& now_us) {
     if (session_.should_queue(command)) return executor_.execute(command, args);
     const std::uint64_t began_us = now_us;
@@ -311,7 +311,7 @@ class Connection {
       queued_request->timer.emplace(command, args, began_us);
       ++server_control_.stats.requests_in_flight;
       queued_request->timer->trace_handle = std::exchange(session_.current_trace, {});
-      // Read the clock again: a read or script may have run for a while on the event loop before it
+      // Read the clock again. A read or script may have spent time on the event loop before being
       // moved to another thread.
       if (command.is_read() || command.has_flag(kScripting)) now_us = server_control_.now_us();
       return;
@@ -347,8 +347,7 @@ class Connection {
     deferred_push_messages_.clear();
   }
   // Returns the error text for a request that the parser has rejected. For "request too large",
-  // adds the name of the setting that limits the size, because the parser does not know about
-  // settings.
+  // adds the name of the size limit's setting. The parser itself knows nothing about settings.
   [[nodiscard]] std::string explain_parser_error(std::string_view parser_error) const {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;

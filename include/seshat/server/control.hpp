@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/control.hpp - what local commands get: the request, its client, and the server.
+// seshat/server/control.hpp - the request, client and server as a local command sees them.
 //
 //   LocalCall ──> Session          what the node remembers about the client of one connection
 //             ──> ServerControl    what all clients share, and what a command can ask of the server
@@ -57,7 +57,8 @@ struct Session {
   bool read_only = false;                                 // set by READONLY
   // Whether this is a cluster-aware client: it has sent CLUSTER SLOTS, SHARDS or NODES.
   bool is_cluster_aware = false;
-  // Whether requests are forwarded to their leader instead of getting MOVED. Set by SESHAT.FORWARD.
+  // Whether the node forwards requests to the leader instead of replying with MOVED. Set by
+  // SESHAT.FORWARD.
   bool wants_forwarding = false;
   // A bit mask of the Raft groups that this client has written to. WAIT checks these groups.
   std::uint64_t written_groups_mask = 0;
@@ -72,7 +73,8 @@ struct Session {
   std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
   std::string_view last_command = "NULL";  // name of the latest command, for CLIENT LIST
   std::string user{acl::kDefaultUserName};
-  std::uint64_t user_id = 0;  // Account::id of `user`; detects a re-created user
+  // Account::id of `user`, to detect that the user was deleted and created again.
+  std::uint64_t user_id = 0;
   std::shared_ptr<const Permissions> permissions;  // null if the user may do everything
   bool authenticated = true;                       // the password was right, or none is needed
   bool gave_password = false;                      // the client has sent a correct password
@@ -115,15 +117,16 @@ class ServerControl {
   RequestTracer tracer;
   MonitorFeed monitor_feed;
   Subscriptions subscriptions;
-  TrackedKeys tracked_keys;                       // keys that clients cache (CLIENT TRACKING)
-  SwitchMasterAnnouncer switch_master_announcer;  // leader changes, for clients of Redis Sentinel
-  const Logger* clients_log = nullptr;            // log for limit violations and audit records
+  TrackedKeys tracked_keys;  // keys that clients cache (CLIENT TRACKING)
+  // Announces a new leader to Redis Sentinel clients.
+  SwitchMasterAnnouncer switch_master_announcer;
+  const Logger* clients_log = nullptr;  // log for limit violations and audit records
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
   bool hides_cluster = false;
-  // Returns whether the node presents itself to this client as a standalone Redis server. That
-  // helps some tools, which use only database 0 if they detect a cluster.
+  // Returns whether the node presents itself to this client as a standalone Redis server. Some
+  // tools need this, because they use only database 0 if they detect a cluster.
   [[nodiscard]] bool acts_as_standalone(const Session& session) const {
     return hides_cluster && !session.is_cluster_aware;
   }
@@ -231,11 +234,11 @@ class ServerControl {
   // published later are then delivered after the script's messages.
   virtual void record_script_publish(GroupId /*group*/, Index /*entry*/) {}
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
-  // delivery (server/message_backlog.hpp). The server retries it when that queue is empty.
+  // delivery (server/message_backlog.hpp). The server retries the command when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }
-  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they are
-  // sending them already. Otherwise the server retries the waiting requests once the other nodes
-  // have confirmed.
+  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if those nodes
+  // already do so. Otherwise the server retries the waiting requests once the other nodes have
+  // confirmed.
   [[nodiscard]] virtual bool try_subscribe_to_peers() = 0;
   using Answers = std::vector<std::string>;
   // Sends the encoded PUBSUB request `rpc` to the other nodes; see handle_subscriber_count_rpc().
@@ -251,8 +254,8 @@ class ServerControl {
 template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
-// Common combinations of command flags. A command with kNoScriptLoadingStaleFlags may run even while the
-// node is loading or stale, but not in a script.
+// Common combinations of command flags. A command with kNoScriptLoadingStaleFlags may run even
+// while the node is loading or stale, but not in a script.
 inline constexpr std::uint32_t kNoScriptLoadingStaleFlags = kNoScript | kLoading | kStale;
 inline constexpr std::uint32_t kConnectionCommandFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kAdminCommandFlags = kAdmin | kLoading | kStale;

@@ -9,8 +9,9 @@
 // one send for each client. As a result, many requests share one fsync.
 //
 // Other threads have work for the loop when an fsync completes or a message arrives from another
-// node. Waking the loop's thread often takes longer than the work itself, so run_or_delegate_iteration() runs an
-// iteration on the calling thread. If another thread is in an iteration, that thread does the work.
+// node. Waking the loop's thread often takes longer than the work itself, so
+// run_or_delegate_iteration() runs an iteration on the calling thread. If another thread is in an
+// iteration, that thread does the work.
 //
 // Threads: the thread that calls run() is "the loop's thread". Unless marked otherwise, functions
 //          are called within an iteration and need no lock of their own.
@@ -51,7 +52,8 @@ class EventLoop {
   class Owner {
    public:
     [[nodiscard]] virtual std::uint64_t clock_ms() const = 0;
-    // Handles the work that another thread has announced with wake() or run_or_delegate_iteration().
+    // Handles the work that another thread has announced with wake() or
+    // run_or_delegate_iteration().
     virtual void handle_pending_work() = 0;
     // Handles pending socket events. Only the loop's thread calls it.
     virtual void serve_sockets() = 0;
@@ -62,8 +64,8 @@ class EventLoop {
     [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
     // Returns whether run() should return. It is checked after each iteration of the loop's thread.
     [[nodiscard]] virtual bool should_exit_loop() const = 0;
-    // Returns whether the node is stopping. While it is, every iteration on another thread wakes
-    // the loop's thread to check should_exit_loop().
+    // Returns whether the node is stopping. During shutdown, every iteration on another thread
+    // wakes the loop's thread to check should_exit_loop().
     [[nodiscard]] virtual bool is_stopping() const = 0;
 
    protected:
@@ -77,8 +79,8 @@ class EventLoop {
   EventLoop(const EventLoop&) = delete;
   EventLoop& operator=(const EventLoop&) = delete;
 
-  // Runs the loop until Owner::should_exit_loop() is true. After run() returns, no thread runs iterations
-  // any more, so the caller may access the owner's state without a lock.
+  // Runs the loop until Owner::should_exit_loop() is true. After run() returns, no thread runs
+  // iterations any more, so the caller may access the owner's state without a lock.
   void run() {
     enter_iteration();
     is_running_ = true;
@@ -86,8 +88,8 @@ class EventLoop {
     while (!owner_.should_exit_loop()) {
       leave_iteration();
       io_.run_one();
-      // Run the other ready asio handlers. That costs a system call, so skip it if socket events
-      // are already waiting.
+      // Run the other ready asio handlers. Polling for them costs a system call, so skip this step
+      // if socket events are already waiting.
       if (socket_poller_ == nullptr || !socket_poller_->has_ready_sockets())
         run_ready_handlers(io_);
       enter_iteration();
@@ -104,9 +106,8 @@ class EventLoop {
     post([this] { owner_.handle_pending_work(); });
   }
   // Runs one iteration with Owner::handle_pending_work() on the calling thread. If another thread
-  // is in an iteration, leaves the work to that thread. Work that remains after one iteration goes
-  // to the loop's thread, so that the caller can return to its own I/O. The caller must hold no
-  // lock.
+  // is in an iteration, leaves the work to that thread. The loop's thread takes over any remaining
+  // work, so that the caller can return to its own I/O. The caller must hold no lock.
   void run_or_delegate_iteration() {
     const bool has_more = iteration_lock_.run_or_delegate_to_holder([this] {
       if (!is_running_) return wake();
@@ -173,8 +174,8 @@ class EventLoop {
   }
   // Ends a loop iteration: calls Owner::flush(), and adjusts the tick schedule of an idle node.
   void flush() {
-    // Heartbeats wake an idle node more often than its timer does. Tick now, while awake, to save a
-    // separate wake-up by the timer.
+    // An idle node is woken more often by heartbeats than by the tick timer. Tick now, so that the
+    // timer does not have to wake the node again.
     if (is_idle() &&
         iteration_began_at_ - last_tick_at_ >= std::chrono::milliseconds(tick_interval_ms_) / 4) {
       tick();

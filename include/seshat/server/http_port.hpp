@@ -28,7 +28,7 @@ namespace seshat {
 }
 
 struct BoundHttpEndpoint {
-  std::unique_ptr<HttpEndpoint> endpoint;  // null: the node serves no HTTP
+  std::unique_ptr<HttpEndpoint> endpoint;  // null if the node does not serve HTTP
   std::string addr;                        // address at which browsers reach the endpoint
 };
 

@@ -113,7 +113,8 @@ class InProcessClients final : private ConnectionHost {
   // The id of the next in-process client. The ids start far above the ids of socket clients, so
   // that CLIENT UNBLOCK can't hit the wrong client.
   std::uint64_t next_client_id_ = std::uint64_t{1} << 62;
-  std::vector<std::uint64_t> ready_client_ids_;  // for the next serve(); may have duplicates
+  // Clients that the next serve() handles; an id may appear twice.
+  std::vector<std::uint64_t> ready_client_ids_;
 };
 
 }  // namespace seshat

@@ -9,7 +9,8 @@
 //
 // The reply to an earlier read may contain a key's old value, so the invalidation must be sent
 // after that reply. On one connection, the reply queue ensures this order. With REDIRECT, another
-// connection gets the invalidation, so this class holds it until the earlier reads are answered.
+// connection gets the invalidation. This class then delays the invalidation until the earlier reads
+// are answered.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_INVALIDATIONS_HPP
@@ -67,7 +68,7 @@ class InvalidationSender {
       return;
     }
     // After a change of the shard map, cached keys may be in a shard that does not report changed
-    // keys. So ask every shard to report them, then invalidate all keys.
+    // keys. So turn on reporting in every shard, then invalidate all keys.
     const auto reports = [&](GroupId shard) {
       return store.key_change_tracker().start_tracking_changed_keys(shard);
     };
@@ -198,7 +199,7 @@ class InvalidationSender {
   // An invalidation for a REDIRECT target, delayed until the caching client has its replies.
   struct HeldMessage {
     std::uint64_t client;                // id of the client that caches the keys
-    std::uint64_t required_reply_count;  // held until `client` has this many replies
+    std::uint64_t required_reply_count;  // the message waits until `client` has this many replies
     std::uint64_t receiver;              // id of the REDIRECT target
     SharedText text;
   };
@@ -207,7 +208,6 @@ class InvalidationSender {
   Host& host_;
   // The last routing epoch that was seen. When the epoch changes, all cached keys are invalidated.
   std::uint64_t last_seen_routing_epoch_ = 0;
-  // Invalidations for REDIRECT targets that wait until the caching client has its replies.
   std::vector<HeldMessage> held_messages_;
   // Pairs of client id and key that must be tracked again. The client changed the key itself under
   // NOLOOP, so it got no invalidation and still caches the key.

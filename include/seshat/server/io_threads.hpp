@@ -4,8 +4,8 @@
 //   event loop ── read, write, close ──> IoThread: its own ClientSockets ──> events ──> event loop
 //
 // The event loop executes the requests of all clients. With node.threads = N, N - 1 further threads
-// do the socket work: for half of the clients if N is 2, for all of them if N is higher. IoThreads
-// assigns clients to threads. Its interface is the same whichever thread serves a socket.
+// do the socket I/O. They serve half of the clients if N is 2, and all clients if N is higher. The
+// class IoThreads assigns clients to threads, and hides which thread serves a socket.
 //
 // Both directions are batched. The event loop passes tasks to an I/O thread once per iteration, and
 // the I/O thread passes events back once per iteration of its own loop.
@@ -70,8 +70,9 @@ class IoThread {
   // Hands the queued socket operations to the I/O thread.
   void submit_tasks() { task_mailbox_.push_all(unsubmitted_tasks_); }
 
-  // Stops the thread, after it has performed the queued tasks that can complete without waiting.
-  // When stop() returns, all socket events are in the mailbox, and the caller may use the sockets.
+  // Stops the thread. The thread first performs those queued tasks that can complete without
+  // waiting. When stop() returns, all socket events are in the mailbox, and the caller may use the
+  // sockets.
   void stop();
 
  private:
@@ -260,7 +261,7 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
 }
 
 // Returns the I/O thread with the fewest clients, or null if the event loop should serve the
-// socket. With a single I/O thread, the event loop serves half of the sockets; otherwise the two
+// socket. With a single I/O thread, the event loop serves half of the sockets. Otherwise the two
 // threads would mostly wait for each other. With more I/O threads, the event loop serves no
 // sockets, because executing requests keeps it busy.
 inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {

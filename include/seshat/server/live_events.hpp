@@ -9,7 +9,7 @@
 // docs/events.md describes the events. They never contain keys or values.
 //
 // Under load, a node has more events than anyone can look at. So the frequent kinds of events are
-// rate-limited: only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All
+// rate-limited. Only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All
 // nodes align these windows to the wall clock, so they report the same log entries. Events about
 // elections, members and snapshots are never dropped.
 //
@@ -134,8 +134,8 @@ class LiveEventPublisher final : private EventSink {
   }
 
  private:
-  // The minimum time between two calls of write_overview_events() by tick(). The goal is one per second;
-  // the value is lower because ticks are imprecise and up to a second apart.
+  // The minimum time between two periodic overviews. The goal is one overview per second. The
+  // interval is slightly shorter, because ticks are imprecise and can be a full second apart.
   static constexpr std::uint64_t kOverviewIntervalMs = 900;
   static constexpr std::uint64_t kRateLimitWindowUs = 250'000;
   // The rate limit for frequent events: at most this many of each kind per kRateLimitWindowUs.
@@ -182,9 +182,9 @@ class LiveEventPublisher final : private EventSink {
         return false;
     }
   }
-  // Returns the error's code, such as "MOVED", if it is in a fixed list, and "ERR" otherwise.
-  // This keeps user data out of events. Such data can appear in an error text, and even in an error
-  // code that a script returns.
+  // Returns the error's code if it is a known one, such as "MOVED". Returns "ERR" for any other
+  // code. This keeps user data out of events. Such data can appear in an error text, and even in an
+  // error code that a script returns.
   [[nodiscard]] static std::string_view sanitized_error_code(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;
@@ -198,8 +198,8 @@ class LiveEventPublisher final : private EventSink {
     if (request.error.empty()) ++baseline_totals_.reads;
     baseline_totals_.latencies.add(request.took_us);
   }
-  // Writes two events for an answered request: its arrival, with the time at which the request
-  // began, and its reply.
+  // Writes an arrival event and a reply event for an answered request. The arrival event is
+  // backdated to the start of the request.
   void write_request_events(const ServerStats::RequestSummary& request) {
     if (request.client_name.starts_with(kToolClientNamePrefix))
       return exclude_read_from_statistics(request);
@@ -337,12 +337,12 @@ class LiveEventPublisher final : private EventSink {
   const Environment environment_;
   std::optional<EventWriter> event_writer_;     // set while an HTTP client reads the events
   std::uint64_t last_update_at_ms_ = 0;         // time of the last periodic update in tick()
-  std::vector<std::string> member_http_addrs_;  // as last given to the endpoint
+  std::vector<std::string> member_http_addrs_;  // addresses last passed to the endpoint
   RequestTotals baseline_totals_;               // totals at the time of the last statistics event
   std::uint64_t next_request_id_ = 1;
 
-  std::uint64_t rate_limit_window_index_ =
-      0;  // current rate limit window: Unix time / kRateLimitWindowUs
+  // Unix time / kRateLimitWindowUs.
+  std::uint64_t rate_limit_window_index_ = 0;
   std::array<unsigned, kEventNames.size()> events_in_window_{};  // indexed by EventKind
   std::uint64_t dropped_event_count_ = 0;
 };

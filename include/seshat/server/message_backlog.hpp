@@ -2,14 +2,16 @@
 // seshat/server/message_backlog.hpp - spreads the search for subscribers over iterations of the
 // event loop.
 //
-//   deliver_or_enqueue(message) ──> Subscriptions::visit_receivers() ──> send(message, pattern, clients)
-//        │                        ^
-//        └── must_queue_messages() ──> backlog ── resume_delivery()
+//   deliver_or_enqueue() ──> Subscriptions::visit_receivers() ──> Send callback
+//        │                                              ^
+//        └── if must_queue_messages() ──> queue ──> resume_delivery()
 //
-// Every message is compared with every pattern. With many or slow patterns, or many messages at
-// once, that can take minutes. So each iteration does about 10 ms of this work, and the remaining
-// messages wait in a queue. PUBLISH waits while must_queue_messages(), which slows publishers down. That does
-// not work for keyspace notifications, or for messages from transactions, scripts and other nodes.
+// Every message is compared with every subscribed pattern. With many patterns, slow patterns or a
+// burst of messages, that can take minutes. So each iteration does about 10 ms of this work, and
+// the remaining messages wait in a queue.
+//
+// PUBLISH waits while must_queue_messages() is true, which slows publishers down. The other sources
+// of messages can't be slowed down: keyspace notifications, transactions, scripts and other nodes.
 //
 // Bounds:  once the queue holds kMaxBytes, further messages are dropped.
 // Threads: one at a time (the event loop).
@@ -35,8 +37,8 @@ class MessageBacklog {
   static constexpr std::uint64_t kMatchStepsPerIteration = 4'000'000;
   static constexpr std::size_t kMaxBytes = 32 << 20;
 
-  // A callback that sends a message to the given clients and returns how many get it. It must not
-  // change subscriptions.
+  // A callback that sends a message to the given clients and returns the number of receivers. The
+  // callback must not change subscriptions.
   using Send = std::function<std::size_t(const PublishedMessage&, const std::string* pattern,
                                          const Subscriptions::ClientIds&)>;
 
@@ -48,8 +50,8 @@ class MessageBacklog {
     return match_steps_this_iteration_ >= kMatchStepsPerIteration || !queued_messages_.empty();
   }
 
-  // Sends the message to its subscribers, or queues it while must_queue_messages(). Returns the number of
-  // receivers. For a queued message, pattern subscribers are not counted.
+  // Sends the message to its subscribers, or queues it if must_queue_messages() is true. Returns
+  // the number of receivers. For a queued message, pattern subscribers are not counted.
   std::size_t deliver_or_enqueue(const PublishedMessage& message) {
     Subscriptions::MatchCursor search;
     const std::size_t receivers = must_queue_messages() ? channel_subscriber_count(message)
@@ -57,7 +59,8 @@ class MessageBacklog {
     if (!search.has_ended) enqueue_or_drop(message, std::move(search));
     return receivers;
   }
-  // Returns the number of receivers that deliver_or_enqueue() would report, without sending the message.
+  // Returns the number of receivers that deliver_or_enqueue() would report, without sending the
+  // message.
   [[nodiscard]] std::size_t count_receivers(const PublishedMessage& message) {
     if (must_queue_messages()) return channel_subscriber_count(message);
     Subscriptions::MatchCursor search;
@@ -128,8 +131,7 @@ class MessageBacklog {
   const Send send_to_clients_;
   std::deque<QueuedMessage> queued_messages_;
   std::size_t size_bytes_ = 0;
-  std::uint64_t match_steps_this_iteration_ =
-      0;  // pattern-matching work done in this event loop iteration
+  std::uint64_t match_steps_this_iteration_ = 0;
   std::uint64_t dropped_message_count_ = 0;
 };
 

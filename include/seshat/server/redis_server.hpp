@@ -11,10 +11,10 @@
 // SIGHUP reloads the configuration and all files that it names. Settings that can change while the
 // node runs take effect at once, and connections stay open (config/live_settings.hpp).
 //
-// If the server handles signals, it also notifies systemd when it is ready, reloading or stopping
-// (base/systemd.hpp).
+// If the server handles signals, it also tells systemd when the node is ready, reloading or
+// stopping (base/systemd.hpp).
 //
-// Threads: run() makes the calling thread the event loop's. Functions for other threads are marked.
+// Threads: the caller of run() runs the event loop. Functions for other threads are marked.
 #ifndef SESHAT_SERVER_REDIS_SERVER_HPP
 #define SESHAT_SERVER_REDIS_SERVER_HPP
 
@@ -168,7 +168,7 @@ class RedisServer final : public Server,
     node_->process_events();
     refresh_cluster_state();
     if (node_->pubsub_relay().has_undelivered_messages())
-      loop_.schedule_iteration();  // serve_sockets() delivers them
+      loop_.schedule_iteration();  // serve_sockets() delivers the messages
   }
   void serve_sockets() override {
     clients_->process_socket_events();
@@ -327,7 +327,7 @@ class RedisServer final : public Server,
   bool is_batch_timer_armed_ = false;
   ClientListener plaintext_listener_{loop_.io_context()};
   ClientListener tls_listener_{loop_.io_context()};
-  std::optional<TraceExporter> trace_exporter_;  // nullopt: traces are not exported
+  std::optional<TraceExporter> trace_exporter_;  // nullopt if traces are not exported
   std::unique_ptr<LocalNode> node_;
   std::optional<Clients> clients_;  // all client connections; created by start_services()
   MessageBacklog message_backlog_{
@@ -339,8 +339,8 @@ class RedisServer final : public Server,
   std::unique_ptr<SqlServer> sql_server_;        // null unless sql.enabled is set
   std::unique_ptr<HttpEndpoint> http_endpoint_;  // null if the node serves no HTTP
   std::string http_addr_;  // address at which browsers reach http_endpoint_, or empty
-  std::optional<LiveEventPublisher>
-      live_event_publisher_;  // event feed of http_endpoint_; nullopt without HTTP
+  // Nullopt without HTTP.
+  std::optional<LiveEventPublisher> live_event_publisher_;
 
   std::optional<CpuContentionDetector> cpu_contention_detector_;  // watches the loop's thread
   std::uint64_t started_at_ms_ = 0;
@@ -405,7 +405,8 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
 #endif
 }
 
-// Destroys members in dependency order: sql_server_ refers to node_, and node_ to requests in clients_.
+// Destroys members in dependency order: sql_server_ refers to node_, and node_ refers to requests
+// in clients_.
 inline RedisServer::~RedisServer() {
   sql_server_.reset();
   node_.reset();
@@ -610,7 +611,7 @@ inline void RedisServer::accept_clients() {
 }
 
 // Logs that the node is ready, or what it still waits for. Clients can connect before the node is
-// ready: their requests get an error with the reason, and tools can query the status.
+// ready. Their requests get an error with the reason, and tools can query the status.
 inline void RedisServer::report_readiness() {
   const std::string wait = node_->view().startup_wait_reason();
   const bool is_first_report = logged_not_ready_reason_.empty();
@@ -660,8 +661,7 @@ inline void RedisServer::stop() {
 
 inline void RedisServer::begin_shutdown() {
   if (is_shutting_down) return;
-  is_sql_handover_pending_ =
-      sql_server_ && !sql_server_->try_prepare_shutdown();  // hand over the SQL primary role first
+  is_sql_handover_pending_ = sql_server_ && !sql_server_->try_prepare_shutdown();
   if (is_sql_handover_pending_) return;
   logger_.info("stopping");
   if (reload_settings_) systemd::notify_stopping();
@@ -681,8 +681,9 @@ inline void RedisServer::begin_shutdown() {
   node_->begin_shutdown();
 }
 
-// Advances the shutdown: closes client connections once the node may stop. Near the deadline, it
-// refuses requests that still wait for the disk or other nodes, so that their clients get a reply.
+// Advances the shutdown: closes client connections once the node may stop. Near the deadline, also
+// fails the requests that still wait for the disk or other nodes, so that their clients get a
+// reply.
 inline void RedisServer::tick_shutdown() {
   const bool is_late = now_ms() + kFinalRepliesGracePeriodMs >= shutdown_deadline_ms_;
   if (is_late) node_->fail_pending_requests();

@@ -96,9 +96,9 @@ class CertificateWatcher {
     }
     return fnv1a(text.str());
   }
-  // Reloads the certificates if their files have changed. A renewal replaces the files one by one,
-  // so they are loaded only after two consecutive checks have seen the same contents. Invalid files
-  // are retried, because a new certificate's validity period may not have begun yet.
+  // Reloads the certificates if their files have changed. A renewal replaces the files one by one.
+  // So the files are loaded only after two consecutive checks have seen the same contents. Invalid
+  // files are retried, because a new certificate's validity period may not have begun yet.
   void reload_if_changed() {
     Settings settings;
     {

@@ -6,9 +6,9 @@
 //
 // A reply is sent when it and all replies before it are complete.
 //
-// Pub/Sub messages overtake incomplete replies: add_push_message() appends them directly to the output.
-// The exception is a reply to SUBSCRIBE or UNSUBSCRIBE, which later messages wait for. Messages
-// that pile up for a slow client share their memory with the other subscribers.
+// Pub/Sub messages overtake incomplete replies: add_push_message() appends a message directly to
+// the output. However, a message never overtakes the reply to SUBSCRIBE or UNSUBSCRIBE. When
+// messages pile up for slow subscribers, those subscribers share one copy of each message.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REPLY_QUEUE_HPP
@@ -101,7 +101,7 @@ class ReplyQueue {
 
   // ---- Messages
   // Adds a Pub/Sub message to the output. The message overtakes incomplete replies, unless
-  // hold_messages_behind() has made messages wait for one of them.
+  // hold_messages_behind() has made messages wait for a reply.
   void add_push_message(SharedText message) {
     if (is_discarding_output_) return;
     if (message_barrier_ == nullptr) return append_message_to_output(std::move(message));
@@ -112,8 +112,8 @@ class ReplyQueue {
   void hold_messages_behind(Reply& reply) { message_barrier_ = &reply; }
 
   // ---- Output
-  // Returns the output buffer. While the queue is empty, a reply may be appended to it without
-  // add().
+  // Returns the output buffer. While the queue is empty, a reply may be appended to this buffer
+  // without add().
   [[nodiscard]] std::string& output_buffer() { return output_buffer_; }
   // Begins a new output block if the current one is full. Returns true if it began one.
   bool end_block_if_full() {
@@ -237,8 +237,8 @@ class ReplyQueue {
   // The total size of the queued replies. An incomplete reply counts with its estimated size.
   std::size_t reserved_bytes_ = 0;
   std::size_t reply_memory_bytes_ = 0;
-  std::deque<OutputBlock>
-      output_blocks_;  // finished blocks of output, which are sent before output_buffer_
+  // Sent before output_buffer_.
+  std::deque<OutputBlock> output_blocks_;
   std::size_t owned_block_bytes_ = 0;
   // The total size of the queued Pub/Sub messages whose memory is shared with other clients.
   std::size_t shared_message_bytes_ = 0;

@@ -1,13 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/request_traces.hpp - where single requests spent their time, on all nodes.
 //
-//   maybe_begin_trace() ──> the request runs, RaftRecorder records ──> on_request_answered() ──> pending
-//   pending ── all peers replied, or timeout ──> finish_pending_traces() ──> recent_traces(), on_complete
+//   maybe_begin_trace() ──> RaftRecorder records the steps ──> on_request_answered() ──> pending
+//   pending ── all peers replied, or timeout ──> finish_pending_traces() ──┬──> recent_traces()
+//                                                                          └──> on_complete
 //
 // node/raft_recorder.hpp describes the steps of a trace.
 //
-// A request is traced if its client asked for that (SESHAT.TRACE), if it is sampled (trace.one_in),
-// or if it is slow (trace.slower_than_ms). To catch slow requests, all requests are recorded.
+// Three kinds of requests are traced: sampled ones (trace.one_in), slow ones
+// (trace.slower_than_ms), and those that a client selects with SESHAT.TRACE. To catch slow
+// requests, all requests are recorded.
 //
 // Cost:    one branch for each request while nothing is traced. Sampled and slow requests produce
 //          at most kMaxTracesPerSecond traces; the rest are dropped.
@@ -78,13 +80,12 @@ class RequestTracer {
   [[nodiscard]] bool is_enabled() const {
     return requests_per_sample_ != 0 || slow_threshold_us_ != 0;
   }
-  // Returns a new trace id.
   [[nodiscard]] std::uint64_t new_trace_id() { return recorder_->new_trace_id(); }
 
   // Decides whether to trace a request, and starts recording if so. The caller must pass a started
-  // trace to on_request_answered(). Call maybe_begin_trace() for every request while is_enabled(), and for
-  // every request that a client wants traced. `requested_id` is the id from SESHAT.TRACE NEXT, or
-  // 0.
+  // trace to on_request_answered(). Call maybe_begin_trace() for every request while is_enabled(),
+  // and for every request that a client wants traced. `requested_id` is the id from SESHAT.TRACE
+  // NEXT, or 0.
   [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_id) {
     const bool is_sample =
         requests_per_sample_ != 0 && ++request_count_ % requests_per_sample_ == 0;
@@ -166,16 +167,16 @@ class RequestTracer {
     std::uint64_t next_check_at_us = 0;
   };
 
-  // The value of TraceHandle::min_duration_us that means "keep the trace even if the request was fast".
-  // Sampled traces and traces requested by a client use it.
+  // The value of TraceHandle::min_duration_us that means "keep the trace even if the request was
+  // fast". Sampled traces and traces requested by a client use it.
   static constexpr std::uint32_t kNoMinimumDuration = 1;
 
   RaftRecorder* recorder_ = nullptr;
-  // One in this many requests is traced; 0: no sampling.
+  // One in this many requests is traced. 0 turns sampling off.
   std::uint64_t requests_per_sample_ = 0;
   std::uint64_t slow_threshold_us_ = 0;
   std::uint64_t request_count_ = 0;
-  RateLimiter rate_limiter_{kMaxTracesPerSecond};  // for traces that no client has requested
+  RateLimiter rate_limiter_{kMaxTracesPerSecond};  // limits the traces that no client has requested
   std::deque<PendingTrace> pending_traces_;
   std::deque<RequestTrace> recent_traces_;
 };

@@ -22,8 +22,9 @@
 //              └─────> kReplaced: a move has split its keys ───────┘ its MultiShardRequest ends
 //
 // Requests in kQueued wait in their connection's retry queue, in request order. No new request
-// starts until they are answered. When nothing else is in flight, the oldest restarts alone. Once
-// it is answered, the others restart together. MSET is never kReplaced; it only gets a new route.
+// starts until the queued ones are answered. When nothing else is in flight, the oldest queued
+// request restarts alone. Once that request is answered, the others restart together. MSET is never
+// kReplaced; it only gets a new route.
 //
 // If the client disconnects, queued requests are dropped. A running write may still commit.
 //
@@ -64,8 +65,8 @@
 namespace seshat {
 
 // The interface that a connection needs from the server. Requests in flight point to their
-// connection, so the server must keep a connection until its is_idle() is true, even after a
-// disconnect.
+// connection. So even after a disconnect, the server must keep the connection until
+// are_all_requests_answered() is true.
 class ConnectionHost {
  public:
   virtual ~ConnectionHost() = default;
@@ -138,8 +139,8 @@ class CommandTimer {
     server.tracer.on_request_answered(trace_handle, request, server.unix_time_us());
   }
 
-  TraceHandle
-      trace_handle;  // the request's trace; if set, call end_trace() after stop_and_record_stats()
+  // If set, call end_trace() after stop_and_record_stats().
+  TraceHandle trace_handle;
 
  private:
   const Command* command_;
@@ -150,9 +151,9 @@ class CommandTimer {
 class Request;
 class InFlightRequests;
 
-// A logical timestamp (TrackedKeys::change_epoch()) taken when a script is submitted. It shows
-// whether keys have changed since then. It is nullopt unless CLIENT TRACKING records the client's
-// reads.
+// A logical timestamp (TrackedKeys::change_epoch()) taken when a script is submitted. The timestamp
+// is used to detect keys that have changed since then. The value is nullopt unless CLIENT TRACKING
+// records the client's reads.
 using ScriptTrackingTime = std::optional<std::uint64_t>;
 
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
@@ -176,7 +177,7 @@ enum class RetryWaitReason : std::uint8_t {
   kEarlierRequest,    // the request would overtake an earlier one
 };
 
-// A request whose reply can't be sent yet, because it or an earlier reply is not complete.
+// A request whose reply can't be sent yet, because that reply or an earlier one is incomplete.
 class Request : public Waiter, public QueuedReply {
  public:
   // See the state diagram at the top of this file.
@@ -210,8 +211,8 @@ class Request : public Waiter, public QueuedReply {
     return reply_receiver != nullptr ? reply_receiver->parent_request().sequence_number()
                                      : sequence_number_;
   }
-  // Releases the request's resources. InFlightRequests::finish() calls it before completing the
-  // reply.
+  // Releases the request's resources. InFlightRequests::finish() calls this function before
+  // completing the reply.
   virtual void on_finish() {}
 
   // ---- For requests that may wait for keys, see BlockingRequest
@@ -278,11 +279,12 @@ class Request : public Waiter, public QueuedReply {
   std::size_t reply_value_count_ = 0;    // number of stored values that the reply may contain
 };
 
-// Estimates how many bytes to reserve for each stored value in a reply, before its size is known.
+// Estimates how many bytes to reserve for each stored value in a reply, before the value is read.
 // Always reserving the maximum value size could limit a pipeline to one read at a time. So the
-// estimate follows the client's recent replies: a larger reply raises it at once, and a smaller
-// reply at most halves it. The estimate never falls below 1/32 of the maximum value size. That
-// bounds the values in flight to 32 * ReplyQueue::kMaxReservedBytes, half the usual output limit.
+// estimate follows the client's recent replies. A larger reply raises the estimate at once, and a
+// smaller reply at most halves it. The estimate never falls below 1/32 of the maximum value size.
+// That bounds the values in flight to 32 * ReplyQueue::kMaxReservedBytes, half the usual output
+// limit.
 class ValueSizeEstimate {
  public:
   explicit ValueSizeEstimate(std::size_t largest_bytes)
@@ -306,8 +308,9 @@ class ValueSizeEstimate {
 };
 
 // Limits a connection's writes in flight, so that slow writes don't hold up other clients. For
-// writes that may be slow, such as scripts, the limit starts at 1 and grows whenever one finishes
-// quickly. After any slow write, all writes run one at a time until a write finishes quickly.
+// writes that may be slow, such as scripts, the limit starts at 1 and grows whenever such a write
+// finishes quickly. After any slow write, all writes run one at a time until a write finishes
+// quickly.
 class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
@@ -363,7 +366,8 @@ class InFlightRequests {
 
   // ---- Beginning and ending
   // Creates a request and appends it to the reply queue. `values` is the number of stored values
-  // that the reply may contain. The call reserves their estimated size plus `reserved_bytes`.
+  // that the reply may contain. The call reserves the estimated size of these values, plus
+  // `reserved_bytes`.
   template <class Type = Request, class... Arguments>
   Type& add(const Command* command, std::size_t reserved_bytes, std::size_t values = 0,
             Arguments&&... arguments);
@@ -386,7 +390,7 @@ class InFlightRequests {
   }
   // Makes the next added request a sub-request, whose reply goes to `part`.
   void mark_next_as_sub_request(SubRequestReceiver& part) { next_reply_receiver_ = &part; }
-  // Returns the expected size of a stored value in a reply.
+  // Returns the estimated size of one stored value in a reply.
   [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
   // ---- Routing
@@ -416,13 +420,14 @@ class InFlightRequests {
   [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
 
   // ---- What later reads must see
-  // Returns the id of this connection's last write to `group`, or an empty WriteTicket if there is
-  // none.
+  // Returns the ticket of this connection's last write to `group`, or an empty WriteTicket if there
+  // is none.
   [[nodiscard]] WriteTicket last_write_ticket(GroupId group) const {
     const auto found = last_write_tickets_.find(group);
     return found == last_write_tickets_.end() ? WriteTicket{} : found->second;
   }
-  // Records the connection's latest write to `group`, which its later reads must see.
+  // Records the connection's latest write to `group`. The connection's later reads must see this
+  // write.
   void record_last_write(GroupId group, WriteTicket mark) {
     last_write_tickets_[group] = mark;
     session.written_groups_mask |= std::uint64_t{1} << group.value;
@@ -449,9 +454,9 @@ class InFlightRequests {
   void delay_later_requests(Request& request) {
     if (!std::exchange(request.delays_later_requests_, true)) ++barrier_request_count_;
   }
-  // Returns whether the next request must wait until all earlier requests are answered. That is so
-  // after delay_later_requests(). It is also so after a change of the shard map, because a request
-  // with a new route could overtake earlier requests.
+  // Returns whether the next request must wait until all earlier requests are answered. This is the
+  // case after delay_later_requests(). Requests also wait after a change of the shard map, because
+  // a request with a new route could overtake earlier requests.
   [[nodiscard]] bool must_wait_for_earlier_requests() {
     if (replies.empty()) routing_epoch_ = routing.routing_epoch();
     return barrier_request_count_ != 0 || routing_epoch_ != routing.routing_epoch();
@@ -494,8 +499,8 @@ class InFlightRequests {
       host.control().tracked_keys.track_script_reads(
           session.id, ScriptCallRecorder::read_keys_in_report(report), *tracking);
   }
-  // Makes later invalidation messages wait for the reply of `request`. The reply may contain old
-  // values, which the client would keep cached if their invalidation arrived first.
+  // Makes later invalidation messages wait for the reply of `request`. The reply may contain an old
+  // value. If the invalidation arrived first, the client would keep that old value in its cache.
   void hold_invalidations_behind(Request& request) {
     if (session.tracking.is_on()) replies.hold_messages_behind(request);
   }
@@ -555,8 +560,9 @@ class InFlightRequests {
     request.set_state(Request::State::kRunning);
     return request;
   }
-  // Schedules a retry of the queued requests. With a `group`, the retry waits for the next tick, or
-  // until the group's leader, locks or key ownership change. Otherwise it runs as soon as possible.
+  // Schedules a retry of the queued requests. Without a `group`, the retry runs as soon as
+  // possible. With a `group`, the retry waits for the next tick. A change of the group's leader,
+  // locks or key ownership ends that wait early.
   void schedule_retry(std::optional<GroupId> group);
   void retry_queued_requests();
   [[nodiscard]] bool has_running_request();
@@ -572,7 +578,8 @@ class InFlightRequests {
     last = std::max(last, request.sequence_number());
   }
 
-  // The receiver of the next request's reply, if mark_next_as_sub_request() has announced a sub-request.
+  // The receiver of the next request's reply, if mark_next_as_sub_request() has announced a
+  // sub-request.
   SubRequestReceiver* next_reply_receiver_ = nullptr;
   std::map<GroupId, WriteTicket> last_write_tickets_;
   // For each group, the highest sequence_number() of an executed request; see
@@ -587,8 +594,8 @@ class InFlightRequests {
   std::uint64_t last_retry_at_ms_ = 0;
   bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
-  std::shared_ptr<InFlightRequests*>
-      lifetime_token_;  // lets callbacks detect that this object was destroyed
+  // Callbacks hold a weak_ptr to it.
+  std::shared_ptr<InFlightRequests*> lifetime_token_;
 };
 
 // =================================================================================================
@@ -600,8 +607,8 @@ inline Request::Request(InFlightRequests& owner, const Command* its_command)
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::client_follows_redirects() const { return requests.session.is_cluster_aware; }
-// Returns the request's trace. The trace is stored in the session while Executor::execute() runs,
-// and in the request's timer afterwards.
+// Returns the request's trace. The trace is stored in the session while RequestExecutor::execute()
+// runs, and in the request's timer afterwards.
 inline TraceHandle Request::trace_handle() const {
   return timer ? timer->trace_handle : requests.session.current_trace;
 }
@@ -660,8 +667,8 @@ inline void InFlightRequests::finish(Request& request) {
     value_size_estimate_.record_reply(request.reply.size(), request.reply_value_count_);
   }
   if (SubRequestReceiver* const part = request.reply_receiver) {
-    // Pass the sub-request's reply to its parent. Both stay alive after replies.complete(), because
-    // the unfinished parent comes first in the reply queue.
+    // Pass the sub-request's reply to its parent. Both requests stay alive after
+    // replies.complete(), because the unfinished parent comes first in the reply queue.
     part->parent_request().discards_remaining_output =
         part->parent_request().discards_remaining_output || request.discards_remaining_output;
     std::string reply = std::exchange(request.reply, {});

@@ -3,7 +3,7 @@
 //
 //   SlowLog          the last commands that took longer than a threshold, newest first
 //   LatencyMonitor   the highest latency of each second, for each kind of event
-//   Monitor          shows the requests of a node's clients as they arrive
+//   MonitorFeed      the requests of this node's clients, as they arrive
 //
 // Passwords are never logged. The numbers of entries and samples, and their sizes, are bounded as
 // in Redis 7.4.
@@ -37,8 +37,8 @@ namespace seshat {
 [[nodiscard]] std::vector<std::string> format_arguments_for_log(
     std::span<const std::string_view> args);
 
-// The arguments of a request in flight, saved in case it turns out to be slow. Saving is cheap:
-// formatting is deferred, and a short request needs no allocation.
+// The arguments of a request in flight, saved in case the request turns out to be slow. Saving is
+// cheap: formatting is deferred, and a short request needs no allocation.
 class SlowLogArguments {
  public:
   explicit SlowLogArguments(std::span<const std::string_view> args);
@@ -64,7 +64,7 @@ class SlowLog {
     std::string name;     // the client's name
   };
 
-  std::int64_t slower_than_us = 10'000;  // threshold; 0 logs every command, a negative value none
+  std::int64_t slower_than_us = 10'000;  // 0 logs every command; a negative value logs none
 
   [[nodiscard]] bool should_record(std::uint64_t took_us) const {
     return slower_than_us >= 0 && max_entries_ > 0 &&
@@ -159,7 +159,7 @@ class MonitorFeed {
   std::vector<std::uint64_t> client_ids;
 
   [[nodiscard]] bool has_clients() const { return !client_ids.empty(); }
-  // Queues a line that shows the request to MONITOR clients. Drops it if the buffer is full.
+  // Queues a line that shows the request to MONITOR clients. Drops the line if the buffer is full.
   void record_request(std::uint64_t wall_us, std::string_view address,
                       std::span<const std::string_view> args, std::uint32_t database = 0) {
     last_request_at_us_ = wall_us;

@@ -1,16 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/socket_watch.hpp - reports which of many sockets are ready to be read or written.
 //
-//   sockets ──> one epoll for all of them ──> wakes the event loop ──> take_ready_sockets(): all that are ready
+//   sockets ──> one epoll for all of them ──> wakes the event loop ──> take_ready_sockets()
 //
-// asio tries to read from a socket before it waits for data. Most clients wait for a reply before
-// they send more, so that read finds nothing and wastes one system call per request. EpollSocketPoller
-// avoids this by registering each socket with epoll once. Systems without epoll use AsioSocketPoller.
+// asio tries to read from a socket before waiting for data. That read usually finds nothing,
+// because most clients wait for a reply before they send more. So asio wastes one system call per
+// request. EpollSocketPoller avoids this by registering each socket with epoll once. Systems
+// without epoll use AsioSocketPoller.
 //
-// Guarantees: After watch_socket(), take_ready_sockets() reports the socket when it is ready. take_ready_sockets() may also report
-//             sockets that are not ready.
-// Threads:    only the event loop calls take_ready_sockets(). Any thread may call watch_socket(), but calls for the same
-//             socket must not overlap.
+// Guarantees: take_ready_sockets() reports a watched socket when that socket is ready. It may also
+//             report sockets that are not ready.
+// Threads:    only the event loop calls take_ready_sockets(). Any thread may call watch_socket(),
+//             but calls for the same socket must not overlap.
 #ifndef SESHAT_SERVER_SOCKET_WATCH_HPP
 #define SESHAT_SERVER_SOCKET_WATCH_HPP
 
@@ -52,27 +53,29 @@ struct SocketReadiness {
   bool is_readable = false;  // data, the end of the stream, or an error can be read
   bool is_writable = false;  // the socket's send buffer has room
   // Whether the caller must read again even after a short read. The socket may still hold an EOF,
-  // an error, or bytes that follow TCP urgent data, and epoll reports these only once.
+  // an error, or bytes that follow TCP urgent data. epoll reports these only once.
   bool must_read_again = false;
 };
 
 // The portable SocketPoller, based on asio's async_wait().
 class AsioSocketPoller {
  public:
-  // Creates a watch that wakes `loop` when a socket is ready.
+  // Creates a poller that wakes `loop` when a socket is ready.
   explicit AsioSocketPoller(asio::io_context& loop) : io_context_(loop) {}
   // Returns the context in which watched sockets must be created.
   [[nodiscard]] asio::io_context& io_context() { return io_context_; }
 
-  // Makes take_ready_sockets() report the socket when it is ready. Call this after an incomplete read or write.
+  // Makes take_ready_sockets() report the socket when it is ready. Call this after an incomplete
+  // read or write.
   [[nodiscard]] asio::error_code watch_socket(WatchedSocket& socket, SocketInterest interest);
   // Stops watching a socket. Call this before the socket is closed.
   void unwatch_socket(WatchedSocket& /*socket*/) {}
-  // Returns whether take_ready_sockets() can find all ready sockets without another poll of the io_context.
-  // Always false for AsioSocketPoller, which learns of each socket through a separate handler.
+  // Returns whether take_ready_sockets() can find all ready sockets without another poll of the
+  // io_context. Always false for AsioSocketPoller, which learns of each socket through a separate
+  // handler.
   [[nodiscard]] bool has_ready_sockets() const { return false; }
-  // Calls on_ready(WatchedSocket&, Readiness) for each socket that is ready. `on_ready` must not
-  // destroy any watched socket.
+  // Calls on_ready(WatchedSocket&, SocketReadiness) for each socket that is ready. `on_ready` must
+  // not destroy any watched socket.
   template <class OnReady>
   void take_ready_sockets(const OnReady& on_ready);
 

@@ -157,7 +157,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
         const Result<GroupId> allowed =
             routing_.routing_epoch() == 0
                 ? batch.shard
-                : validate_outbox_command(row.command);  // recheck after a reshard
+                : validate_outbox_command(row.command);  // keys may have moved
         if (allowed)
           rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_command(args))]
               .push_back(row);
@@ -171,9 +171,9 @@ class SqlRedisBridge final : public sql::RedisBridge {
   }
 
  private:
-  // Returns the table that maps keys to outbox queues, in which Redis commands from SQL
-  // transactions wait. There is one queue for each of the cluster's initial shards. So the commands
-  // for a key stay in one queue, and in order, even if the key moves to another shard.
+  // Returns the table that maps keys to outbox queues. These queues hold the Redis commands of SQL
+  // transactions. There is one queue for each of the cluster's initial shards. So the commands for
+  // a key stay in one queue, and in order, even if the key moves to another shard.
   [[nodiscard]] static RoutingTable make_outbox_routing_table(const RoutingTable& routing) {
     return RoutingTable(initial_shard_map(initial_shard_count(routing.shard_map())));
   }
@@ -231,7 +231,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   // Returns whether the row's command needs a newer cluster version than this node has seen. If so,
   // the caller can retry later. An earlier SQL primary accepted the command, so the cluster already
-  // has that version, and this node will learn of it.
+  // has that version. This node just does not know it yet.
   [[nodiscard]] bool needs_newer_cluster_version(const OutboxRow& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);

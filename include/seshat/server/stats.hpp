@@ -132,8 +132,8 @@ inline void append_cpu_section(std::string& out) {
 #endif
 }
 
-// Measures events per second over the last one or two seconds. If samples are further apart, it
-// measures since the last sample.
+// Measures events per second over the last one or two seconds. If samples are further apart than
+// that, the rate covers the time since the last sample.
 class RateMeter {
  public:
   // Records `count`, the total number of events so far. Calls need not be evenly spaced.
@@ -192,14 +192,14 @@ class ServerStats {
   std::uint64_t bytes_read = 0;
   std::uint64_t bytes_written = 0;
   std::uint64_t longest_iteration_us = 0;
-  std::uint64_t socket_reads = 0;    // reads from client sockets
-  std::uint64_t socket_writes = 0;   // writes to client sockets
+  std::uint64_t socket_reads = 0;    // number of reads from client sockets
+  std::uint64_t socket_writes = 0;   // number of writes to client sockets
   std::uint64_t threaded_reads = 0;  // reads by I/O threads; included in socket_reads
   std::uint64_t threaded_writes = 0;
-  std::uint64_t keyspace_hits = 0;  // keys that reads have found
+  std::uint64_t keyspace_hits = 0;  // key lookups by read commands that found the key
   std::uint64_t keyspace_misses = 0;
-  // The number of requests that would fail if database 0 were sharded. They are counted whether or
-  // not it is.
+  // The number of requests that would fail if database 0 were sharded. They are counted even if
+  // database 0 is not sharded.
   std::uint64_t cross_slot_commands = 0;
   // The number of requests that use several databases. Such requests fail if the cluster has more
   // than one shard.
@@ -264,7 +264,6 @@ class ServerStats {
   [[nodiscard]] const std::map<std::string_view, CommandStats>& stats_by_command() const {
     return stats_by_command_;
   }
-  // Returns the latencies of all commands together.
   [[nodiscard]] Histogram all_command_latencies() const {
     Histogram all;
     for (const auto& [name, command] : stats_by_command_) all.add(command.latencies);

@@ -50,9 +50,10 @@ using SharedText = std::shared_ptr<const std::string>;
 struct PublishedMessage {
   std::string_view channel;
   std::string_view text;
-  bool is_sharded = false;              // sent with SPUBLISH
-  std::optional<bool> tls_filter = {};  // true: only to TLS clients; false: only to the others
-  std::uint32_t database = 0;           // database that the publisher has selected
+  bool is_sharded = false;  // sent with SPUBLISH
+  // If set, only TLS clients (true) or only non-TLS clients (false) get the message.
+  std::optional<bool> tls_filter = {};
+  std::uint32_t database = 0;  // database that the publisher has selected
 
   [[nodiscard]] SubscriptionKind subscription_kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
@@ -115,7 +116,7 @@ class Subscriptions {
  public:
   using ClientIds = std::vector<std::uint64_t>;
 
-  // Subscribes a client to `name`. Returns false if it was already subscribed.
+  // Subscribes a client to `name`. Returns false if the client was already subscribed.
   bool add(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
            std::string_view name) {
     if (subscriber.subscribed_names_.contains({kind, name})) return false;
@@ -128,7 +129,7 @@ class Subscriptions {
     subscriber.memory_bytes_ += name.size() + kSubscriptionOverheadBytes;
     return true;
   }
-  // Unsubscribes a client from `name`. Returns false if it was not subscribed.
+  // Unsubscribes a client from `name`. Returns false if the client was not subscribed.
   bool remove(std::uint64_t client, Subscriber& subscriber, SubscriptionKind kind,
               std::string_view name) {
     if (subscriber.subscribed_names_.erase({kind, name}) == 0) return false;
@@ -236,7 +237,7 @@ class Subscriptions {
     return subscribers_by_kind_[static_cast<std::size_t>(kind)];
   }
   // Removes `client` from the subscribers of `name`. `name` may safely point into the map entry,
-  // which is erased with its last subscriber.
+  // even though removing the last subscriber erases that entry.
   void remove_subscriber(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
     SubscribersByName& names = subscribers_by_kind_[static_cast<std::size_t>(kind)];
     const auto found = names.find(name);
@@ -253,10 +254,10 @@ class Subscriptions {
 inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 
 // Builds the +switch-master messages that announce a new leader to Redis Sentinel clients, such as
-// "orders 10.0.0.1 6379 10.0.0.2 6379". A client listens only for its own master name, so there is
+// "orders 10.0.0.1 6379 10.0.0.2 6379". A client listens only for its own master name. So there is
 // one message for each name that is configured or that a client has asked for.
 //
-// Bounds: kMaxMasterNames names of up to kMaxNameSizeBytes.
+// Bounds: remembers at most kMaxMasterNames names, each at most kMaxNameSizeBytes long.
 class SwitchMasterAnnouncer {
  public:
   // The limits for the Sentinel master names that are remembered.

@@ -11,7 +11,8 @@
 // reply (server/reply_queue.hpp), and the client drops the value from its cache. This also holds if
 // another node executes the read as part of a transaction.
 //
-// Memory:  at most kDefaultMaxBytes. Beyond that, keys are evicted, and their clients get invalidations.
+// Memory:  the tracked keys use at most kDefaultMaxBytes. Beyond that, keys are evicted, and the
+//          clients that cache them get invalidations.
 // Threads: one at a time (the event loop).
 // Needs:   format/records.hpp, kv/applied_reports.hpp, resp.hpp. No other part of the server.
 #ifndef SESHAT_SERVER_TRACKING_HPP
@@ -114,8 +115,8 @@ class TrackedKeys {
   bool awaits_key_change_reports = false;
 
   // ---- Keys
-  // Records that `client` may have cached `key`, so that it gets an invalidation when the key
-  // changes.
+  // Records that `client` may have cached `key`, so that the client gets an invalidation when the
+  // key changes.
   void track_key(std::uint64_t client, std::string_view key);
   // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each changed key that is
   // tracked, and stops tracking it. Also calls `visit` for each matching BCAST prefix. `visit` must
@@ -134,10 +135,10 @@ class TrackedKeys {
   template <class Visit>
   void evict_excess_keys(Visit visit);
 
-  // ---- Scripts, whose keys are known only after they were read
+  // ---- Scripts, whose keys are known only after the script has run
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
   [[nodiscard]] std::uint64_t change_epoch() const { return change_epoch_; }
-  // Remembers the keys that a script has read; `keys` is nullopt if they are unknown.
+  // Remembers the keys that a script has read; nullopt means that the keys are unknown.
   // `change_clock_at_start` is the value of change_epoch() when the script was sent. A key that may
   // have changed since then is added to `uncacheable_keys` instead.
   void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
@@ -154,8 +155,8 @@ class TrackedKeys {
       }
     }
   }
-  // Keys that a client has read but must not cache, as pairs of client id and key (nullopt: all
-  // keys). The client gets an invalidation directly after its reply.
+  // Keys that a client has read but must not cache, as pairs of client id and key. A nullopt key
+  // stands for all keys. The client gets an invalidation directly after its reply.
   std::vector<std::pair<std::uint64_t, std::optional<std::string>>> uncacheable_keys;
 
   // ---- NOLOOP

@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/users.hpp - the users that clients of this node can log in as.
 //
-//   ACL SETUSER ──> every node's UserChangeQueue (kv/users.hpp) ──> apply_cluster_user_changes() ─┐
-//   this node's client.acl_file ──> read_acl_file() ──> set_acl_file_users() ──> find() <────┘
+//   ACL SETUSER ──> UserChangeQueue (kv/users.hpp) ──> apply_cluster_user_changes() ─┬─> find()
+//   this node's client.acl_file ──> read_acl_file() ──> set_acl_file_users() ────────┘
 //
-// Users from client.acl_file exist on this node alone. They take precedence over cluster users with
-// the same name, and commands can't change them. So if the cluster's rules lock everyone out, an
+// Users from client.acl_file exist on this node alone. Commands can't change them, and they take
+// precedence over cluster users with the same name. So if the cluster's rules lock everyone out, an
 // administrator can still log in as a user from the file.
 //
-// A new node learns the cluster's users when it receives the data. Until then, only users from
-// client.acl_file can log in. All other clients may only query the state of the node.
+// A new node learns the cluster's users when it receives its copy of the cluster's data. Until
+// then, only users from client.acl_file can log in. All other clients may only query the state of
+// the node.
 //
 // Threads: one at a time.
 #ifndef SESHAT_SERVER_USERS_HPP
@@ -129,7 +130,7 @@ class Users {
     account.user = std::move(user);
     return account;
   }
-  // Adds a user to `accounts`, or changes it.
+  // Adds a user to `accounts`, or updates an existing user.
   void set_account(Accounts& accounts, const std::string& name, acl::User user,
                    CommandTable commands) {
     Account account = make_account(std::move(user), commands);
@@ -148,8 +149,8 @@ class Users {
 
   Accounts cluster_accounts_;   // stored in the cluster
   Accounts acl_file_accounts_;  // defined on this node alone
-  // Replaces the cluster's accounts until they are loaded. It is the default user, limited to a few
-  // commands such as PING and INFO.
+  // The default user, limited to a few commands such as PING and INFO. This account stands in for
+  // the cluster's accounts until those are loaded.
   std::optional<Account> restricted_default_account_;
   std::uint64_t last_account_id_ = 0;
 };

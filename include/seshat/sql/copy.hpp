@@ -32,9 +32,11 @@ struct LocalCopyMetadata {
 
 // What this node's copy of the SQL database can be used for.
 enum class CopyRole : std::uint8_t {
-  kUnknown,        // after a restart, the applied Raft log is still behind PostgreSQL's files
-  kNone,           // the node has no usable database files, and must clone the primary
-  kFormerPrimary,  // a former primary that was replaced; it needs pg_rewind or a clone
+  kUnknown,  // after a restart, the applied Raft log is still behind PostgreSQL's files
+  kNone,     // the node has no usable database files, and must copy them from the primary
+  // A former primary that was replaced; it needs pg_rewind or a fresh copy of the new primary's
+  // files.
+  kFormerPrimary,
   kReplica,
   kPrimary,  // PostgreSQL may run as the primary and continue its WAL timeline
 };

@@ -38,10 +38,11 @@ struct RaftGroupView {
   std::optional<NodeId> transfer_target;  // target of a requested leadership transfer; 0: any node
   // The metadata of PostgreSQL's replicated WAL.
   WalMetadata wal_metadata;
-  bool may_create_database = false;          // as leader, this node may create the initial database
-  std::optional<std::uint64_t> recovery_id;  // last `seshat recover`; 0: none; nullopt: unknown
+  bool may_create_database = false;  // as leader, this node may create the initial database
+  // Id of the last `seshat recover`, or 0 if there was none; nullopt if unknown.
+  std::optional<std::uint64_t> recovery_id;
 
-  // Returns a name for the database's history, which changes with each restore or recovery. WAL
+  // Returns the id of the database's history. The id changes with each restore or recovery. WAL
   // positions and transaction ids are unique only within one history.
   [[nodiscard]] std::string database_history_id() const {
     return std::to_string(wal_metadata.database.token) +
@@ -54,8 +55,8 @@ struct RaftGroupView {
 // The interface through which the threads that manage PostgreSQL use the Raft group for SQL.
 class RaftGroup {
  public:
-  // Receives the group's events on threads of the node, one call at a time. Its functions must not
-  // block or call set_listener().
+  // Receives the group's events on threads of the node, one call at a time. The listener's
+  // functions must not block or call set_listener().
   class Listener {
    public:
     // Called when view() has changed. On the leader, new WAL alone does not cause a call.
@@ -76,13 +77,13 @@ class RaftGroup {
   virtual void set_listener(Listener* listener) = 0;
   [[nodiscard]] virtual RaftGroupView view() const = 0;
 
-  // Proposes an encoded Entry if this node leads in `term`. `done` gets true if the entry was
-  // committed and took effect, and false if it did not or the outcome is unknown. Callbacks may run
-  // inside this call, so hold no lock.
+  // Proposes an encoded SqlLogEntry if this node leads in `term`. `done` gets true if the entry was
+  // committed and took effect. Otherwise `done` gets false, which includes an unknown outcome.
+  // Callbacks may run inside this call, so hold no lock.
   virtual void propose(Term term, std::string entry, Done done) = 0;
   // Calls `done` once all currently committed entries are stored on a majority of the voters. Only
   // voters with a copy of the SQL database count towards that majority. `done` is dropped when
-  // `term` ends, and a later call may replace it.
+  // `term` ends. A later call may replace `done` with its own callback.
   virtual void await_replica_majority(Term term, std::function<void()> done) = 0;
   // Tells await_replica_majority() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
@@ -108,8 +109,8 @@ class RaftGroup {
   // Reports whether this node has a copy of the SQL database. A new node needs a copy to become a
   // voter. A node may leave the cluster only when a majority of the other nodes has a copy.
   virtual void set_has_copy(bool has_copy) = 0;
-  // Makes the Raft leader write to its disk, so that it notices a stalled disk and transfers
-  // leadership.
+  // Makes the Raft leader write to its disk, as a test. If the disk has stalled, the leader notices
+  // and transfers leadership.
   virtual void probe_disk() = 0;
   // Sends a message to another node. Messages of one kind keep their order, but may be lost.
   virtual void send(NodeId to, EncodedMessage message) = 0;

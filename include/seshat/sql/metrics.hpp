@@ -29,8 +29,8 @@ struct Metrics {
   std::uint64_t replay_lag_bytes = 0;
   std::uint64_t connections = 0;
   std::uint64_t failures = 0;  // PostgreSQL failures and failed attempts to copy the database
-  std::uint64_t pending_outbox_transactions =
-      0;  // SQL transactions whose Redis commands have not run yet
+  // Their Redis commands have not run yet.
+  std::uint64_t pending_outbox_transactions = 0;
   std::uint64_t outbox_executed = 0;
   std::uint64_t outbox_failed = 0;
 };

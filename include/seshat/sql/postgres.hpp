@@ -40,8 +40,8 @@ class Postgres {
     CopyMethod method = CopyMethod::kCreate;
     Timeline timeline = {};     // the WAL timeline that the source server must be on
     bool from_replica = false;  // whether the source server is still a standby
-    bool may_delete_old_data_dir =
-        false;  // whether the old data directory may be deleted to make room
+    // To make room for the new directory.
+    bool may_delete_old_data_dir = false;
   };
   enum class FailureCause : std::uint8_t {
     kOther,
@@ -51,8 +51,8 @@ class Postgres {
   // The state of the PostgreSQL server, as poll() reports it.
   struct Status {
     LifecycleState lifecycle_state = LifecycleState::kStopped;
-    // Why the server or begin_database_copy() has failed. poll() reports it once, in the state
-    // kStopped.
+    // Why the server or begin_database_copy() has failed. poll() reports a failure only once, in
+    // the state kStopped.
     std::optional<Error> failure = {};
     // Set once, in the state kStopped, when begin_database_copy() has finished and synced the new
     // data directory. The directory has the WAL at least up to this position. Every change in a
@@ -77,8 +77,8 @@ class Postgres {
 
   virtual ~Postgres() = default;
 
-  // Returns the version and platform of the local PostgreSQL that would run `database`, or an error
-  // if this node can't run it.
+  // Returns the version and platform of the local PostgreSQL that would run `database`. Returns an
+  // error if this node can't run that database.
   [[nodiscard]] virtual Result<DatabaseIdentity> check_compatibility(
       const DatabaseIdentity& database) = 0;
   // Checks on the PostgreSQL server and its background work, and returns the current status.
@@ -104,7 +104,8 @@ class Postgres {
   // Replaces the old data directory with the one from begin_database_copy(), and stores `copy` as
   // its metadata. After a crash, the files and the metadata are both old or both new.
   [[nodiscard]] virtual Result<void> install_database_copy(const LocalCopyMetadata& copy) = 0;
-  // Turns a primary into a standby, if it has shut down cleanly and `log` has all its WAL.
+  // Turns a primary into a standby, if the primary has shut down cleanly and all its WAL is in
+  // `log`.
   virtual void try_demote_to_standby(const WalMetadata& log) = 0;
   // Starts the PostgreSQL server in the given role: primary or replica.
   virtual void start(LocalCopyMetadata::Kind as) = 0;

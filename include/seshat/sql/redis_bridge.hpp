@@ -3,8 +3,8 @@
 //
 // server/sql_redis_bridge.hpp implements this interface.
 //
-// Threads: any. Callbacks run on the event loop, and must not block. After the loop has ended, they
-//          are destroyed without being called.
+// Threads: any. Callbacks run on the event loop, and must not block. After the loop has ended,
+//          callbacks are destroyed without being called.
 #ifndef SESHAT_SQL_REDIS_BRIDGE_HPP
 #define SESHAT_SQL_REDIS_BRIDGE_HPP
 

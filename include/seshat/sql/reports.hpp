@@ -64,8 +64,8 @@ struct PostgresReport {
   // The node's Raft term if its PostgreSQL replica is ready to follow any new primary's timeline;
   // otherwise 0.
   Term replica_in = {};
-  // The node's Raft term if it is the leader and other nodes may clone its PostgreSQL replica;
-  // otherwise 0.
+  // The Raft term in which the node is the leader and offers its PostgreSQL replica for cloning. 0
+  // if the node makes no such offer.
   Term source_in = {};
   // Whether the node's data directory can start as the primary without a promotion.
   bool can_resume = false;
@@ -83,7 +83,8 @@ struct PostgresReport {
   friend bool operator==(const PostgresReport&, const PostgresReport&) = default;
 };
 
-// Keeps each node's latest Report about its PostgreSQL server, and answers queries from them.
+// Keeps each node's latest PostgresReport, and uses these reports to answer questions about the
+// cluster.
 class PostgresReportTable {
  public:
   static constexpr std::uint64_t kReportIntervalMs = 500;
@@ -161,7 +162,7 @@ class PostgresReportTable {
 
   // Returns the number of the first WAL piece that the log must keep. A piece is always kept
   // until a majority has synced it to PostgreSQL's files. For slower members, up to
-  // `max_kept_bytes` are kept; a member that lags more must clone the database again.
+  // `max_kept_bytes` are kept. A member that lags more must clone the database again.
   [[nodiscard]] std::uint64_t first_piece_to_keep(const RaftGroupView& view,
                                                   std::uint64_t max_kept_bytes,
                                                   std::uint64_t now_ms) const {

@@ -54,7 +54,7 @@ class PostgresSupervisor {
  public:
   struct Options {
     std::function<std::uint64_t()> random;
-    std::uint64_t max_retained_wal_bytes = 512 << 20;  // most WAL bytes retained for lagging nodes
+    std::uint64_t max_retained_wal_bytes = 512 << 20;  // limit on the WAL kept for lagging nodes
   };
 
   PostgresSupervisor(RaftGroup& group, Postgres& postgres, Options options)
@@ -65,8 +65,8 @@ class PostgresSupervisor {
         next_wal_piece_to_write_(local_copy_metadata_.next_piece) {}
 
   // Takes the next action that makes PostgreSQL a primary or a standby, as the Raft group requires.
-  // Call it when Group::group_view() has changed, and every few milliseconds while
-  // needs_frequent_steps().
+  // Call step() when RaftGroup::view() has changed, and every few milliseconds while
+  // needs_frequent_steps() is true.
   void step(std::uint64_t now_ms);
   [[nodiscard]] bool needs_frequent_steps() const {
     return (postgres_state_ != LifecycleState::kStopped &&
@@ -83,7 +83,7 @@ class PostgresSupervisor {
   [[nodiscard]] const RaftGroupView& group_view() const { return group_view_; }
   // Returns how often this node's PostgreSQL has failed in total.
   [[nodiscard]] std::uint64_t total_failures() const { return total_failures_; }
-  // Requests that this node's PostgreSQL standby be cloned afresh as soon as a primary serves.
+  // Makes this node copy the database from the primary again, as soon as a primary is serving.
   void request_clone() { is_clone_requested_ = true; }
   // Sets the number of the first piece (WAL chunk) that this node has not archived yet.
   void set_first_unarchived_piece(std::uint64_t piece) { first_unarchived_piece_ = piece; }
@@ -138,7 +138,8 @@ class PostgresSupervisor {
   void handle_postgres_status(const Postgres::Status& status);
   void step_as_leader();
   void handle_too_few_replicas();
-  // Starts a leadership transfer if one was requested or disk space is low, once a target is ready.
+  // Starts a leadership transfer if one was requested or disk space is low. Does nothing until
+  // another node is ready to lead.
   void maybe_begin_leader_transfer();
   // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
   [[nodiscard]] bool advance_leader_transfer();
@@ -148,13 +149,14 @@ class PostgresSupervisor {
   void step_as_follower();
   // Writes new WAL to pg_wal, and runs PostgreSQL as a standby.
   void run_replica();
-  // Promotes the local standby to primary, if it has replayed all WAL. Only the leader may call it.
+  // Promotes the local standby to primary, if it has replayed all WAL. Only the leader may call
+  // this function.
   void promote_if_ready();
   void run_primary();
   // Starts to stream the WAL of the PostgreSQL primary into the Raft log.
   void start_wal_feed();
-  // Does the primary's periodic work: sets read-only mode if disk space is low, records that a
-  // majority has the database, and trims old WAL from the Raft log.
+  // Does the primary's periodic work. Sets read-only mode if disk space is low, and trims old WAL
+  // from the Raft log. For a new database, records in the log when a majority has a copy.
   void run_primary_maintenance();
   // Measures the standby's replay lag. If WAL replay has stalled, marks the database files as
   // damaged.
@@ -224,8 +226,7 @@ class PostgresSupervisor {
   std::uint64_t now_ms_ = 0;
   // The SQL group's state, as this node knows it.
   RaftGroupView group_view_;
-  Result<DatabaseIdentity> local_postgres_build_ =
-      DatabaseIdentity{};  // local version and platform
+  Result<DatabaseIdentity> local_postgres_build_ = DatabaseIdentity{};
   // What the local PostgreSQL server is currently doing.
   LifecycleState postgres_state_ = LifecycleState::kStopped;
   CopyRole local_copy_role_ = CopyRole::kUnknown;
@@ -256,7 +257,7 @@ class PostgresSupervisor {
   std::uint64_t last_replay_progress_at_ms_ = 0;
 
   // State while PostgreSQL runs as the primary.
-  Term term_as_primary_;  // Raft term in which PostgreSQL became the primary; 0 if it is not
+  Term term_as_primary_;  // Raft term in which PostgreSQL became the primary; 0: not the primary
   std::shared_ptr<WalFeed> wal_feed_;
   std::uint64_t wal_feed_retry_at_ms_ = 0;
   // The WAL position that the Raft log must reach before a new primary serves clients.
@@ -269,8 +270,8 @@ class PostgresSupervisor {
   std::uint64_t proposed_first_piece_to_keep_ = 0;
   std::optional<LeadershipTransfer> leadership_transfer_;
   std::uint64_t leader_transfer_retry_at_ms_ = 0;
-  std::uint64_t awaiting_primary_since_ms_ =
-      0;  // start of the leader's wait for PostgreSQL to serve
+  // When this leader began to wait for PostgreSQL.
+  std::uint64_t awaiting_primary_since_ms_ = 0;
 
   // The last problem with the local PostgreSQL server, or empty if there is none.
   std::string last_error_;
@@ -435,10 +436,10 @@ inline void PostgresSupervisor::step_as_leader() {
     promote_if_ready();
 }
 
-// This leader may promote its PostgreSQL standby only when more nodes have a standby. At first this
-// function only waits, because the nodes' status reports are usually in flight. Then it tries to
-// transfer leadership to the old primary, unless that would abort a clone. If there is no transfer,
-// it lets the other nodes clone this node's standby.
+// Handles the case that too few nodes have a standby for this leader to promote its own. There are
+// three steps. First, wait, because the missing status reports are usually in flight. Second, try
+// to transfer leadership to the old primary, unless another node is already cloning this node's
+// standby. Third, if there is no transfer, let the other nodes clone this node's standby.
 inline void PostgresSupervisor::handle_too_few_replicas() {
   if (term_as_clone_source_ != group_view_.term &&
       now_ms_ - awaiting_primary_since_ms_ < 2 * PostgresReportTable::kReportIntervalMs)
@@ -529,8 +530,8 @@ inline void PostgresSupervisor::promote_if_ready() {
 }
 
 // Starts PostgreSQL as the primary, streams its WAL to the Raft log, and then admits clients.
-// Before the start, write_next_wal_batch() restores any missing WAL from the Raft log. WAL is missing only if
-// the disk was reverted to an older state.
+// Before the start, write_next_wal_batch() restores any missing WAL from the Raft log. WAL is
+// missing only if the disk was reverted to an older state.
 inline void PostgresSupervisor::run_primary() {
   const WalMetadata& log = group_view_.wal_metadata;
   if (can_start_postgres() && write_next_wal_batch()) {
@@ -734,7 +735,7 @@ inline bool PostgresSupervisor::write_next_wal_batch() {
 }
 
 // Syncs the WAL files and stores the metadata `copy`. Returns false on failure. A failed fsync may
-// lose data even if the next one succeeds, so the unsynced WAL is then written again.
+// lose data even if the next fsync succeeds. So after a failure, the unsynced WAL is written again.
 inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& copy) {
   const Result<void> saved = postgres_.save_copy_metadata(copy);
   if (saved) local_copy_metadata_ = copy;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/wal_feed.hpp - proposes the primary's WAL to Raft, and acknowledges it once safe.
 //
-//   PostgreSQL ──> propose_wal() ── WalPiece ──> Group::propose()
-//       ^                                              │ committed
+//   PostgreSQL ──> propose_wal() ── WalPiece ──> RaftGroup::propose()
+//       ^                                                    │ committed
 //       └────────── acknowledge_when_replicated() <──────────┘
 //
 // PostgreSQL treats the feed as its synchronous standby: a commit waits for the acknowledgement. If
@@ -34,22 +34,23 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   static constexpr std::size_t kMaxUncommittedBytes = 1 << 20;
 
   // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
-  // WAL position of the first piece to propose; it has no bytes.
+  // WAL position of the first piece (WAL chunk) to propose. `first.bytes` is empty.
   WalFeed(RaftGroup& group, Term term, WalPiece first)
       : group_(group),
         term_(term),
         next_piece_(std::move(first)),
         committed_end_lsn_(next_piece_.offset) {}
 
-  // Returns the number, timeline and WAL position at which the feed starts. Call it only before the
-  // first propose_wal().
+  // Returns the number, timeline and WAL position at which the feed starts. Call this function only
+  // before the first propose_wal().
   [[nodiscard]] const WalPiece& first_piece() const { return next_piece_; }
   // Sets the callback that receives the position up to which the WAL is safely replicated. The
   // callback must not block. Call this function before propose_wal().
   void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_callback_ = std::move(acknowledge);
-    acknowledge_when_replicated();  // commits may be waiting for WAL that is already in the Raft log
+    // Commits may be waiting for WAL that is already in the Raft log.
+    acknowledge_when_replicated();
   }
 
   // Proposes the next `bytes` of the WAL to Raft, as one log entry.
@@ -98,8 +99,8 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     committed_end_lsn_ = end;
     acknowledge_when_replicated();
   }
-  // Acknowledges the WAL in the Raft log to PostgreSQL, as soon as a majority of the nodes has a
-  // copy of the database. Until then the feed keeps proposing WAL, which nodes need to finish
+  // Acknowledges the committed WAL to PostgreSQL, once a majority of the nodes has a copy of the
+  // database. Until then the feed keeps proposing WAL, because other nodes need that WAL to finish
   // cloning the database. Requires that `mutex_` is held.
   void acknowledge_when_replicated() {
     group_.await_replica_majority(term_, [self = shared_from_this(), end = committed_end_lsn_] {

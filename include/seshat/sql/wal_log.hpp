@@ -86,7 +86,7 @@ struct SqlLogEntry {
   using Message = proto::SqlEntry;
   std::optional<WalPiece> piece = {};
   std::uint64_t trim_before = 0;  // deletes the WAL pieces with a lower number than this
-  // The id of a database that a majority of the nodes now has a copy of; 0: none.
+  // If not 0, announces that a majority of the nodes now has a copy of the database with this id.
   RandomId establishes = 0;
   std::uint32_t version = kFormatVersion;
 };
@@ -124,8 +124,8 @@ struct WalMetadata {
     if (piece.number != next) return false;
     if (!piece.beginning) return piece.token == current_timeline().token && piece.offset == end;
     if (piece.beginning->parent == 0) return !is_established;
-    // A new timeline may begin after `end`, up to the end of that WAL file, because a segment
-    // switch record skips the remainder of its file.
+    // A segment switch record skips the rest of its WAL file. So a new timeline may begin after
+    // `end`, but no later than the end of the current WAL file.
     const Lsn furthest = (end + kWalSegmentBytes - 1) / kWalSegmentBytes * kWalSegmentBytes;
     return piece.beginning->database == database &&
            piece.beginning->parent == current_timeline().number &&

@@ -35,7 +35,8 @@ class BatchScanner final : private OrderedMap {
     for (const RowTable::Row& row : changes) add_to_written_row_index(row);
   }
 
-  // Adds `row` to the sorted index of written rows. Call it when a row of `changes` gets a value.
+  // Adds `row` to the sorted index of written rows. Call this function when a row of `changes` gets
+  // a value.
   void add_to_written_row_index(const RowTable::Row& row) {
     written_row_index_.insert(static_cast<std::size_t>(&row - batch_changes_.begin()));
   }
@@ -124,14 +125,13 @@ class BatchScanner final : private OrderedMap {
 
   const OrderedMap& disk_rows_;
   const RowTable& batch_changes_;
-  // Indexes into `batch_changes_` of the rows that the batch has written, in key order. The batch may
-  // have erased some of these rows since.
+  // Indexes into `batch_changes_` of the rows that the batch has written, in key order. The batch
+  // may have erased some of these rows since.
   std::set<std::size_t, CompareByRowKey> written_row_index_{CompareByRowKey{&batch_changes_}};
   // Key ranges that scans of `disk_rows_` can skip, because they have no rows, or only rows that
   // the batch has changed. Maps the exclusive end of each range to its first key.
   mutable std::map<std::string, std::string, std::less<>> empty_range_cache_;
-  mutable std::size_t empty_range_cache_bytes_ =
-      0;  // added since `empty_range_cache_` was last cleared
+  mutable std::size_t empty_range_cache_bytes_ = 0;
 };
 
 }  // namespace seshat

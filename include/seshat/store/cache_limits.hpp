@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/cache_limits.hpp - shrinks the caches when the process needs their memory.
 //
-// A large write needs several times its size for a few seconds, and malloc keeps some memory.
-// Neither has a memory budget of its own (config/memory_budget.hpp). The row cache shrinks first,
-// then the block cache. Afterwards both grow back slowly.
+// For a few seconds, a large write needs several times its size in memory. Also, malloc holds on to
+// some freed memory. Neither use has a memory budget of its own (config/memory_budget.hpp). The row
+// cache shrinks first, then the block cache. Afterwards both grow back slowly.
 //
 // Threads: any. A call blocks while it frees memory.
 #ifndef SESHAT_STORE_CACHE_LIMITS_HPP
@@ -26,8 +26,9 @@ class CacheResizer {
   CacheResizer(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Shrinks the caches to make room for a client write of `write_bytes` that will be copied in
-  // memory `copies` more times. Does nothing for a small write, which fits the normal budgets.
+  // Shrinks the caches to make room for a client write of `write_bytes`. `copies` is the number of
+  // further copies of the write that will be made in memory. Does nothing for a small write, which
+  // fits the normal budgets.
   void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copies) {
     if (options_.memory_size_bytes == 0 || write_bytes < resize_step_bytes_) return;
     const std::lock_guard lock(mutex_);
@@ -43,8 +44,8 @@ class CacheResizer {
   void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
-    // Halve the memory set aside by make_room_for_write(), assuming that large writes have
-    // allocated half of it by now.
+    // Halve the memory set aside by make_room_for_write(). Large writes are assumed to have
+    // allocated the other half by now.
     expected_allocation_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));

@@ -3,8 +3,8 @@
 // the rows of emptied databases. store/compactor.hpp decides when applied data is compacted.
 //
 // Log entries: a log starts after its base, a record that names the last deleted entry
-// (store/log.hpp). Rows before it are ignored and need no tombstones, which would slow down reads
-// and use space themselves. Once the base is durable, the rows are removed:
+// (store/log.hpp). Rows before the base are ignored, so they need no tombstones. Tombstones would
+// slow down reads and use space themselves. Once the base is durable, the rows are removed:
 //
 //   in a memtable  a flush drops them. A busy log is compacted before its memtable is full, so most
 //                  entries are never written to a table
@@ -72,7 +72,7 @@ class LogLowWatermark {
 
  private:
   mutable std::mutex mutex_;
-  std::string first_needed_key_;  // the lowest key that is still needed; empty: all rows are needed
+  std::string first_needed_key_;  // empty: all rows are needed
 };
 
 namespace store_detail {
@@ -154,7 +154,7 @@ inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamily
 }
 
 // Frees the disk space of the rows of `log` below the key `floor`. Up to `min_compaction_bytes` of
-// them may remain. Files that can't be deleted now are left to the next call. Disk errors are
+// such rows may remain. Files that can't be deleted now are left to the next call. Disk errors are
 // reported to the RocksDB event listener.
 inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
                               const std::string& floor, std::uint64_t min_compaction_bytes) {
@@ -182,8 +182,8 @@ class EmptiedDatabaseTracker {
   struct DatabaseStorageNumbers {
     std::uint32_t next_number = 0;  // the number that the next FLUSHDB will assign
     std::vector<std::uint32_t> live_numbers = {};
-    // The initial numbers of emptied Redis databases with an index of 16 or more. These numbers are
-    // listed explicitly because they exceed `next_number`, unlike all other dead numbers.
+    // The dead numbers that are above `next_number`. A Redis database with an index of 16 or more
+    // starts with such a high number. That number is added here when the database is first emptied.
     std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
@@ -226,7 +226,8 @@ class EmptiedDatabaseTracker {
     const std::lock_guard lock(mutex_);
     return storage_numbers_;
   }
-  // Returns whether compactions must keep the rows of newly emptied databases; see pause_row_cleanup().
+  // Returns whether compactions must keep the rows of newly emptied databases; see
+  // pause_row_cleanup().
   [[nodiscard]] bool is_row_cleanup_paused() const { return cleanup_pause_token_.use_count() > 1; }
 
  private:
@@ -300,8 +301,8 @@ class SplitKeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
  public:
   const char* Name() const override { return "seshat.SplitKeys"; }
 
-  // Sets the sorted keys at which the next compaction starts a new output table. Call it on the
-  // thread that runs the compaction.
+  // Sets the sorted keys at which the next compaction starts a new output table. Call this function
+  // on the thread that runs the compaction.
   void set_split_keys(std::vector<std::string> keys) { split_keys_ = std::move(keys); }
 
   std::unique_ptr<rocksdb::SstPartitioner> CreatePartitioner(

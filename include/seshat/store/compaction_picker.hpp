@@ -2,8 +2,9 @@
 // seshat/store/compaction_picker.hpp - chooses compactions that fit into the free disk space.
 //
 // RocksDB's own picker can't promise that. It merges all of level 0 with the overlapping tables of
-// the next level. Keys are hashed, so that whole level overlaps. If the SstFileManager cancels this
-// compaction for lack of space, RocksDB keeps retrying it. Level 0 fills up, and even deletes stop.
+// the next level. Keys are hashed, so every table of the next level overlaps. If the SstFileManager
+// cancels this compaction for lack of space, RocksDB keeps retrying it. Level 0 fills up, and even
+// deletes stop.
 //
 // This picker does leveled compaction in steps of limited size:
 //
@@ -57,11 +58,11 @@ struct FullCompactionPlan {
 class CompactionPicker {
  public:
   // Level 0 is merged into a lower level when it has this many tables. The value is four times
-  // RocksDB's default, which favors writes over reads.
+  // RocksDB's default. A higher value favors writes over reads.
   static constexpr std::size_t kLevel0CompactionTrigger = 16;
   static constexpr std::uint64_t kLevelSizeRatio = 8;
 
-  // Creates a picker for the tables of `family`. A compaction that it picks reads at most
+  // Creates a picker for the tables of `family`. Each picked compaction reads at most
   // `max_step_bytes`, unless that compaction is already minimal (one table from each level).
   CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
       : family_metadata_(std::move(family)),
@@ -207,7 +208,7 @@ class CompactionPicker {
 
   const rocksdb::ColumnFamilyMetaData family_metadata_;
   // The input size limits of one compaction. They are capped even on a large disk, because a
-  // running compaction delays those of all other Raft groups.
+  // running compaction delays the compactions of all other Raft groups.
   const std::uint64_t max_level_0_input_bytes_;
   const std::uint64_t max_step_input_bytes_;
 };

@@ -10,10 +10,12 @@
 // Groups take turns. RocksDB itself compacts only the logs and the system group.
 //
 // Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If
-//             compactions fall behind, applying is throttled (apply_throttle_delay); log writes are not.
-// Limits:     Rows that a backup or a snapshot still uses are freed only after it has ended.
+//             compactions fall behind, applying is throttled (apply_throttle_delay). Log writes are
+//             not throttled.
+// Limits:     Rows that a backup or a snapshot still uses are freed only after that use has ended.
 // Threads:    one low-priority thread inside. The owner calls start(), stop() and
-//             cancel_and_join(). A test may call run_compaction_round() instead. Any thread may call the rest.
+//             cancel_and_join(). A test may call run_compaction_round() instead. Any thread may
+//             call the rest.
 #ifndef SESHAT_STORE_COMPACTOR_HPP
 #define SESHAT_STORE_COMPACTOR_HPP
 
@@ -51,7 +53,7 @@ class StoreCompactor {
   using DoneCallback = std::function<void(Result<void>)>;
 
   // Creates a compactor for `groups`. `has_checkpoint` returns whether a snapshot has hard links to
-  // table files, so that deleting those files would free no space.
+  // table files. In that case, deleting those files would free no space.
   StoreCompactor(StoreDatabase& database, const StoreGroups& groups,
                  std::function<bool()> has_checkpoint)
       : database_(database), groups_(groups), has_snapshot_checkpoint_(std::move(has_checkpoint)) {}
@@ -90,8 +92,8 @@ class StoreCompactor {
   }
 
   // Returns how long `group` must pause after applying `size_bytes` of changes, so that compactions
-  // can catch up. Throttling starts at 64 MB/s with kLevel0SlowdownTrigger tables in level 0, and
-  // the pause doubles with every four further tables.
+  // can catch up. When level 0 reaches kLevel0SlowdownTrigger tables, applying is limited to 64
+  // MB/s. The pause doubles with every four further tables.
   [[nodiscard]] static std::chrono::microseconds apply_throttle_delay(const StoreGroup& group,
                                                                       std::uint64_t size_bytes) {
     if (!has_compaction_backlog(group)) return {};
@@ -258,7 +260,7 @@ class StoreCompactor {
     group.dead_bytes = found.dead_bytes;
   }
   // Estimates the dead (deleted or overwritten) bytes of all groups, and starts full compactions
-  // where needed. It schedules its next run so that estimating takes about 1 % of the time, or 10 %
+  // where needed. The next run is scheduled so that estimating takes about 1 % of the time, or 10 %
   // while disk space is low. Estimating continues for a while after the last write, because
   // memtable flushes and FLUSHDB take effect with a delay.
   void begin_needed_full_compactions() {
@@ -354,8 +356,8 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
   std::string last_error_;
-  // The number of compact_all() requests, at the front of `compact_all_requests_`, that are being
-  // served.
+  // How many compact_all() requests are being served. These requests are at the front of
+  // `compact_all_requests_`.
   std::size_t running_request_count_ = 0;
   std::uint64_t last_seen_rocksdb_sequence_ = 0;  // RocksDB's sequence number, to detect writes
   Clock::time_point last_data_change_at_;

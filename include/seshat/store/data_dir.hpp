@@ -65,7 +65,8 @@ class DataDir {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
     }
     // Restrict access to the subdirectories too. The data directory itself may be the root of a
-    // volume that another user owns, so that its permissions can't be changed.
+    // volume that another user owns. In that case, the data directory's permissions can't be
+    // changed.
     for (const std::string& each : {dir->path(), dir->rocksdb_path(), dir->snapshots_path()}) {
       store_detail::restrict_to_owner(env, each);
     }
@@ -213,7 +214,7 @@ class DataDir {
                  "` shows the process; " + status.ToString() + ")"};
   }
   // Creates the directory `rocksdb` durably. RocksDB would create it without syncing the parent, so
-  // a power failure could remove it.
+  // a power failure could remove the new directory.
   [[nodiscard]] Result<void> create_rocksdb_directory() {
     if (env_->FileExists(rocksdb_path()).ok()) return {};
     return create_directory_durably(rocksdb_path());

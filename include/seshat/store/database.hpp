@@ -117,8 +117,8 @@ class StoreDatabase {
     return db_options_.statistics->getTickerCount(counter);
   }
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
-  // Durably stores `origin` (how the node entered its cluster) in the node's identity. Call it
-  // before other threads write to the database.
+  // Durably stores `origin` (how the node entered its cluster) in the node's identity. Call this
+  // function before other threads write to the database.
   [[nodiscard]] Result<void> persist_node_origin(NodeOrigin origin) {
     identity_.origin = std::move(origin);
     return write_identity();
@@ -153,20 +153,21 @@ class StoreDatabase {
   }
   // Returns the total size of the tables and memtables of `family`.
   [[nodiscard]] std::uint64_t family_size_bytes(rocksdb::ColumnFamilyHandle& family) const;
-  // Fills `measured` with RocksDB's statistics and the total size of `families`. It also speeds up
-  // the deletion of obsolete files while disk space is short, so call it regularly.
+  // Fills `measured` with RocksDB's statistics and the total size of `families`. Call this function
+  // regularly, because it also speeds up the deletion of obsolete files while disk space is short.
   void collect_measurements(const std::vector<rocksdb::ColumnFamilyHandle*>& families,
                             StoreMeasurements& measured) const;
   // Returns the column family with the current data of `group`, and passes its ownership to the
-  // caller. Call it once for each group, and destroy the handle before the database.
+  // caller. Call this function once for each group, and destroy the handle before the database.
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_data_family(GroupId group) {
     return std::exchange(families_by_group_.at(group.value)->data_family, nullptr);
   }
   // Creates an empty column family that can later replace the current data of `group` (a new
   // generation). Blocks on the disk. Any thread may call it.
   [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> create_data_family(GroupId group);
-  // Writes `batch` to RocksDB. Any thread may call it. It waits while a column family is created or
-  // dropped, because with unordered_write RocksDB looks up a batch's families without a lock.
+  // Writes `batch` to RocksDB. Any thread may call this function. The write waits while a column
+  // family is being created or dropped. The reason is that in unordered_write mode, RocksDB looks
+  // up a batch's families without a lock.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
                                       rocksdb::WriteBatch& batch) {
     disk_space_->record_bytes_written(batch.GetDataSize());
@@ -197,7 +198,8 @@ class StoreDatabase {
     return status;
   }
   // Flushes the memtables of `families` and waits for the flush. Returns false, without flushing,
-  // if the flush could fill the disk. Errors go to the BackgroundErrorCallback callback. Any thread may call it.
+  // if the flush could fill the disk. Errors go to the BackgroundErrorCallback. Any thread may call
+  // this function.
   bool try_flush_memtables(const std::vector<rocksdb::ColumnFamilyHandle*>& families) {
     if (disk_space_->free_bytes() / 2 <= db_options_.write_buffer_manager->memory_usage())
       return false;
@@ -274,7 +276,7 @@ class StoreDatabase {
     }
     return groups;
   }
-  // Opens the data directory, and creates it if needed, unless the store is read-only.
+  // Opens the data directory. A missing directory is created, unless the store is read-only.
   [[nodiscard]] Result<void> open_data_dir();
   // Returns the column families to open, each with its options.
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>> list_family_descriptors();
@@ -298,7 +300,8 @@ class StoreDatabase {
   // Assigns the opened column families to their Raft groups and to `shared_families_`, and drops
   // orphaned data column families.
   [[nodiscard]] Result<void> assign_family_handles();
-  // Removes the column family `name` from `unassigned_family_handles_`, and returns its handle or null.
+  // Removes the column family `name` from `unassigned_family_handles_`, and returns its handle or
+  // null.
   [[nodiscard]] rocksdb::ColumnFamilyHandle* take_family_handle(const std::string& name) {
     const auto found =
         std::find_if(unassigned_family_handles_.begin(), unassigned_family_handles_.end(),
@@ -346,7 +349,7 @@ class StoreDatabase {
     return unusable_data_dir_error("it can't be written: " + status.ToString());
   }
   // Returns the error for a disk that has lost synced data. `found` is the last sequence number
-  // that is still there.
+  // that is still on disk.
   [[nodiscard]] Error synced_data_lost_error(std::uint64_t found, const std::string& file) const {
     const std::string where = file.empty() ? data_dir_->rocksdb_path() : file;
     return Error{"synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
@@ -403,7 +406,7 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   background_event_listener_ =
       std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
   db_options_.listeners.push_back(background_event_listener_);
-  if (options_.read_only) db_options_.sst_file_manager.reset();  // the SstFileManager deletes files
+  if (options_.read_only) db_options_.sst_file_manager.reset();  // the manager would delete files
   if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
   const std::vector<std::string> empty_wals =
       find_empty_wals(*options_.env, data_dir_->rocksdb_path());
@@ -498,8 +501,9 @@ StoreDatabase::list_family_descriptors() {
 }
 
 // Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its
-// own compaction filters, because a Redis database number may be abandoned in one group and still
-// in use in another.
+// own compaction filters, because each group numbers its Redis databases separately
+// (store/compaction.hpp). A number that FLUSHDB has abandoned in one group may still be in use in
+// another.
 inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_families(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
   if (entry) return *entry;

@@ -3,14 +3,15 @@
 //
 // A row is dead if it was deleted or overwritten, is a tombstone, or belongs to an emptied
 // database. RocksDB counts tombstones, but a tombstone may hide ten bytes or ten megabytes. So each
-// table file samples its rows at evenly spaced offsets, and stores them in a table property:
+// table file samples its rows at evenly spaced offsets, and stores the samples as a property:
 //
 //   table      │ a │ b       │c│d│ e               │ f │
 //   samples      ^      ^     ^      ^      ^        ^      a, b, c, e, e, f
 //
-// A sample is a key and a hash of its value. It is dead if a lookup no longer returns that value.
-// The estimate needs no counter, so it stays valid after a crash or a snapshot. Its standard error
-// is about 5 % of the tables' size, or more if the rows of one block compress very differently.
+// A sample is a key and a hash of its value. The sample is dead if a lookup no longer returns that
+// value. The estimate needs no counter, so it stays valid after a crash or a snapshot. Its standard
+// error is about 5 % of the tables' size, or more if the rows of one block compress very
+// differently.
 //
 // Threads: any. estimate_dead_bytes() blocks on the disk.
 #ifndef SESHAT_STORE_DEAD_BYTES_HPP
@@ -81,9 +82,9 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
  private:
   static constexpr std::size_t kMaxSamples = 64;
 
-  // Ends a table block at the offset `file_bytes`, and samples its chosen row once for each
-  // multiple of sample_distance_bytes_ in the block. At kMaxSamples, drops every second sample and
-  // doubles the distance.
+  // Ends a table block at the offset `file_bytes`. Adds `candidate_row_` to the samples, once for
+  // each offset in the block that is a multiple of sample_distance_bytes_. At kMaxSamples, drops
+  // every second sample and doubles the distance.
   void sample_finished_block(std::uint64_t file_bytes) {
     block_offset_ = file_bytes;
     block_bytes_ = 0;
@@ -142,8 +143,8 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 struct DeadBytesEstimate {
   std::uint64_t table_bytes = 0;  // total size of all table files, including `dead_bytes`
   std::uint64_t dead_bytes = 0;
-  std::uint64_t unsampled_bytes = 0;  // size of tables without samples, written by Seshat 1.0
-  std::uint64_t tombstone_count = 0;  // exact number in all tables and the active memtable
+  std::uint64_t unsampled_bytes = 0;  // size of the tables from Seshat 1.0, which have no samples
+  std::uint64_t tombstone_count = 0;  // exact count, over all tables and the active memtable
 };
 
 // Estimates how many bytes of `family` are deleted or overwritten data, by looking up at most 128

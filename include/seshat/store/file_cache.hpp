@@ -5,8 +5,8 @@
 //   const NonblockingReadScope scope;
 //   db.Get(...)  ──> preadv2(RWF_NOWAIT) ──> the block, or Status::Incomplete
 //
-// Such a read takes a few microseconds, which is less than handing it to another thread. RocksDB
-// itself offers only two modes: read from its block cache alone, or wait for the disk.
+// Such a read takes a few microseconds. Handing the read to another thread would take longer.
+// RocksDB itself offers only two modes: read from its block cache alone, or wait for the disk.
 //
 // Limits:  needs Linux 4.14 and a file system such as ext4, XFS or Btrfs. Elsewhere, every read in
 //          such a scope is Incomplete. On a miss, newer kernels start a background read.
@@ -57,8 +57,8 @@ namespace file_cache_detail {
   return rocksdb::status_to_io_status(rocksdb::Status::Incomplete());
 }
 
-// A table file whose reads obey NonblockingReadScope. It replaces RocksDB's own class, which hides
-// the file descriptor that preadv2() needs.
+// A table file whose reads obey NonblockingReadScope. RocksDB's own file class can't be used,
+// because it hides the file descriptor that preadv2() needs.
 class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
  public:
   NonblockingSstFile(int file, std::string path) : fd_(file), path_(std::move(path)) {}
@@ -133,7 +133,7 @@ class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
                                         rocksdb::IODebugContext* debug) override {
     if (NonblockingReadScope::is_active()) return would_block_status();
     const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
-    // On failure, let RocksDB try to open the file, so that the caller gets its usual error.
+    // On failure, let RocksDB try to open the file, so that the caller gets RocksDB's usual error.
     if (file < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
     *result = std::make_unique<NonblockingSstFile>(file, path);
     return {};

@@ -11,7 +11,8 @@
 // After a crash, either the old or the new state is complete and current.
 //
 // Threads: any thread may read a DataGeneration or a CurrentGenerationView, even during
-//          switch_to_generation(). A dropped generation stays readable while a shared_ptr to it exists.
+//          switch_to_generation(). A dropped generation stays readable while a shared_ptr to it
+//          exists.
 #ifndef SESHAT_STORE_GENERATION_HPP
 #define SESHAT_STORE_GENERATION_HPP
 
@@ -40,8 +41,8 @@ namespace seshat {
 class DataGeneration {
  public:
   // Wraps the column family `family` and takes ownership of its handle. The state machine's
-  // metadata row (kMachineStateRowKey) is pinned in the row cache, because INFO reads it and can't
-  // wait for the disk.
+  // metadata row (kMachineStateRowKey) is pinned in the row cache, because INFO reads that row and
+  // can't wait for the disk.
   DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
                  std::size_t row_cache_size_bytes, ReadTier nonblocking_read_mode,
                  ColumnFamilyMap::OnCorruption on_damage)
@@ -64,9 +65,9 @@ class DataGeneration {
   // Returns the buffer of applied changes that are not in RocksDB yet.
   [[nodiscard]] WriteBehindBuffer& write_behind_buffer() const { return write_behind_buffer_; }
   [[nodiscard]] RowCache& row_cache() const { return row_cache_; }
-  // These return views of the data. memory_only_view() reads only process memory, nonblocking_view() also
-  // reads the OS file cache, and blocking_disk_view() also reads the disk. Every view includes the
-  // write-behind buffer and the row cache.
+  // These return views of the data. memory_only_view() reads only process memory,
+  // nonblocking_view() also reads the OS file cache, and blocking_disk_view() also reads the disk.
+  // Every view includes the write-behind buffer and the row cache.
   [[nodiscard]] const CachedColumnFamilyMap& memory_only_view() const { return memory_only_view_; }
   [[nodiscard]] const CachedColumnFamilyMap& nonblocking_view() const { return nonblocking_view_; }
   [[nodiscard]] const CachedColumnFamilyMap& blocking_disk_view() const {
@@ -86,7 +87,7 @@ class DataGeneration {
 };
 
 // A map that reads a group's current data and never waits for the disk. A snapshot may replace the
-// data between two calls of get(), but each call reads a single version (generation) of it.
+// data between two calls of get(), but each call reads a single version (generation) of the data.
 class CurrentGenerationView final : public OrderedMap {
  public:
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
@@ -120,8 +121,8 @@ class CurrentGenerationView final : public OrderedMap {
 // Returns a point-in-time view of the data in `generation`, without the changes that are not in
 // RocksDB yet; see Store::freeze(). RocksDB keeps overwritten rows while the view exists.
 // Destroying the view may delete files, so do that on a thread that may block. `hold` is a token
-// from EmptiedDatabaseTracker::pause_row_cleanup(); it keeps the rows of Redis databases that are emptied
-// later.
+// from EmptiedDatabaseTracker::pause_row_cleanup(). The token preserves the rows of Redis databases
+// that are emptied later.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> hold) {

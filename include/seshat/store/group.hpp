@@ -4,7 +4,7 @@
 // Threads: any thread may read the following members, but only these threads change them:
 //            log, data               the storage thread (see also store/log.hpp)
 //            applied_index           the thread that applies entries or installs a snapshot
-//            flushed_applied_index           the writer thread and the storage thread
+//            flushed_applied_index   the writer thread and the storage thread
 //            durable_applied_index   the thread that syncs
 //          Any thread may use is_log_reclaim_queued and apply_thread.post(). Unless a comment says
 //          otherwise, only the owner uses the rest, before the threads start.
@@ -59,7 +59,7 @@ class StoreGroup {
     if (!state) return unusable_data_dir_error(state.error().text);
     machine = &state_machine;
     machine->on_batch_visible();
-    // Read from disk, so durable.
+    // `state` was read from disk, so its applied index is also flushed and durable.
     applied_index = flushed_applied_index = durable_applied_index = state->applied_index.value;
     return restore_log(*state, tail_size_bytes);
   }
@@ -78,7 +78,7 @@ class StoreGroup {
   // the state machine fails. The caller then uses apply_with_disk_reads(), which reports errors.
   [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
-  // Applies committed entries on the applier thread, reading from disk as needed. It applies only a
+  // Applies committed entries on the applier thread, reading from disk as needed. Applies only a
   // prefix of `entries` if their output would be too large. After an error, the store can't
   // continue. Scans call `write_out` to wait until all earlier changes are in RocksDB.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
@@ -91,7 +91,8 @@ class StoreGroup {
                            database_.shard_count());
   }
 
-  // Resizes the group's row cache to its share of the memory. Call it when the shards change.
+  // Resizes the group's row cache to its share of the memory. Call this function when the set of
+  // shards changes.
   void resize_row_cache(const GroupInfo& info) {
     owns_redis_keys_ = info.owns_keys();
     const std::shared_ptr<const DataGeneration> generation = data.current_generation();
@@ -104,8 +105,8 @@ class StoreGroup {
     if (!family) return family.error();
     return generation_from_family(**family);
   }
-  // Adds the writes that install a snapshot to `batch`. They make `generation` the group's current
-  // data, and empty the log so that it continues after `state.applied_index`.
+  // Prepares a snapshot installation by adding writes to `batch`. These writes make `generation`
+  // the group's current data, and empty the log so that it continues after `state.applied_index`.
   [[nodiscard]] rocksdb::Status stage_snapshot_install(const DataGeneration& generation,
                                                        const MachineState& state,
                                                        rocksdb::WriteBatch& batch) {
@@ -124,14 +125,14 @@ class StoreGroup {
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
   RowTable batch_changes;  // changes of the batch being applied; empty between batches
-  std::uint64_t last_batch_changed_bytes =
-      0;  // bytes that the last apply_with_disk_reads() changed
+  // Set by apply_with_disk_reads().
+  std::uint64_t last_batch_changed_bytes = 0;
 
   std::atomic<std::uint64_t> applied_index{0};          // index of the last applied entry
   std::atomic<std::uint64_t> flushed_applied_index{0};  // last entry whose changes are in RocksDB
   // The index of the last entry whose changes are in RocksDB and synced to disk.
   std::atomic<std::uint64_t> durable_applied_index{0};
-  std::atomic<bool> is_log_reclaim_queued{false};  // a call of reclaim_log_space() is queued
+  std::atomic<bool> is_log_reclaim_queued{false};
   // The latest measurements of the group's state machine data.
   std::atomic<std::uint64_t> data_size_bytes{0};
   // The estimated size of the deleted or overwritten data that is still on disk.
@@ -163,8 +164,8 @@ class StoreGroup {
                                                   database_.nonblocking_read_tier(),
                                                   on_corruption_);
   }
-  // Returns the size limit of the group's row cache. It is small for a group without keys, and for
-  // the SQL group, whose rows are read only once.
+  // Returns the size limit of the group's row cache. The limit is small for a group without keys,
+  // and for the SQL group, whose rows are read only once.
   [[nodiscard]] std::size_t row_cache_limit_bytes() const {
     constexpr std::size_t kSmallRowCacheBytes = 1 << 20;
     const std::size_t share_bytes =
@@ -183,7 +184,7 @@ class StoreGroup {
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void publish_applied_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
-    // Set `applied_index` first. After on_batch_visible(), a scan must see the batch's rows, and it
+    // Set `applied_index` first. After on_batch_visible(), a scan must see the batch's rows. A scan
     // waits only until RocksDB has the changes up to `applied_index`.
     applied_index = last.value;
     machine->on_batch_visible();
@@ -337,8 +338,8 @@ class StoreGroups {
   std::array<std::atomic<StoreGroup*>, kMaxGroups> groups_by_id_{};
 };
 
-// Returns all column families of the database. It appends the owners of the data families to
-// `generations`; the returned handles stay valid while the caller keeps that vector.
+// Returns all column families of the database. Also appends each group's current DataGeneration to
+// `generations`. The returned handles stay valid while the caller keeps that vector.
 [[nodiscard]] inline std::vector<rocksdb::ColumnFamilyHandle*> all_column_families(
     const StoreDatabase& database, const StoreGroups& groups,
     std::vector<std::shared_ptr<const DataGeneration>>& generations) {

@@ -86,7 +86,7 @@ class StoreHousekeeping {
   const StoreGroups& groups_;
   const PostWork post_background_work_;
   std::uint64_t last_log_batch_count_ = 0;
-  int consecutive_idle_checks_ = 0;  // consecutive idle calls of reclaim_space_if_idle()
+  int consecutive_idle_checks_ = 0;  // counted by reclaim_space_if_idle()
 };
 
 }  // namespace seshat

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/leftovers.hpp - cleans up the files that would pile up with each restart.
 //
-// At each start, RocksDB begins a new write-ahead log, and writes what the old one contains to one
-// table for each column family. It leaves two kinds of files behind:
+// At each start, RocksDB begins a new write-ahead log (WAL). The contents of the old WAL are
+// written to tables, one for each column family. This leaves two kinds of files behind:
 //
 //   small tables   The keys of a Raft log only grow, so its tables never overlap. RocksDB moves
 //                  such tables to the last level without merging them.

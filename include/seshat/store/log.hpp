@@ -53,10 +53,10 @@ namespace seshat::store_detail {
 //   log:00000000000000000048   48
 //   log:00000000000000000049   49 50
 //
-// A row costs RocksDB about as much as writing a kilobyte, and entries are often shorter. So
-// entries that are written together share a row of up to 64 KB, whose key is the first index. A row
-// is valid up to the start of the next one. Replacing entries from 45 on therefore leaves row 42
-// unchanged, and a concurrent reader still finds the committed entries in it.
+// RocksDB's overhead for each row is about the cost of writing a kilobyte, and entries are often
+// shorter. So entries that are written together share a row of up to 64 KB, whose key is the first
+// index. A row is valid up to the start of the next one. Replacing entries from 45 on therefore
+// leaves row 42 unchanged, and a concurrent reader still finds the committed entries in it.
 
 inline constexpr std::string_view kLogKeyPrefix = "log:";
 inline constexpr std::size_t kLogIndexDigits = 20;
@@ -101,8 +101,8 @@ class LogReader {
   // Decodes the iterator's current row into `row_entries_`. Fails if the row lacks entry
   // next_index_.
   [[nodiscard]] Result<void> read_row();
-  // Moves the iterator to the next row, and drops the log entries in `row_entries_` that the next
-  // row has overwritten: those from its first index on.
+  // Moves the iterator to the next row. That row replaces all entries from its first index on, so
+  // those entries are dropped from `row_entries_`.
   [[nodiscard]] Result<void> drop_overwritten_entries() {
     row_iterator_->Next();
     if (!row_iterator_->status().ok()) return make_read_error();
@@ -225,13 +225,14 @@ inline Result<void> LogReader::read_row() {
 
 namespace seshat {
 
-// Estimates the size of a Raft log, and how far to compact it, without disk access. It divides the
-// log into segments of about 256 KB, and takes 16 bytes of memory for each.
+// Estimates the size of a Raft log, and how far to compact it, without disk access. The log is
+// divided into segments of about 256 KB. Each segment takes 16 bytes of memory.
 //
 //   │ segment │ segment │ ... │
-//   ^ start_offset_bytes_           ^ end_offset_bytes()
+//   ^ start_offset_bytes_     ^ end_offset_bytes()
 //
-// Each segment records the offset at which it ends. Its entries count as equally large.
+// Each segment records the offset at which it ends. All entries of a segment are assumed to have
+// the same size.
 class LogSizeEstimator {
  public:
   LogSizeEstimator() = default;
@@ -371,8 +372,8 @@ class StoreLog {
     return size_estimator_.bytes_through_index(last);
   }
 
-  // Adds the entries and hard state of `write` to `batch`, with deletions of the conflicting
-  // entries that they replace. last_index() changes at once, so the caller must write the batch.
+  // Adds the entries and hard state of `write` to `batch`. Also adds deletions for any conflicting
+  // old entries. last_index() changes at once, so the caller must write the batch.
   [[nodiscard]] rocksdb::Status append(const raft::Write& write, rocksdb::WriteBatch& batch);
   // Compacts the log: adds a record to `batch` that marks all entries up to `to` as deleted.
   // first_index() changes at once; disk space is freed after on_compaction_durable(). Returns false
@@ -380,11 +381,11 @@ class StoreLog {
   [[nodiscard]] Result<bool> compact_through(Index to, rocksdb::WriteBatch& batch);
   // Empties the log by adding writes to `batch`. The log's next entry will follow `base`.
   [[nodiscard]] rocksdb::Status reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch);
-  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call it once
-  // compact_through() is durable.
+  // Allows reclaim_disk_space() to remove the entries below `first` from disk. Call this function
+  // after the write of compact_through() is durable.
   void on_compaction_durable(Index first) { durable_compacted_index_ = first.value - 1; }
-  // Allows the log rows before index `first` to be removed from disk. Call it once the writes of
-  // reset_to_snapshot() are durable.
+  // Allows the log rows before index `first` to be removed from disk. Call this function after the
+  // writes of reset_to_snapshot() are durable.
   void on_snapshot_reset_durable(Index first) {
     low_watermark_->advance_to(store_detail::log_key(first).slice().ToString());
   }
@@ -405,8 +406,8 @@ class StoreLog {
   // entry before them. Returns no entries if they have been deleted.
   [[nodiscard]] Result<FetchedEntries> read_entries(const raft::Fetch& fetch) const {
     Result<FetchedEntries> fetched = read_entries_unchecked(fetch);
-    // Discard the result if log compaction deleted these entries during the read. It could be
-    // incomplete, or contain stale entries that had been overwritten after a conflict.
+    // Discard the result if log compaction deleted these entries during the read. The result could
+    // be incomplete, or contain stale entries that had been overwritten after a conflict.
     if (fetch.from < first_index()) return FetchedEntries{};
     return fetched;
   }
@@ -434,8 +435,8 @@ class StoreLog {
   // Initializes `size_estimator_` with an estimate of the log's size on disk.
   void estimate_initial_size();
   void advance_low_watermark(Index index);
-  // Records the first index of each new term in `entries`, and forgets the terms that they
-  // overwrite.
+  // Records the first index of each new term in `entries`. Forgets any term whose first entry is
+  // being overwritten.
   void record_term_starts(std::span<const raft::Entry> entries) {
     std::erase_if(first_entry_of_each_term_,
                   [&](IndexAndTerm start) { return start.index >= entries.front().index; });
@@ -457,8 +458,8 @@ class StoreLog {
   [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
                                        rocksdb::WriteBatch& batch);
   // Adds the record of `base`, the last deleted entry, to `batch`. `base` may be in the middle of a
-  // row, which older releases would misreport as missing entries. So the record has a format
-  // version that those releases refuse.
+  // row. Older releases don't expect that, and would wrongly report missing entries. So the record
+  // has a format version that those releases refuse.
   [[nodiscard]] rocksdb::Status stage_last_compacted_entry(IndexAndTerm base,
                                                            rocksdb::WriteBatch& batch) {
     std::string bytes;
@@ -495,7 +496,6 @@ class StoreLog {
   IndexAndTerm last_compacted_entry_;
   Index last_index_;
   LogSizeEstimator size_estimator_;
-  // A reusable buffer for encoding log entries.
   std::string encode_buffer_;
 };
 
@@ -514,7 +514,7 @@ inline Result<void> StoreLog::load() {
       return first.error();
   }
   estimate_initial_size();
-  advance_low_watermark(last_compacted_entry_.index + 1);  // read from disk, so durable
+  advance_low_watermark(last_compacted_entry_.index + 1);  // the loaded base is durable
   return {};
 }
 
@@ -553,7 +553,7 @@ inline rocksdb::Status StoreLog::append(std::span<const raft::Entry> entries,
   const Index from = entries.front().index;
   raft::require(from > last_compacted_entry_.index && from <= last_index_ + 1,
                 "a write would leave a gap in the log");
-  // Delete the rows that may hold conflicting entries with single-key deletes, because a range
+  // Delete each row that may hold conflicting entries. Use single-key deletes, because a range
   // tombstone would slow down all later reads of the log. Conflicts are rare and involve few
   // entries.
   for (Index old = from + 1; old <= last_index_; ++old) {

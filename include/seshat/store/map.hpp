@@ -65,8 +65,8 @@ class ColumnFamilyMap final : public OrderedMap {
   // Looks up `key`, and stores RocksDB's status in `status`.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
-    // Work around a bug in RocksDB 7.8.3: if a memory-only read needs a table that is not open, it
-    // returns OK and leaves `value` unchanged. So an empty value is treated as not in memory.
+    // Work around a bug in RocksDB 7.8.3: if a memory-only read needs a table that is not open,
+    // Get() returns OK and leaves `value` unchanged. So an empty value is treated as not in memory.
     value.clear();
     const NonblockingReadScope scope(read_tier_ == ReadTier::kFileCache);
     status = db_->Get(read_options_, family_, to_slice(key), &value);
@@ -76,7 +76,8 @@ class ColumnFamilyMap final : public OrderedMap {
     return to_lookup_result(status);
   }
 
-  // Returns a RocksDB snapshot of the current state. Destroying the last pointer releases it.
+  // Returns a RocksDB snapshot of the current state. Destroying the last pointer releases the
+  // snapshot.
   [[nodiscard]] std::shared_ptr<const rocksdb::Snapshot> take_rocksdb_snapshot() const {
     return {db_->GetSnapshot(),
             [db = db_](const rocksdb::Snapshot* taken) { db->ReleaseSnapshot(taken); }};
@@ -157,7 +158,7 @@ class ColumnFamilyMap final : public OrderedMap {
   rocksdb::ColumnFamilyHandle* family_ = nullptr;
   ReadTier read_tier_ = ReadTier::kDisk;
   rocksdb::ReadOptions read_options_;
-  // An optional callback for when RocksDB reports corruption.
+  // May be null.
   OnCorruption on_corruption_;
 };
 
@@ -171,8 +172,8 @@ class CachedColumnFamilyMap final : public OrderedMap {
     rocksdb::Status status;
     return get(key, value, status);
   }
-  // Looks up `key` in the buffer, the cache and then RocksDB. Sets `status` only if it reads
-  // RocksDB.
+  // Looks up `key` in the buffer, the cache and then RocksDB. Sets `status` only if the lookup
+  // reaches RocksDB.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
     if (const std::optional<Lookup> found = write_behind_buffer_.get(key, value)) return *found;
@@ -300,8 +301,8 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
 class StoreBatch final : public Batch {
  public:
   // Starts a batch that reads from `base_state` and commits to `buffer`, the write-behind buffer of
-  // that state. It collects its changes in `changes`, which must be empty. After `max_read_bytes`
-  // were read, further lookups fail with Lookup::kNotInMemory.
+  // that state. The batch collects its changes in `changes`, which must be empty. After
+  // `max_read_bytes` were read, further lookups fail with Lookup::kNotInMemory.
   StoreBatch(WriteBehindBuffer& buffer, const CachedColumnFamilyMap& base_state, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
       : write_behind_buffer_(buffer),
@@ -319,9 +320,9 @@ class StoreBatch final : public Batch {
     disk_fallback_map_ = &disk;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
-  // Enables range scans; call enable_disk_fallback() first. Each scan calls `write_out`, which must
-  // wait until RocksDB has the changes of all earlier batches, or return false if that can't
-  // happen.
+  // Enables range scans; call enable_disk_fallback() first. Each scan calls `write_out`. That
+  // callback must wait until RocksDB has the changes of all earlier batches. It returns false if
+  // those changes can't be written.
   void enable_scans(std::function<bool()> write_out) {
     wait_for_earlier_batches_ = std::move(write_out);
   }

@@ -53,8 +53,8 @@ struct StoreOptions {
   // Whether to open an existing directory without changing any file. `node_id` is then not checked.
   bool read_only = false;
   std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
-  NodeOrigin origin;            // how the node entered its cluster; stored in a new directory
-  std::uint32_t shards = 0;     // initial number of shards; stored in a new directory
+  NodeOrigin origin;            // how the node entered its cluster; used only if `data_dir` is new
+  std::uint32_t shards = 0;     // initial number of shards; used only if `data_dir` is new
   // The memory limit of the whole process, above which the caches shrink. 0: no limit.
   std::size_t memory_size_bytes = 0;
   std::size_t row_cache_size_bytes = 16u << 20;  // total size of the row caches of all shards
@@ -63,8 +63,8 @@ struct StoreOptions {
   // The store's budget of file descriptors. Half is for tables that stay open, and the rest for
   // logs, compactions and snapshots.
   std::size_t max_open_files = 1024;
-  // Whether the node shuts down when it finds corrupt data. Set it if other nodes can serve the
-  // data.
+  // Whether the node shuts down when it finds corrupt data. Enable this option if other nodes can
+  // serve the data.
   bool ends_on_damage = true;
 
   // How long applied changes are collected before they are written to RocksDB (store/writer.hpp).
@@ -73,12 +73,12 @@ struct StoreOptions {
 
   // The memtable size of one column family. All families together may use 1.5 times as much.
   std::size_t write_buffer_size_bytes = 64u << 20;
-  // Memory for applied changes that are not in RocksDB yet, including the batch being written. It
-  // is divided among the shards.
+  // Memory for applied changes that are not in RocksDB yet, including the batch being written. This
+  // memory is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
 
-  // The data size up to which level-0 tables are always compacted early. Above this size, they are
-  // compacted early only if they slow down reads.
+  // While the data is no larger than this, level-0 tables are always compacted early. With more
+  // data, they are compacted early only if they slow down reads.
   std::uint64_t small_data_size_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
@@ -207,17 +207,17 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   db.max_total_wal_size = options.write_buffer_size_bytes / 4 * 3 -
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
-  // With unordered_write, WriteBehindFlusher's batches do not block log writes, unless a memtable or the
-  // WAL is full. The cost is that a RocksDB snapshot may contain part of a batch that is being
-  // written. Checkpoints are not affected, because they flush and wait for running batches.
+  // With unordered_write, WriteBehindFlusher's batches do not block log writes, unless a memtable
+  // or the WAL is full. The cost is that a RocksDB snapshot may contain part of a batch that is
+  // being written. Checkpoints are not affected, because they flush and wait for running batches.
   db.unordered_write = true;
-  db.max_manifest_file_size = 16 << 20;  // each flush grows the manifest; the default is 1 GB
+  db.max_manifest_file_size = 16 << 20;  // by default, the manifest would grow to 1 GB
   db.compaction_readahead_size = 256 << 10;
   // Write table files to disk gradually, so that their final fsync does not delay WAL syncs.
   db.bytes_per_sync = 1 << 20;
-  // Limit the open table files, because writes fail without free file descriptors. The default
-  // suffices for 32 GB of data. With a low limit, do not shard the table cache, because each of its
-  // shards keeps a file open.
+  // Limit the open table files, because writes fail without free file descriptors. Seshat's default
+  // limit suffices for 32 GB of data. With a low limit, do not shard the table cache, because each
+  // of its shards keeps a file open.
   db.max_open_files = static_cast<int>(options.max_open_files / 2);
   db.table_cache_numshardbits = db.max_open_files >= 256 ? 4 : 0;
   // Obsolete files are deleted in the background, not by a reading thread.
@@ -237,9 +237,9 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   return db;
 }
 
-// Creates the block cache. Filters and indexes get priority, and may fill most of it. They matter
-// more than data blocks, because a lookup needs several filters but only one data block, and hot
-// rows are in the row cache.
+// Creates the block cache. Filters and indexes get priority, and may fill most of the cache. Data
+// blocks matter less, because a lookup needs several filters but only one data block. Also, hot
+// rows are already in the row cache.
 [[nodiscard]] inline std::shared_ptr<rocksdb::Cache> make_block_cache(const StoreOptions& options) {
   rocksdb::LRUCacheOptions cache;
   cache.capacity = options.block_cache_size_bytes;
@@ -279,7 +279,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
     // Use prefix compression in the index, so that more of the index fits into the block cache.
     table.index_block_restart_interval = 8;
     // Keep the memtable's Bloom filter small: about 8 bits per 100-byte row. A full WAL forces a
-    // new memtable, and writes wait while its filter is zeroed.
+    // new memtable, and writes wait while the new memtable's filter is zeroed.
     cf.memtable_prefix_bloom_size_ratio = 0.01;
     cf.memtable_whole_key_filtering = true;
   }
@@ -320,7 +320,8 @@ inline StoreOptions store_options_from_config(const Config& config) {
   return options;
 }
 
-// A file system wrapper that refuses to create RocksDB's OPTIONS files; see install_options_file_blocker().
+// A file system wrapper that refuses to create RocksDB's OPTIONS files; see
+// install_options_file_blocker().
 class OptionsFileBlocker final : public rocksdb::FileSystemWrapper {
  public:
   using FileSystemWrapper::FileSystemWrapper;
@@ -334,8 +335,8 @@ class OptionsFileBlocker final : public rocksdb::FileSystemWrapper {
   }
 };
 
-// Replaces `options.env` by an Env that keeps RocksDB from writing its OPTIONS file, and returns
-// that Env, which must outlive the database. Seshat never reads the file. RocksDB would rewrite it
+// Replaces `options.env` by an Env that keeps RocksDB from writing its OPTIONS file. Returns the
+// new Env, which must outlive the database. Seshat never reads the file. RocksDB would rewrite it
 // whenever a column family is created or dropped, and block all writes during that time. Does
 // nothing with RocksDB 10 and later, which need the file.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> install_options_file_blocker(

@@ -2,9 +2,9 @@
 // seshat/store/page_sweeper.hpp - removes the pages of deleted collections from the disk.
 //
 // Deleting a large collection only writes a deletion marker: a garbage row that names the
-// collection (collections/page_rows.hpp). The pages are removed after WriteBehindFlusher has written the
-// marker to RocksDB. The same write records the applied index, so no entry that needs the pages
-// will be replayed after a crash.
+// collection (collections/page_rows.hpp). The pages are removed after WriteBehindFlusher has
+// written the marker to RocksDB. The same write records the applied index, so no entry that needs
+// the pages will be replayed after a crash.
 //
 // The sweeper remembers its position, so it does not scan over its own tombstones. It searches
 // RocksDB for markers only after a restart or a snapshot, or if there were too many to remember.
@@ -80,8 +80,8 @@ class PageSweeper {
   }
 
  private:
-  // The maximum number of deletion markers in `sweep_position_by_marker_`. Beyond it, the sweeper
-  // forgets them and searches the store for them instead.
+  // The maximum number of deletion markers in `sweep_position_by_marker_`. Above this limit, the
+  // sweeper forgets all markers, and later finds them again by scanning RocksDB.
   static constexpr std::size_t kMaxTrackedDeletionMarkers = 20'000;
 
   // Continues the search for deletion markers, and adds them to
@@ -104,7 +104,8 @@ class PageSweeper {
     auto& [row, swept_until] = *sweep_position_by_marker_.begin();
     std::string unused;
     found = {{}, true};
-    // Check that the marker row still exists: moving keys to another shard may have erased it.
+    // Check that the marker row still exists: moving keys to another shard may have erased the
+    // marker.
     Lookup lookup = map.get(row, unused);
     if (lookup == Lookup::kFound)
       lookup = collections::find_garbage_rows(map, row, max_rows, found, swept_until);
@@ -117,7 +118,7 @@ class PageSweeper {
   std::optional<std::uint32_t> column_family_id_;
   // Maps each deletion marker to the last page removed so far.
   std::map<std::string, std::string> sweep_position_by_marker_;
-  // The key at which find_deletion_markers() continues its scan; empty if it has found all rows.
+  // The key at which find_deletion_markers() continues its scan; empty if the scan is complete.
   std::string marker_scan_resume_key_;
 };
 

@@ -66,13 +66,13 @@ class StorageWorkQueue {
       }
       return largest;
     }
-    // Estimates the size of the RocksDB batch for `writes`, including keys and hard states.
+    // Estimates the size of the RocksDB batch for `log_writes`, including keys and hard states.
     [[nodiscard]] std::size_t size_bytes() const {
       std::size_t total = 256;
       for (const LogWrite& work : log_writes) total += work.write.size_bytes();
       return total;
     }
-    // Returns the id of each group's last write in `writes`. Acknowledging that id also
+    // Returns the id of each group's last write in `log_writes`. Acknowledging that id also
     // acknowledges the group's earlier writes.
     [[nodiscard]] std::map<GroupId, std::uint64_t> last_write_ids() const {
       std::map<GroupId, std::uint64_t> last;
@@ -113,8 +113,8 @@ class StorageWorkQueue {
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
   void drop_pending_snapshots() { snapshot_installs_.clear(); }
 
-  // Waits for work and moves it into `round`. It returns by `due` at the latest, possibly with an
-  // empty batch. Returns false if the queue is stopped and empty.
+  // Waits for work and moves it into `round`. The wait ends at the deadline `due`, so the batch may
+  // be empty. Returns false if the queue is stopped and empty.
   [[nodiscard]] bool wait_and_take_batch(WorkBatch& round, Clock::time_point due) {
     round = {};
     std::unique_lock lock(mutex_);

@@ -36,15 +36,16 @@
 
 namespace seshat {
 
-// Inspects a stopped node's data directory, and prepares it to run again after a lost majority.
+// Inspects a stopped node's data directory, and prepares the node to run again after its cluster
+// has lost the majority.
 class OfflineRecovery {
  public:
   // Describes a stopped node's data directory without changing it. Only `options.data_dir` must be
   // set; tests also set `options.env`.
   [[nodiscard]] static Result<StoppedNodeSummary> examine_data_dir(StoreOptions options);
   // Describes a stopped node's data directory, including what a recovery would lose
-  // (StoppedNodeSummary::losses). With several shards, it applies their logs in memory to find that
-  // out.
+  // (StoppedNodeSummary::losses). If there are several shards, the losses are found by applying the
+  // shards' logs in memory.
   [[nodiscard]] static Result<StoppedNodeSummary> dry_run(StoreOptions options);
   // Makes the stopped node its cluster's only voter, and returns the node's new state.
   [[nodiscard]] static Result<StoppedNodeSummary> recover_as_only_voter(
@@ -62,7 +63,8 @@ class OfflineRecovery {
   }
 
   // Opens the database and loads all groups. If `loads_applied_tail` is set and there are several
-  // shards, it also loads their recently applied entries, to find multi-shard transactions.
+  // shards, also loads each shard's recently applied entries. Those entries are needed to find
+  // multi-shard transactions.
   [[nodiscard]] Result<void> open_and_load_groups(bool loads_applied_tail = false) {
     constexpr std::size_t kMaxLogTailBytes = 512 << 20;
     if (Result<void> opened = database_.open([](const std::string&) {}); !opened) return opened;
@@ -112,12 +114,12 @@ class OfflineRecovery {
     return last_ms;
   }
 
-  // Returns whether this node is a voter and all other `members`, including at least one voter,
-  // were asked to leave.
+  // Returns whether all other `members` were asked to leave. Returns false unless this node and at
+  // least one other member are voters.
   [[nodiscard]] bool is_only_surviving_member(const raft::Configuration& members) const;
 
   [[nodiscard]] Result<void> bootstrap_single_node_cluster();
-  // Writes `batch` durably. `status` is the result of building the batch; if it is an error,
+  // Writes `batch` durably. `status` is the result of building the batch. If `status` is an error,
   // nothing is written.
   [[nodiscard]] Result<void> write_batch_durably(rocksdb::WriteBatch& batch,
                                                  rocksdb::Status status);
@@ -133,9 +135,9 @@ class OfflineRecovery {
   NodeIdentity& identity_ = surviving_node_.identity;
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
-  // The subdirectory `sql`, and two names in it: the file with Seshat's metadata about PostgreSQL's
-  // files, and PostgreSQL's data directory. The names differ from these defaults if the node
-  // stopped while it was replacing PostgreSQL's files.
+  // The node's subdirectory `sql`, and the names of two entries in it. One entry is the file with
+  // Seshat's metadata about PostgreSQL. The other is PostgreSQL's data directory. The names differ
+  // from these defaults if the node stopped while it was replacing PostgreSQL's files.
   std::optional<postgres::Directory> sql_directory_;
   std::string sql_metadata_file_name_ = "copy";
   std::string sql_data_dir_name_ = "data";
@@ -314,7 +316,7 @@ inline Result<RecoveryPlan> OfflineRecovery::make_recovery_plan() {
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Makes this node the only member of a new cluster. It first deletes all snapshots, because they
+// Makes this node the only member of a new cluster. All snapshots are deleted first, because they
 // list the old members. Snapshots can be built again, so a crash after deleting them does no harm.
 inline Result<void> OfflineRecovery::bootstrap_single_node_cluster() {
   const Result<RecoveryPlan> plan = make_recovery_plan();
@@ -382,7 +384,7 @@ inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan
   return status;
 }
 
-// ---- The functions of store/stopped_node.hpp --------------------------------------------------------
+// ---- The functions of store/stopped_node.hpp ----------------------------------------------------
 
 template <class>
 Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/row_cache.hpp - a cache of rows that were recently read from or written to RocksDB.
 //
-// The cache is split into shards. Each shard has two tables:
+// The cache is split into partitions. Each partition has two tables:
 //
 //   new or used rows ──> [ young ] ── when full ──> [ old ] ── when replaced ──> dropped
 //
@@ -13,7 +13,7 @@
 //   writer:  on_rows_written() increments the version, and then updates the cached rows
 //
 // Threads: any.
-// Memory:  about limit_bytes. Rows larger than an eighth of a shard's share are not cached.
+// Memory:  about limit_bytes. Rows larger than an eighth of a partition's share are not cached.
 #ifndef SESHAT_STORE_ROW_CACHE_HPP
 #define SESHAT_STORE_ROW_CACHE_HPP
 
@@ -75,7 +75,7 @@ class CompactRowTable {
     const std::size_t slot = rows_.empty() ? 0 : find_bucket(hash, key);
     if (rows_.empty() || rows_[slot] == nullptr) return;
     free_row(rows_[slot]);
-    // Linear probing stops at an empty slot, so reinsert the rows that follow the erased one.
+    // Linear probing stops at an empty bucket, so reinsert the rows that follow the erased one.
     for (std::size_t at = next_bucket(slot); rows_[at] != nullptr; at = next_bucket(at)) {
       reinsert_row(std::move(rows_[at]));
     }
@@ -87,7 +87,7 @@ class CompactRowTable {
     std::uint32_t key_size;
     std::uint32_t value_size;
   };
-  // The memory overhead of each row: its RowHeader, two hash table slots, and malloc's header.
+  // The memory overhead of each row: its RowHeader, two hash table buckets, and malloc's header.
   static constexpr std::size_t kRowOverheadBytes = 44;
 
   [[nodiscard]] static std::size_t row_allocation_bytes(std::string_view key,
@@ -112,7 +112,7 @@ class CompactRowTable {
   [[nodiscard]] std::size_t next_bucket(std::size_t slot) const {
     return (slot + 1) & (rows_.size() - 1);
   }
-  // Returns the hash table slot that holds `key`, or the empty slot where `key` belongs.
+  // Returns the bucket that holds `key`, or the empty bucket where `key` belongs.
   [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
     std::size_t at = hash & (rows_.size() - 1);
     while (rows_[at] != nullptr &&
@@ -143,7 +143,8 @@ class CompactRowTable {
   }
 
   std::vector<Row> rows_;  // a hash table with open addressing; its size is a power of two
-  // One byte of the key's hash for each slot of `rows_`, which avoids most key comparisons.
+  // One byte of the key's hash for each bucket of `rows_`. Comparing this byte first avoids most
+  // key comparisons.
   std::vector<std::uint8_t> hash_tags_;
   std::size_t row_count_ = 0;
   std::size_t size_bytes_ = 0;
@@ -174,7 +175,8 @@ class RowCache {
   }
 
   // Returns whether to cache a row that RocksDB has read without disk access. A full cache admits
-  // one in eight of these rows at random: a hot row still gets in, and random reads evict less.
+  // one in eight of these rows at random. A hot row is still cached soon, but one-off reads evict
+  // fewer rows.
   [[nodiscard]] bool should_cache_nonblocking_read() const {
     thread_local std::minstd_rand random;
     return !has_filled_up_.load(std::memory_order_relaxed) || random() % 8 == 0;
@@ -237,19 +239,20 @@ class RowCache {
   }
 
  private:
-  // The number of cache shards. With many small hash tables, growing or dropping one is quick.
+  // Many partitions keep each hash table small, so that growing or dropping a table is quick.
   static constexpr std::size_t kPartitionCount = 256;
   // Rows above this size are cached when read, but not when written, because they evict many rows.
   static constexpr std::size_t kMaxWriteThroughRowBytes = 16 << 10;
 
-  // A partition of the cache with its own lock. It is unrelated to the cluster's shards.
+  // A partition of the cache with its own lock. Variables named `shard` refer to a Partition, not
+  // to a shard of the cluster.
   struct Partition {
     mutable std::mutex mutex;    // guards the members below
     CompactRowTable young_rows;  // recently added or used rows
     CompactRowTable old_rows;    // the rows that are evicted next
   };
 
-  // Returns the cache shard for `hash`. It uses hash bits that CompactRowTable does not use.
+  // Returns the partition for `hash`, chosen by hash bits that CompactRowTable does not use.
   [[nodiscard]] Partition& partition_of(std::uint64_t hash) {
     return partitions_[(hash >> 24) % kPartitionCount];
   }
@@ -274,7 +277,7 @@ class RowCache {
     }
     shard.young_rows.put(hash, key, value);
   }
-  // Evicts rows, a whole hash table at a time, until no cache shard exceeds `shard_limit_bytes`.
+  // Evicts rows, a whole hash table at a time, until no partition exceeds `shard_limit_bytes`.
   void evict_to_limit(std::size_t shard_limit_bytes) {
     for (Partition& shard : partitions_) {
       // Declared before the lock, so that the evicted rows are freed after unlocking.
@@ -297,7 +300,7 @@ class RowCache {
   const std::string pinned_key_;
   const std::string uncached_prefixes_;
   std::mutex resize_mutex_;
-  std::atomic<std::size_t> partition_limit_bytes_;  // memory limit of one cache shard
+  std::atomic<std::size_t> partition_limit_bytes_;
   // A counter of writes. If it changes during a read from RocksDB, the row may be stale and is not
   // cached.
   std::atomic<std::uint64_t> write_version_{0};

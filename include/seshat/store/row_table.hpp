@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/row_table.hpp - a hash table of rows (key and value) that reuses its memory.
 //
-//   slots  [ . | 3 | . | 1 | 2 | . ]   a row number and part of its hash; at most half are used
-//   rows   [ 1 | 2 | 3 ]               each row is one string: the key, then the value
+//   buckets  [ . | 3 | . | 1 | 2 | . ]   a row number and part of its hash; at most half are used
+//   rows     [ 1 | 2 | 3 ]               each row is one string: the key, then the value
 //
 // clear() keeps the memory of small rows, so a table that is filled repeatedly allocates nothing.
 //
@@ -81,8 +81,8 @@ class RowTable {
     const std::uint64_t slot = buckets_[find_bucket(hash, key)];
     return slot == 0 ? nullptr : &rows_[(slot & kRowPositionMask) - 1];
   }
-  // Looks up `key`. Returns true and sets `value` if the key has a value, false if it is marked as
-  // deleted, and nullopt if the table has no row for it.
+  // Looks up `key`. Returns true and sets `value` if the key has a value. Returns false if the key
+  // is marked as deleted, and nullopt if the key has no row.
   [[nodiscard]] std::optional<bool> get(std::uint64_t hash, std::string_view key,
                                         std::string& value) const {
     const Row* row = find(hash, key);
@@ -157,8 +157,8 @@ class RowTable {
   static constexpr std::size_t kMaxReusableRowBytes = 1024;
   static constexpr std::uint64_t kRowPositionMask = 0xffff'ffff;
 
-  // Returns the row for `key`, and adds one if needed. For a new row it sets `was_inserted`; the
-  // caller must then call set_key(), because the reused memory contains an older row.
+  // Returns the row for `key`, and adds one if needed. Sets `was_inserted` to true if the row is
+  // new. The caller must then call set_key(), because the reused memory contains an older row.
   [[nodiscard]] Row& find_or_add_row(std::uint64_t hash, std::string_view key, bool& was_inserted) {
     if (2 * (size_ + 1) > buckets_.size()) grow();
     std::uint64_t& slot = buckets_[find_bucket(hash, key)];
@@ -169,7 +169,7 @@ class RowTable {
     slot = (hash & ~kRowPositionMask) | size_;
     return rows_[size_ - 1];
   }
-  // Returns the slot that holds `key`, or the empty slot where `key` belongs. The probing ends
+  // Returns the bucket that holds `key`, or the empty bucket where `key` belongs. The probing ends
   // because the table is never full.
   [[nodiscard]] std::size_t find_bucket(std::uint64_t hash, std::string_view key) const {
     const std::size_t mask = buckets_.size() - 1;
@@ -192,7 +192,8 @@ class RowTable {
   }
 
   std::vector<Row> rows_;  // only the first `size_` rows are in use
-  // Each slot holds the upper 32 bits of the hash, then the row's position + 1. An empty slot is 0.
+  // Each bucket holds the upper 32 bits of the hash, then the row's position + 1. An empty bucket
+  // is 0.
   std::vector<std::uint64_t> buckets_;
   std::size_t size_ = 0;
 };

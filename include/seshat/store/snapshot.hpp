@@ -14,10 +14,10 @@
 // A checkpoint contains the whole database, but only the group's state is read from it. Part of the
 // state may exist only in the checkpoint's write-ahead log, so that log is synced too. A snapshot
 // gets its final name after everything in it was synced. A newer snapshot replaces the older ones
-// of its group; their files are deleted when nobody reads them any more.
+// of its group. The old files are deleted when nobody reads them any more.
 //
-// Threads: any, but only one thread may call build_snapshot(). newest_snapshot_metadata() never blocks. Other calls,
-//          including destroying a reader, may block on the disk.
+// Threads: any, but only one thread may call build_snapshot(). newest_snapshot_metadata() never
+//          blocks. Other calls, including destroying a reader, may block on the disk.
 // Limits:  a checkpoint also links the table files of the Raft logs, so their space is not freed.
 #ifndef SESHAT_STORE_SNAPSHOT_HPP
 #define SESHAT_STORE_SNAPSHOT_HPP
@@ -144,7 +144,7 @@ struct SnapshotOnDisk {
       : env(environment), path(std::move(at)) {}
   SnapshotOnDisk(const SnapshotOnDisk&) = delete;
   SnapshotOnDisk& operator=(const SnapshotOnDisk&) = delete;
-  // Deletes the files if `should_delete_files` is set. It renames the directory first, so that a
+  // Deletes the files if `should_delete_files` is set. The directory is renamed first, so that a
   // partly deleted snapshot is never mistaken for a complete one.
   ~SnapshotOnDisk() {
     if (!should_delete_files) return;
@@ -174,8 +174,8 @@ class CheckpointReader final : public SnapshotReader {
                                           std::size_t max_size_bytes) override;
 
  private:
-  // Adds a row to the checksum, unless it was added before: after a broken connection, some rows
-  // are read again.
+  // Adds a row to the checksum, unless the row was already added. After a broken connection, some
+  // rows are read again.
   void add_to_checksum(std::string_view key, std::string_view value) {
     if (!can_verify_checksum_ ||
         (snapshot_checksum_.row_count() > 0 && key <= last_checksummed_key_))
@@ -189,7 +189,7 @@ class CheckpointReader final : public SnapshotReader {
 
   std::shared_ptr<const SnapshotOnDisk> snapshot_;
   std::unique_ptr<ReadOnlyCheckpoint> checkpoint_;
-  std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_key_
+  std::unique_ptr<rocksdb::Iterator> iterator_;  // positioned at the row after last_read_key_
   std::string last_read_key_;
   // The checksum of all rows up to last_checksummed_key_; valid only if no rows were skipped.
   SnapshotChecksum snapshot_checksum_;
@@ -216,7 +216,7 @@ class SnapshotDirectory {
                                                         const ClusterMembership& membership,
                                                         const SyncWal& sync,
                                                         const std::atomic<bool>& stop);
-  // Returns the metadata of the group's newest snapshot, or nullopt if it has none.
+  // Returns the metadata of the group's newest snapshot, or nullopt if the group has none.
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot_metadata(GroupId group) const {
     const std::lock_guard lock(mutex_);
     const auto next_group = snapshots_.lower_bound({group + 1, Index{}});
@@ -236,7 +236,7 @@ class SnapshotDirectory {
       const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
       DiskSpace& space);
   // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
-  // table files, which keep their disk space from being freed.
+  // table files. These links keep the files' disk space from being freed.
   [[nodiscard]] bool has_snapshot_checkpoint() const {
     const std::lock_guard lock(mutex_);
     return is_building_snapshot_ || !snapshots_.empty();
@@ -313,8 +313,8 @@ class SnapshotDirectory {
   const std::string path_;
   std::atomic<std::uint64_t> next_temp_directory_number_{1};
   std::atomic<bool> is_building_snapshot_{false};
-  // For each group, how many bytes of disk 1 KB of snapshot rows needs. The ratio is measured when
-  // an incoming snapshot runs out of disk space, and is 0 until then.
+  // For each group, the bytes of disk space needed per KB of snapshot rows. The ratio is measured
+  // when an incoming snapshot runs out of disk space, and is 0 until then.
   std::array<std::atomic<std::uint64_t>, kMaxGroups> disk_bytes_per_snapshot_kb_{};
   mutable std::mutex mutex_;  // guards the members below
   std::map<SnapshotId, SnapshotPtr> snapshots_;
@@ -359,7 +359,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   [[nodiscard]] Result<void> finish() override;
   [[nodiscard]] bool is_finished() const { return is_finished_; }
 
-  // Moves the rows into the empty `family`. Call it once, after finish().
+  // Moves the rows into the empty `family`. Call this function once, after finish().
   [[nodiscard]] rocksdb::Status ingest(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family);
 
  private:
@@ -405,7 +405,7 @@ class IncomingSnapshot final : public SnapshotWriter {
   rocksdb::Env& env_;
   // A callback that returns an error if the disk has no space for more rows.
   DiskSpaceCheck check_disk_space_;
-  std::uint64_t finished_table_bytes_ = 0;  // total size of the finished table files
+  std::uint64_t finished_table_bytes_ = 0;
   std::string directory_;
   SnapshotMetadata metadata_;
   rocksdb::Options options_;

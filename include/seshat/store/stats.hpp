@@ -38,14 +38,16 @@ struct StoreStats : StoreMeasurements {
   std::uint64_t oldest_unsynced_write_age_ms = 0;  // age of the oldest write that is not durable
   std::uint64_t log_write_batches = 0;             // number of RocksDB batches with Raft log writes
   std::uint64_t wal_syncs = 0;
-  std::uint64_t written_rows = 0;        // number of changed rows written to RocksDB
-  std::uint64_t apply_delay_us = 0;      // total time that applying entries waited for compactions
-  std::uint64_t log_compactions = 0;     // number of Raft log compactions
-  std::uint64_t log_reclaim_passes = 0;  // passes that removed deleted log entries from disk
+  std::uint64_t written_rows = 0;  // number of changed rows written to RocksDB
+  // Total pause in applying entries, to let compactions catch up.
+  std::uint64_t apply_delay_us = 0;
+  std::uint64_t log_compactions = 0;  // number of Raft log compactions
+  // How often the disk space of deleted log entries was freed.
+  std::uint64_t log_reclaim_passes = 0;
   std::uint64_t snapshots_built = 0;
   std::uint64_t snapshots_received = 0;  // counts only complete transfers
   std::uint64_t snapshots_installed = 0;
-  std::uint64_t last_snapshot_build_duration_ms = 0;  // how long the last snapshot took to build
+  std::uint64_t last_snapshot_build_duration_ms = 0;
   // How long it took to sync the log, to apply a batch of entries, and to build a snapshot.
   Histogram sync_times;
   Histogram apply_times;

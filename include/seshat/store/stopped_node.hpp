@@ -40,7 +40,8 @@ struct StoppedNodeSummary {
 
   // The shards whose other members were all asked to leave the cluster.
   std::vector<GroupId> shards_without_quorum = {};
-  bool has_lost_nodes = false;  // whether members that were asked to leave still host shards
+  // Whether any shard still has a replica on a node that was asked to leave.
+  bool has_lost_nodes = false;
 
   // Positions in the data group's log. With many shards, each index is the sum over all shards, and
   // the term is the highest one.
@@ -65,8 +66,8 @@ struct StoppedNodeSummary {
   // The data that a recovery would lose. Only a dry run (RecoveryMode::kDryRun) fills `losses` and
   // `lagging_shards`.
   RecoveryLosses losses = {};
-  // The subset of `shards_without_quorum` where this node's log is behind: keys were moved between
-  // shards, and the log lacks the end of that move.
+  // The subset of `shards_without_quorum` where this node's log is known to be behind. Keys were
+  // moved between shards, and the log lacks the last entries of that move.
   std::vector<GroupId> lagging_shards = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.
@@ -89,13 +90,15 @@ enum class RecoveryMode : std::uint8_t {
   kTakeOverShards,
 };
 
-// Recovers the node in `data_dir` as `mode` specifies, and returns its new state. It is safe to
-// repeat after a crash at any moment. Changes nothing if the node is already the only voter.
+// Recovers the node in `data_dir` as `mode` specifies, and returns the node's new state. The call
+// is safe to repeat after a crash at any moment. Changes nothing if the node is already the only
+// voter.
 template <class = void>
 [[nodiscard]] Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir,
                                                               RecoveryMode mode);
 
-// The error message for a directory without data. The caller puts the path in front of it.
+// The error message for a directory without data. The caller puts the directory's path in front of
+// the message.
 inline constexpr std::string_view kNothingToRecoverMessage =
     " contains nothing to recover, because this node never received any data. Use the directory of "
     "another node, or restore a backup";

@@ -49,9 +49,10 @@ class StoreEvents {
   virtual void on_snapshot_installed(GroupId /*group*/, const MachineState& /*state*/) {}
   // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
   virtual void on_storage_failed(std::string what) = 0;
-  // Marks the end of a series of on_synced and on_applied calls. It is called on the same thread,
-  // without locks, so the implementation may process those events here and call the store. If
-  // `has_time`, the call may take a few milliseconds; otherwise it must return at once.
+  // Marks the end of a series of on_synced and on_applied calls. This function runs on the thread
+  // that made those calls, with no lock held. So the implementation may process those events here
+  // and call the store. If `has_time` is true, the call may take a few milliseconds. Otherwise it
+  // must return at once.
   virtual void on_batch_end(bool /*has_time*/) {}
 };
 
@@ -65,7 +66,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Records durably whether this node founds or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
   // Records the cluster's founding members and initial number of shards in identity(). Call this
-  // and the next three setters after start(). Each change is durable by the next log write.
+  // and the next three setters after start(). Each change is durable no later than the next log
+  // write.
   virtual void set_founded(NodeOrigin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.
@@ -80,11 +82,11 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual std::string reject_data(const std::string& why) = 0;
 
   // ---- starting and stopping
-  // Opens or creates the `groups` that are not open yet, which blocks on the disk. Any thread may
-  // call it, also after start().
+  // Opens or creates the `groups` that are not open yet. Blocks on the disk. Any thread may call
+  // this function, even after start().
   [[nodiscard]] virtual Result<void> open_groups(const std::vector<GroupInfo>& groups) = 0;
   // Restores `machine`, which applies the group's entries from now on, and returns the state for
-  // raft::Raft. Call it once for each open group.
+  // raft::Raft. Call restore() once for each open group.
   [[nodiscard]] virtual Result<raft::Restored> restore(GroupId group, StateMachine& machine) = 0;
   virtual void start(StoreEvents& events) = 0;
   // Completes all queued work and reports its results. No callback runs after stop() has returned.
@@ -114,8 +116,9 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual std::uint64_t size_bytes(GroupId /*group*/) const { return 0; }
 };
 
-// Opens the data directory that `config` names, or returns the Error of Store::open(). It is a
-// template so that another translation unit can compile its body, which is in store.hpp.
+// Opens the data directory that `config` names, or returns the Error of Store::open(). This
+// function is a template so that another translation unit can compile its body, which is in
+// store.hpp.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Storage>> open_storage(const Config& config);
 

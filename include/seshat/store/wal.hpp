@@ -8,11 +8,11 @@
 //   up to 1000      │                   │            │            │ -> complete up to 1100
 //
 // RocksDB's point-in-time recovery stops at a damaged record and discards everything after it. That
-// is right for data that was never synced, but silently loses data that was. It also skips a block
-// of zeros without noticing missing records. So check_wal_for_gaps() first reads the WAL without
-// changing it, and returns the sequence number up to which it is complete. If SyncedSequenceFile
-// has a higher number, synced data was lost, and the caller refuses to open the database. The files
-// stay unchanged, for another try or for data recovery.
+// is right for data that was never synced, but it can also silently lose synced data. Recovery also
+// skips a block of zeros without noticing missing records. So check_wal_for_gaps() first reads the
+// WAL without changing it, and returns the sequence number up to which the WAL is complete. If
+// SyncedSequenceFile has a higher number, synced data was lost, and the caller refuses to open the
+// database. The files stay unchanged, for another try or for data recovery.
 //
 // Cost:    reads the log once more at the start (at most max_total_wal_size).
 // Limit:   damaged tables are detected later by RocksDB's checksums, when they are read.
@@ -155,10 +155,10 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
 //                                   ^ next record       ^ end of file
 //
 // If a file grows with each write, each fdatasync must also commit the new size to the file
-// system's journal. The journal is shared, so that commit waits for others, and for the data of
-// other files such as flushed tables. Reserving space with fallocate does not help, because marking
-// it as written is a journal change too. So this writes kZeroFillAheadBytes of zeros ahead, and records
-// overwrite them.
+// system's journal. The journal is shared, so that commit waits for other commits, and for the data
+// of other files such as flushed tables. Reserving space with fallocate does not help, because
+// marking that space as written also changes the journal. So the code below writes
+// kZeroFillAheadBytes of zeros past the last record. Later records overwrite the zeros.
 //
 // Format:  RocksDB's records are unchanged and in the same places. Its recovery skips the zeros,
 //          one 32 KB block at a time. If zeros have replaced records, WalGapDetector notices.
@@ -246,8 +246,9 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     return written;
   }
 
-  const std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file_;  // a second handle
-  std::uint64_t appended_bytes_ = 0;                               // bytes appended by RocksDB
+  // A second handle to the same file.
+  const std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file_;
+  std::uint64_t appended_bytes_ = 0;  // bytes appended by RocksDB
   std::uint64_t zero_fill_end_offset_ = 0;
   std::size_t mean_append_bytes_ = 0;  // moving average of the size of appends
   bool is_disk_full_ = false;          // the disk was full, so no more zeros are written
@@ -275,7 +276,8 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 
 }  // namespace wal_detail
 
-// Returns an Env that zero-fills WAL files ahead of their writes. `env` must outlive it.
+// Returns an Env that zero-fills WAL files ahead of their writes. `env` must outlive the returned
+// Env.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_wal_zero_fill(rocksdb::Env& env) {
   return rocksdb::NewCompositeEnv(
       std::make_shared<wal_detail::WalZeroFillFileSystem>(env.GetFileSystem()));
@@ -283,9 +285,10 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 
 // ---- The synced sequence file (DIR/durable-mark) ------------------------------------------------
 
-// A small file that records the last RocksDB sequence number known to be synced (the mark). It is
-// updated soon after each sync of the WAL. If the WAL ends with damage, the mark tells two causes
-// apart: a power failure interrupted unsynced writes, or synced data was damaged later.
+// A small file that records the last RocksDB sequence number known to be synced (the mark). The
+// mark is updated soon after each sync of the WAL. Damage at the end of the WAL has two possible
+// causes: a power failure interrupted unsynced writes, or synced data was damaged later. The mark
+// tells which:
 //
 //   the WAL is intact up to the mark    the damaged part counts as never synced
 //   the WAL breaks off before the mark  synced data is missing: refuse to start
@@ -301,10 +304,10 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 //
 //   mark 300: 53 45 53 48 4d 41 52 4b  01 00 00 00  2c 01 00 00 00 00 00 00 3d 12 93 3d 8e 4f e4 c5
 //
-// A slot is valid if its first 8 bytes and its checksum are right; the higher valid one is the
-// mark. advance_to() overwrites one slot repeatedly. sync() makes it durable and switches to the other
-// slot, so a power failure can only damage the newer one. The mark is written after the log was
-// synced, so it may be too low but never too high.
+// A slot is valid if its first 8 bytes and its checksum are right. The mark is the highest sequence
+// number in a valid slot. advance_to() overwrites one slot repeatedly. sync() makes that slot
+// durable and switches to the other slot. So a power failure can only damage the newer slot. The
+// mark is written after the log was synced, so it may be too low but never too high.
 //
 // Limit:    the mark may not cover the last second before a power failure (since the last sync()),
 //           or the last 20 ms before a kill (since the last advance_to()).

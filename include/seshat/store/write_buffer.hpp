@@ -2,7 +2,7 @@
 // seshat/store/write_buffer.hpp - changes that are applied but not yet in RocksDB (write-behind
 // buffer).
 //
-//   apply ──merge──> [ active ] ──freeze──> [ frozen ] ──one batch──> RocksDB
+//   apply ───add───> [ active ] ──freeze──> [ frozen ] ──one batch──> RocksDB
 //   get ───────────> active, then frozen, then the layers below: store/row_cache.hpp, RocksDB
 //
 // Applied changes need not reach the disk at once: after a crash, they are replayed from the
@@ -35,8 +35,8 @@ namespace seshat {
 // The write-behind buffer: holds the changes that are applied but not yet in RocksDB.
 class WriteBehindBuffer {
  public:
-  // Looks up `key` among the buffered changes. Returns nullopt if there is no change for it; the
-  // caller then reads the row cache or RocksDB. Any thread may call it.
+  // Looks up `key` among the buffered changes. Returns nullopt if the buffer has no change for
+  // `key`. The caller then reads the row cache or RocksDB. Any thread may call it.
   [[nodiscard]] std::optional<Lookup> get(std::string_view key, std::string& value) const {
     const std::lock_guard lock(mutex_);
     return get_locked(key, value);
@@ -104,9 +104,9 @@ class WriteBehindBuffer {
     is_flushing_frozen_rows_ = true;
     return FrozenChanges{&frozen_rows_, last_applied_index_};
   }
-  // Drops the changes that freeze_active_rows() returned. Call it, on any thread, once they are
-  // readable in RocksDB. Their memory is reused for later changes, which saves an allocation for
-  // each key. The memory is freed when the write rate drops.
+  // Drops the changes that freeze_active_rows() returned. Call this function, on any thread, once
+  // those changes are readable in RocksDB. Their memory is reused for later changes, which saves an
+  // allocation for each key. The memory is freed when the write rate drops.
   void release_frozen_rows() {
     RowTable done, spare;  // declared before the lock, so that they are freed after unlocking
     {

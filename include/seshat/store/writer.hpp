@@ -2,11 +2,11 @@
 // seshat/store/writer.hpp - writes applied changes from the buffers to RocksDB (write-behind).
 //
 //   log entries   1 ............ flushed_applied_index ............ applied_index
-//   their changes    in RocksDB                 in the buffer
+//   their changes    in RocksDB                        in the buffer
 //
-// The buffer is written as one batch after about flush_interval_ms, or when it reaches the write
-// threshold. The batch includes its applied index, so after a crash the state is consistent, and
-// later entries are applied again. A writer thread does this in parallel with log writes.
+// The buffer is written as one batch after about flush_interval_ms, or when it reaches the flush
+// threshold. The batch includes its applied index. So after a crash, the state is consistent, and
+// later entries are applied again. A writer thread writes the batches in parallel with log writes.
 //
 // Threads: the owner:           start(), stop()
 //          the applying thread: on_entries_applied()
@@ -52,12 +52,13 @@ class WriteBehindFlusher {
  public:
   using Clock = std::chrono::steady_clock;
   struct Options {
-    std::uint64_t flush_interval_ms =
-        0;  // average time for which changes are buffered before a write
+    // Average time between two flushes.
+    std::uint64_t flush_interval_ms = 0;
   };
   struct Callbacks {
     std::function<void()> wake_storage_thread;  // makes the storage thread call start_due_flushes()
-    // Called after a batch of `rows` rows was written and StoreGroup::flushed_applied_index has advanced.
+    // Called after a batch of `rows` rows was written and StoreGroup::flushed_applied_index has
+    // advanced.
     std::function<void(std::size_t rows)> on_flushed;
     std::function<void(const rocksdb::Status&)> on_failed;
   };
@@ -103,9 +104,9 @@ class WriteBehindFlusher {
     return group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
            kMaxBufferGrowthFactor * flush_threshold_bytes_;
   }
-  // Waits until the write-behind buffer of `group` has room. It relies on on_entries_applied() to
-  // have requested the write that empties the buffer. If large writes arrive faster than RocksDB
-  // flushes them, it also waits for a flush.
+  // Waits until the write-behind buffer of `group` has room. on_entries_applied() must already have
+  // requested the write that empties the buffer. If large writes arrive faster than RocksDB flushes
+  // them, also waits for a memtable flush.
   void wait_for_buffer_space(StoreDatabase& database, StoreGroup& group) {
     if (database.would_overfill_memtables(group.last_batch_changed_bytes) &&
         flush_and_wait(group)) {
@@ -129,12 +130,12 @@ class WriteBehindFlusher {
   // batch of `group` is being written. A RocksDB snapshot taken at any other time may contain part
   // of a batch (unordered_write). Returns false if cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group, const std::function<void()>& callback);
-  // Waits up to 10 seconds until the rows of the group's deleted collections are removed. Call it
-  // after flush_and_wait().
+  // Waits up to 10 seconds until the rows of the group's deleted collections are removed. The wait
+  // is limited because clients may keep deleting collections. Call this function after
+  // flush_and_wait().
   void wait_for_page_sweep(const StoreGroup& group) {
     std::unique_lock lock(mutex_);
-    constexpr std::chrono::seconds kPageSweepWaitTimeout{
-        10};  // sweeping may never end if clients keep deleting
+    constexpr std::chrono::seconds kPageSweepWaitTimeout{10};
     state_changed_.wait_for(lock, kPageSweepWaitTimeout,
                             [&] { return !group.is_sweeping_pages || are_waits_cancelled_; });
   }
@@ -152,8 +153,9 @@ class WriteBehindFlusher {
   [[nodiscard]] rocksdb::Status flush_on_this_thread(StoreDatabase& database, StoreGroup& group);
 
   // Returns the time left until buffered changes must be written; negative if they are overdue.
-  // `waited` is their age, and `wall` is the wall-clock time. Each node writes once per `interval`,
-  // staggered by node id, so that the others can form a majority while one is busy writing.
+  // `waited` is their age, and `wall` is the wall-clock time. Each node writes once per `interval`.
+  // The writes are staggered by node id. So while one node is busy writing, the other nodes can
+  // still form a majority.
   [[nodiscard]] static std::chrono::nanoseconds time_until_flush(std::chrono::nanoseconds waited,
                                                                  std::chrono::nanoseconds interval,
                                                                  std::chrono::nanoseconds wall,
@@ -166,7 +168,7 @@ class WriteBehindFlusher {
   }
 
  private:
-  // While the previous batch is written, the buffer may grow to this multiple of the write
+  // While the previous batch is written, the buffer may grow to this multiple of the flush
   // threshold.
   static constexpr std::size_t kMaxBufferGrowthFactor = 4;
   // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
@@ -177,7 +179,8 @@ class WriteBehindFlusher {
   }
   // Starts writing the group's buffered changes to RocksDB.
   void start_flush_unless_busy(StoreDatabase& database, StoreGroup& group);
-  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::flushed_applied_index on success.
+  // Writes the `frozen` changes to RocksDB, and advances StoreGroup::flushed_applied_index on
+  // success.
   void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
                               const WriteBehindBuffer::FrozenChanges& frozen);
@@ -198,7 +201,8 @@ class WriteBehindFlusher {
   // The buffer size at which a group's changes are written without further delay.
   std::atomic<std::size_t> flush_threshold_bytes_{0};
   Callbacks callbacks_;
-  std::mutex mutex_;  // guards the rest, and the groups' is_flushing and is_sweeping_pages
+  // Guards the members below, and each group's is_flushing and is_sweeping_pages.
+  std::mutex mutex_;
   std::condition_variable state_changed_;
   bool are_waits_cancelled_ = false;
   // The number of flush_and_wait() calls that are waiting to run their callback. No write
@@ -238,7 +242,7 @@ inline WriteBehindFlusher::Clock::time_point WriteBehindFlusher::start_due_flush
 }
 
 // Hands the buffered changes of `group` to the writer thread. Does nothing while the previous batch
-// is being written or a callback of flush_and_wait() is waiting; the storage thread calls
+// is being written or a callback of flush_and_wait() is waiting. The storage thread calls
 // start_due_flushes() again afterwards.
 inline void WriteBehindFlusher::start_flush_unless_busy(StoreDatabase& database,
                                                         StoreGroup& group) {
@@ -328,7 +332,8 @@ inline rocksdb::Status WriteBehindFlusher::write_frozen_changes(
   options.memtable_insert_hint_per_batch = true;
   status = database.write(options, batch);
   if (!status.ok()) return status;
-  generation.row_cache().on_rows_written(rows);  // until here, the write buffer hides stale rows
+  // Must run while the write-behind buffer still hides the cache's stale rows.
+  generation.row_cache().on_rows_written(rows);
   generation.write_behind_buffer().release_frozen_rows();
   return status;
 }

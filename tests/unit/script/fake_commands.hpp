@@ -1,4 +1,4 @@
-// What redis.run_command() does in tests of the interpreter: a map of texts, without a store.
+// What redis.call() does in tests of the interpreter: a map of texts, without a store.
 #ifndef SESHAT_TESTS_UNIT_SCRIPT_FAKE_COMMANDS_HPP
 #define SESHAT_TESTS_UNIT_SCRIPT_FAKE_COMMANDS_HPP
 

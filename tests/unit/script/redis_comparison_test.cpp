@@ -1,5 +1,5 @@
 // Runs every script of scripts.txt, and compares the bytes of its reply with those of Redis 7.4.
-// redis.run_command() gets the replies of that server, too, so that only the language and its libraries count.
+// redis.call() gets the replies of that server, too, so that only the language and its libraries count.
 //
 // scripts.resp has the recorded requests and replies. To record them again, start a Redis 7.4 with
 // `--unixsocket FILE`, and run `SESHAT_RECORD_REDIS=FILE make test/script/redis_comparison`.

@@ -9,7 +9,7 @@
 // from its offset, all keys are copied again.
 //
 // Guarantees: No write is applied twice. Before copying again, the import deletes the keys of its
-//             earlier copy. It does so only after it has received and checked all new RDB files,
+//             earlier copy. This happens only after all new RDB files were received and checked,
 //             and never after --finish.
 // Threads:    run() blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_FOLLOW_HPP
@@ -49,7 +49,7 @@ class ContinuousImport {
       : options_(options), out_(out), err_(err), source_(options), target_(options, err) {}
 
   // Copies all keys and then applies the source's writes until the import ends. Returns kDone if
-  // `seshat import --finish` ended it.
+  // `seshat import --finish` ended the import.
   [[nodiscard]] CommandOutcome run() {
     CommandOutcome next = start_or_take_over_import();
     while (next.exit_code != kRefused) {
@@ -74,7 +74,7 @@ class ContinuousImport {
 
  private:
   static constexpr std::chrono::milliseconds kPollInterval{5};
-  // The replication lag from which the import reports "catching up" instead of "in sync".
+  // At this replication lag or more, the import reports "catching up" instead of "in sync".
   static constexpr std::uint64_t kMaxInSyncLagBytes = 2 << 20;
 
   // Converts `result` to an exit code with an error text.
@@ -183,7 +183,7 @@ class ContinuousImport {
 
   // Schedules a new copy of all keys in ten seconds, because slots have moved in the source
   // cluster. The delay lets the slot migration finish first. Otherwise each moved slot could cause
-  // another copy, for which every master must write an RDB file.
+  // another copy, and each copy makes every master write an RDB file.
   [[nodiscard]] CommandOutcome schedule_delayed_full_copy() {
     earliest_full_copy_at_ = deadline_after_ms(10'000);
     return {kInProgress, "slots have moved"};
@@ -215,8 +215,8 @@ class ContinuousImport {
     return {kDone};
   }
 
-  // Calls `visit` for each record to import from the masters' RDB dumps. `state` labels the
-  // progress reports.
+  // Calls `visit` for each record in the masters' RDB files, skipping databases that are not
+  // imported. `state` labels the progress reports.
   [[nodiscard]] Result<void> for_each_rdb_record(
       std::string_view state, const std::function<Result<void>(const backup::Record&)>& visit) {
     for (const auto& link : replica_links_) link->rdb_file().rewind();
@@ -489,8 +489,8 @@ class ContinuousImport {
 // ---- --finish -----------------------------------------------------------------------------------
 
 // Returns an error unless all masters are paused by CLIENT PAUSE WRITE. Redis does not report a
-// pause, so this sends a harmless PFCOUNT, which blocks during a pause. The connections can't be
-// used afterwards.
+// pause. So this function sends a harmless PFCOUNT, and checks that the command blocks. The
+// connections can't be used afterwards.
 inline Result<void> check_masters_paused(const std::vector<MasterConnection>& masters) {
   for (const MasterConnection& master : masters) {
     std::string key;
@@ -516,7 +516,8 @@ inline Result<void> check_masters_paused(const std::vector<MasterConnection>& ma
   return {};
 }
 
-// Returns why the target cluster may lack writes of `masters`, or an empty string if it lacks none.
+// Returns why the target cluster may be missing writes from `masters`. Returns an empty string if
+// the target has all writes.
 inline std::string missing_writes_reason(const ImportTarget& target,
                                          const std::vector<MasterConnection>& masters) {
   const auto is_at_end = [](const ReplicationPosition& at, const MasterConnection& master) {

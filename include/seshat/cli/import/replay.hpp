@@ -25,12 +25,12 @@ namespace seshat::cli {
 // What the importer must do with one command from a Redis master's replication stream.
 struct ReplayAction {
   enum class Kind : std::uint8_t {
-    kIgnore,  // the command is ignored, such as PING
+    kIgnore,  // for example, PING
     kSelect,
     kWrite,
     kFunctionCommand,  // a FUNCTION command that changes libraries; safe to repeat
-    // A slot has migrated between two masters. Their writes have no common order, so the import
-    // must copy all keys again.
+    // A slot has migrated between two masters. There is no ordering between the two replication
+    // streams, so the import must copy all keys again.
     kSlotMigration,
     kUnsupported,
   };
@@ -77,8 +77,8 @@ inline Words rewrite_xnack_as_xclaim(const Words& words) {
   return xclaim_words;
 }
 
-// Puts the arguments of HPEXPIREAT into the standard order, and caps the expiry time. Newer servers
-// accept the arguments in any order, and Valkey accepts later times than Seshat.
+// Puts the arguments of HPEXPIREAT into the standard order, and caps the expiry time. Newer source
+// servers accept the arguments in any order, and Valkey accepts later times than Seshat.
 inline void normalize_hpexpireat(Words& words) {
   static const std::string kMaxExpiryText = std::to_string(collections::kLatestFieldExpiryTimeMs);
   const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
@@ -97,8 +97,8 @@ inline void normalize_hpexpireat(Words& words) {
     words[2] = kMaxExpiryText;
 }
 
-// Rewrites a replicated command into an equivalent that Seshat can run. This is needed if Seshat
-// lacks the command or one of its options, or can't split the command among shards.
+// Rewrites a replicated command into an equivalent that Seshat can run. This is needed for commands
+// and options that Seshat lacks, and for commands that can't be split among shards.
 inline void rewrite_as_supported_command(const std::string& name, Words& words) {
   if (name == "msetnx") words[0] = "MSET";
   if (name == "hpexpireat" && words.size() > 5) normalize_hpexpireat(words);

@@ -68,7 +68,8 @@ class ReplicaLink {
   [[nodiscard]] backup::TempFileBuffer& rdb_file() { return rdb_file_; }
 
   // Returns the next replicated command and advances `offset` past it. The result is empty if no
-  // complete command has arrived, and stays valid until next_command() is called again.
+  // complete command has arrived. The returned views stay valid until next_command() is called
+  // again.
   [[nodiscard]] Result<std::span<const std::string_view>> next_command(std::uint64_t& offset) {
     for (;;) {
       const resp::Status parsed =
@@ -104,7 +105,7 @@ class ReplicaLink {
   [[nodiscard]] detail::CommandOutcome run_replication(ReplicationPosition from) {
     const bool needs_full_sync = from.replication_id.empty();
     // Valkey sends hash fields with an expiry time only to replicas that announce version 9. Valkey
-    // 7 rejects the announcement, so the reply is ignored.
+    // 7 rejects the announcement, so this code ignores the reply.
     if (!master_.info_field("valkey_version").empty())
       (void)master_.call({"REPLCONF", "version", "9.0.0"}, 3000);
     std::string line;
@@ -132,14 +133,14 @@ class ReplicaLink {
       if (detail::SteadyClock::now() < due) continue;
       due = detail::deadline_after_ms(kAckIntervalMs);
       // Acknowledge offset 0, only as a keepalive. With the real offset, this link would count as a
-      // replica for WAIT, and FAILOVER could choose it.
+      // replica for WAIT, and FAILOVER could choose this link as the new master.
       if (!send_command({"REPLCONF", "ACK", "0"})) break;
     }
     return link_error_;
   }
 
-  // Receives the RDB file into `rdb_file_`. `head` is the line before the file: either "$size", or
-  // "$EOF:" and a 40-byte delimiter that marks the end of the file.
+  // Receives the RDB file into `rdb_file_`. `head` is the line before the file: "$<size>" or
+  // "$EOF:<delimiter>". In the second form, the same 40-byte delimiter follows the file.
   [[nodiscard]] bool receive_rdb_file(const std::string& head) {
     const std::string eof_delimiter = head.starts_with("$EOF:") ? head.substr(5) : "";
     const std::uint64_t size =
@@ -189,8 +190,8 @@ class ReplicaLink {
                                   is_final ? kRefused : kNotReachable);
   }
 
-  // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false if the
-  // link is stopping, has failed, or has been silent for too long.
+  // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false
+  // if the link is stopping, has failed, or has been silent for too long.
   [[nodiscard]] bool receive_more_input() {
     const std::size_t before = receive_buffer_.size();
     if (is_stopping_ ||

@@ -54,10 +54,10 @@ class ServerKeyScanner final : public backup::RecordSource {
     return {};
   }
 
-  // Returns an id that changes whenever a source server restarts. It is empty if unknown.
+  // Returns an id that changes whenever a source server restarts. The id is empty if unknown.
   [[nodiscard]] const std::string& source_run_id() const { return source_run_id_; }
-  // Returns the error with which the server refused FUNCTION LIST. It is empty if the command
-  // succeeded or the server does not support functions.
+  // Returns the error with which the server refused FUNCTION LIST. The result is empty if the
+  // command succeeded or the server does not support functions.
   [[nodiscard]] const std::string& function_list_error() const { return function_list_error_; }
 
   // Scans all keys to count them, find the largest sizes and detect unsupported types, and then
@@ -126,8 +126,8 @@ class ServerKeyScanner final : public backup::RecordSource {
     }
   }
 
-  // Returns the scan position from which resume_scan_at() can resume. Call it only after all keys
-  // of the last SCAN reply were read. The result is empty at the end of a database.
+  // Returns the scan position from which resume_scan_at() can resume. Call this function only after
+  // all keys of the last SCAN reply were read. The result is empty at the end of a database.
   [[nodiscard]] std::string scan_position() const {
     return scan_cursor_ == "0" ? ""
                                : databases_[current_database_index_].name() + ":" + scan_cursor_;
@@ -208,8 +208,8 @@ class ServerKeyScanner final : public backup::RecordSource {
     return read_function_libraries();
   }
 
-  // Ends the scan, and fails if slots have moved since it began. A key would be missed if it moved
-  // to a master that was already scanned.
+  // Ends the scan, and fails if slots have moved since the scan began. A key would be missed if it
+  // moved to a master that was already scanned.
   [[nodiscard]] Result<bool> finish_scan() {
     const Result<std::vector<MasterConnection>> now = source_.connect_to_masters();
     if (!now) return now.error();
@@ -219,8 +219,8 @@ class ServerKeyScanner final : public backup::RecordSource {
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 
-  // Reads the server's function libraries (Redis 7 and later). An error reply is only recorded,
-  // because the ACL user may be allowed to read keys but not functions.
+  // Reads the server's function libraries (Redis 7 and later). An error reply is recorded but does
+  // not stop the import, because the ACL user may be allowed to read keys but not functions.
   [[nodiscard]] Result<void> read_function_libraries() {
     const Result<resp::Value> reply = current_master().client->call(
         {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_after_ms(reply_timeout_ms_));
@@ -245,7 +245,8 @@ class ServerKeyScanner final : public backup::RecordSource {
 
   // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires,
   // kTtlOfMissingKey if the key does not exist. Servers before Redis 7 lack PEXPIRETIME, so PTTL is
-  // used, and the times may be late by the duration of the request. Fails on an error reply.
+  // used instead. The times may then be late by the duration of the request. Fails on an error
+  // reply.
   [[nodiscard]] Result<std::vector<std::int64_t>> fetch_expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
@@ -407,14 +408,15 @@ class ServerKeyScanner final : public backup::RecordSource {
   std::vector<MasterConnection> masters_;
   backup::BackupInfo info_;
   std::string source_run_id_;
-  std::vector<std::string> function_libraries_;  // not yet returned by next()
+  std::vector<std::string> function_libraries_;  // libraries that next() has yet to return
   std::string function_list_error_;
   std::vector<SourceDatabase> databases_;  // the databases to scan; at least one
-  std::size_t current_database_index_ =
-      0;  // index in `databases_` of the database that is being scanned
+  // Index into `databases_`.
+  std::size_t current_database_index_ = 0;
   std::map<std::size_t, std::uint32_t> selected_database_by_master_;  // keyed by master index
   std::string scan_cursor_ = "0";
-  bool has_scan_begun_ = false;  // whether a SCAN was sent, so that cursor "0" means the end
+  // Whether a SCAN was sent. If so, cursor "0" means the end of a database instead of its start.
+  bool has_scan_begun_ = false;
   // Keys from the last SCAN whose values have not been fetched yet, consumed from the back.
   std::vector<ScannedKey> unfetched_keys_;
   // Keys from the last SCAN whose values have been fetched, consumed from the back.

@@ -4,7 +4,7 @@
 //   URL ──> a node of a Redis Cluster ──> CLUSTER SLOTS ──> all its masters
 //       └─> a single server, or its master
 //
-// It remembers the addresses that it has seen, so that it finds the new master after a failover.
+// ImportSource remembers every address it has seen, to find the new master after a failover.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_SOURCE_HPP
@@ -30,7 +30,7 @@ namespace seshat::cli {
 
 namespace detail {
 
-// Returns the value of the line "name:value" in a reply of INFO, or an empty string if it is
+// Returns the value of the line "name:value" in a reply of INFO, or an empty string if the line is
 // missing.
 inline std::string parse_info_field(const std::string& info, const std::string& name) {
   const std::size_t found = info.find("\n" + name + ":");
@@ -46,8 +46,8 @@ struct MasterConnection {
   HostPort address;
   std::unique_ptr<Client> client;
   std::string info_reply = {};  // the server's reply to INFO
-  std::string keyspace_fingerprint =
-      {};  // fingerprint of the slots and databases copied from this server
+  // Identifies the imported slots and databases.
+  std::string keyspace_fingerprint = {};
   // The first hash slot that this server owns in a Redis Cluster.
   std::int64_t first_slot = 0;
 
@@ -80,7 +80,7 @@ struct MasterConnection {
   }
 };
 
-// The position in one master's replication stream up to which writes were applied.
+// How far the import has applied one master's replication stream.
 struct ReplicationPosition {
   std::string keyspace_fingerprint;  // fingerprint of the master's slots and databases
   std::string replication_id = {};   // the master's replication id; empty: nothing was copied yet
@@ -99,9 +99,9 @@ struct ReplicationPosition {
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. That is
   // unsafe if the master has a different replication history, or has restarted from an older RDB
-  // file. Both a restart and a failover change the replication id, but the backlog tells them
-  // apart. A promoted replica keeps its backlog from before the change; a restarted master does
-  // not.
+  // file. Both a restart and a failover change the replication id, but the backlog shows which of
+  // the two happened. A promoted replica keeps its backlog from before the id changed. A restarted
+  // master does not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
     const std::uint64_t end = master.info_field_as_number("second_repl_offset");
     const bool is_older = replication_id == master.info_field("master_replid2") && offset >= end &&
@@ -167,7 +167,7 @@ class ImportSource {
 
   // Connects to all masters of the source, and returns them in the order of their slots. `copied`
   // holds the replication positions imported so far. Fails if one of those positions matches no
-  // master, because an unrelated server may have taken over an address.
+  // master. This check detects an unrelated server that has taken over a master's address.
   [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_masters(
       const std::vector<ReplicationPosition>& copied = {}) {
     std::string problem;
@@ -219,7 +219,7 @@ class ImportSource {
   }
 
  private:
-  // Returns advice to append to the connection error `problem`, or "" if there is none.
+  // Returns advice to append to the connection error `problem`, or "" if there is no advice.
   [[nodiscard]] std::string connection_error_hint(const std::string& problem) const {
     if (problem.find("certificate") != std::string::npos)
       return "; see --tls-ca-file and --tls-cert-file";

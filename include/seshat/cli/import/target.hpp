@@ -3,9 +3,9 @@
 //
 //   queue_command() ──> shard's queue ── flush() ──> SESHAT.IMPORT APPLY (kv/commands/import.hpp)
 //
-// Each shard's progress record says up to which offset it has applied the writes of each master.
-// After a crash, these offsets may differ between shards. Replication then resumes from the lowest
-// offset, and writes that a shard has already applied are not sent to it again.
+// Each shard stores a progress record. For each Redis master, the record holds the replication
+// offset that the shard has reached. After a crash, these offsets may differ between shards.
+// Replication then resumes from the lowest offset, and already applied writes are skipped.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_IMPORT_TARGET_HPP
@@ -77,13 +77,13 @@ class ImportTarget {
   struct QueuedCommand {
     std::string encoded_arguments;   // RESP bulk strings: database, count, arguments
     std::size_t argument_count = 0;  // number of bulk strings in `encoded_arguments`
-    std::uint64_t replication_offset =
-        0;  // replication offset after the command; 0 during the initial copy
+    // See WriteOrigin.
+    std::uint64_t replication_offset = 0;
     std::uint32_t database = 0;
   };
   // The import state of one shard of the target cluster.
   struct Shard {
-    std::string routing_slot;  // any slot of the shard, used to route requests to it
+    std::string routing_slot;  // any one of the shard's slots; routes requests to the shard
     // The shard's serialized progress record; empty: no import is in progress.
     std::string serialized_progress = {};
     ImportProgress progress = {};
@@ -104,7 +104,8 @@ class ImportTarget {
         shards_, [](const Shard& shard) { return !shard.serialized_progress.empty(); }));
   }
 
-  // Reads the cluster's shards, size limits and import progress. Call it before any other method.
+  // Reads the cluster's shards, size limits and import progress. Must be called before any other
+  // method.
   [[nodiscard]] Result<void> open() {
     const Result<resp::Value> shards = cluster_writer_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -137,8 +138,8 @@ class ImportTarget {
     return read ? check_no_other_import() : read.error();
   }
 
-  // Fails if an import into a different database is in progress. To find out, it sends the first
-  // shard a batch without commands, which the shard refuses in that case.
+  // Fails if an import into a different database is in progress. The check sends an empty batch to
+  // the first shard. During such an import, the shard refuses the batch.
   [[nodiscard]] Result<void> check_no_other_import() {
     const Shard& shard = shards_.front();
     if (shard.serialized_progress.empty()) return {};
@@ -166,7 +167,8 @@ class ImportTarget {
     return Error{"keys have moved to other shards since this command began; start it again"};
   }
 
-  // Reloads each shard's import progress record. Returns whether another process has changed any.
+  // Reloads each shard's import progress record. Returns whether another process has changed one of
+  // the records.
   [[nodiscard]] Result<bool> reload_progress_records() {
     bool has_changed = false;
     for (Shard& shard : shards_) {
@@ -200,8 +202,8 @@ class ImportTarget {
 
   // ---- Commands. Between two calls of flush(), all must come from the same master.
 
-  // The source of a write. `offset` is the master's replication offset after the write, or 0 if the
-  // write belongs to the initial copy of all keys.
+  // The source of a write. `replication_offset` is the master's replication offset after the write,
+  // or 0 if the write belongs to the initial copy of all keys.
   struct WriteOrigin {
     std::size_t master_index = 0;
     std::uint64_t replication_offset = 0;
@@ -330,8 +332,8 @@ class ImportTarget {
     return {};
   }
 
-  // Queues the command `args` for the shard at `index`. Skips the command if the shard's
-  // replication offset shows that it was already applied.
+  // Queues the command `args` for the shard at `index`. Skips the command if the shard is already
+  // at or past the command's replication offset.
   [[nodiscard]] Result<void> queue_for_shard(std::size_t index, Args args,
                                              const WriteOrigin& origin) {
     Shard& shard = shards_[index];
@@ -358,7 +360,8 @@ class ImportTarget {
   }
 
   // Returns a batch of the shard's first queued commands, within the count and size limits. If
-  // `reached` is set, the batch also records how far it gets in the replication stream of `master`.
+  // `reached` is set, the batch also records the shard's new position in the replication stream of
+  // `master`.
   [[nodiscard]] Batch build_next_batch(Shard& shard, std::size_t master,
                                        const ReplicationPosition* reached) const {
     Batch batch{&shard, shard.progress};
@@ -441,10 +444,11 @@ class ImportTarget {
   }
 
   ClusterWriter cluster_writer_;
-  // The target database for all keys. With nullopt, each key keeps its database number.
+  // The database into which all keys are imported. With nullopt, each key keeps its database
+  // number.
   const std::optional<std::uint32_t> target_database_;
   kv::Limits limits_;
-  // The shards' slots and databases as open() read them, to detect later changes.
+  // The shards' slots and databases at the time of open(). Used to detect later changes.
   std::vector<std::int64_t> shard_map_at_open_;
   std::vector<Shard> shards_;
   std::map<std::uint64_t, std::size_t> shard_by_last_slot_;

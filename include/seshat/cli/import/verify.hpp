@@ -4,8 +4,8 @@
 //   records of each side ──> a digest for each key ──> 128 temporary files, by the hash of the key
 //
 // The files are then compared one at a time. Keys and fields that expire before the comparison ends
-// are ignored. So is state that Redis does not always send to its replicas: idle consumers, the
-// counters and times of deliveries, and the cached count of a HyperLogLog.
+// are ignored. The comparison also ignores state that Redis does not always replicate: idle stream
+// consumers, delivery counts and times, and the cached count of a HyperLogLog.
 //
 // Memory:  the names and digests in one file, about 1/128 of all keys.
 // Threads: every function blocks its caller.
@@ -173,7 +173,7 @@ class KeyspaceComparison {
   Side current_side_ = kSource;
   // If set, the keys of source and target are compared and reported under this database number.
   std::optional<std::uint16_t> source_database_;
-  std::optional<KeyDigest> current_digest_;  // the key whose records are being read
+  std::optional<KeyDigest> current_digest_;  // digest of the key that is being read
   // The digests, partitioned by key hash. Each bucket has a temporary file and a write buffer.
   std::array<std::pair<backup::TempFileBuffer, std::string>, 128> digest_buckets_;
   Result<void> temp_file_write_result_;  // the first error in writing a temporary file, if any

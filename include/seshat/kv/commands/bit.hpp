@@ -3,11 +3,11 @@
 //
 //   SETBIT a 7 1 ──> "\x01"       bit 0 is the highest bit of the first byte
 //
-// After the end of a string, all bits are 0. Replies and errors are those of Redis 7.4, and values
-// have the same limit as with SET. Functions that write run twice: first to check the arguments,
-// then on every replica (docs/adding-a-command.md).
+// Bits after the end of a string read as 0. Replies and errors match Redis 7.4, and values have the
+// same size limit as with SET. A write function runs twice: first to check the arguments, and then
+// on every replica to apply the write (docs/adding-a-command.md).
 //
-// Threads: reads run on any thread that their map allows; writes run where entries are applied.
+// Threads: reads run on any thread that may use ReadCall::map; writes run on the apply thread.
 #ifndef SESHAT_KV_COMMANDS_BIT_HPP
 #define SESHAT_KV_COMMANDS_BIT_HPP
 
@@ -207,8 +207,8 @@ inline std::optional<OverflowPolicy> parse_overflow_policy(std::string_view name
   return std::nullopt;
 }
 
-// Returns the kind of BITFIELD operation that `args` begins with. Returns nullopt if it is unknown
-// or has too few arguments.
+// Returns the kind of BITFIELD operation that `args` begins with. Returns nullopt if the operation
+// is unknown or has too few arguments.
 inline std::optional<BitfieldOperation::Kind> parse_bitfield_subcommand(Args args) {
   using Kind = BitfieldOperation::Kind;
   const std::size_t values = args.size() - 1;
@@ -327,8 +327,8 @@ inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
 }
 
 // Merges a BITOP source other than the first into `result` or `others`. For ONE, `others` collects
-// the bits that are set in several sources. For DIFF, DIFF1 and ANDOR, it collects the OR of all
-// sources but the first.
+// the bits that are set in several sources. For DIFF, DIFF1 and ANDOR, `others` collects the OR of
+// all sources but the first.
 inline void merge_bitop_source(BitOperation operation, std::string_view data, std::string& result,
                                std::string& others) {
   if (operation == BitOperation::kAnd) return combine_bytewise(result, data, std::bit_and<>());
@@ -450,8 +450,8 @@ inline void setbit(WriteCall& call) {
   call.reply.integer(before ? 1 : 0);
 }
 
-// Executes BITFIELD. SET and INCRBY extend the string to cover their fields, even if they then fail
-// with an overflow.
+// Executes BITFIELD. SET and INCRBY extend the string to cover their fields, even if OVERFLOW FAIL
+// then prevents the write.
 inline void bitfield(WriteCall& call) {
   const auto operations = parse_bitfield_operations(call.args.subspan(2), call.reply);
   if (!operations || call.is_validation_only()) return;

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/blocking.hpp - BLPOP, BLMOVE, BZPOPMIN and others: pops that can wait.
 //
-// These functions never wait: they pop, or reply null. The server repeats the request when one of
-// its keys gains an element (server/blocked_clients.hpp). Replies are those of Redis 7.4.
+// These functions never wait: they pop an element, or reply with null. After a null, the server
+// repeats the request when one of the requested keys gains an element (server/blocked_clients.hpp).
+// Replies match Redis 7.4.
 //
 // Threads: commands run where entries are applied. Any thread may call timeout_from_...().
 #ifndef SESHAT_KV_COMMANDS_BLOCKING_HPP

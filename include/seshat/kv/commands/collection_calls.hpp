@@ -8,13 +8,13 @@
 //           });
 //
 //   write   WritableCollection<ValueType::kHash> hash(call, call.args[1]);
-//           if (hash.failed_to_open()) return;                                     wrong type
+//           if (hash.failed_to_open()) return;                                 wrong type
 //           hash->put(field, value);
 //           hash.save();
 //
 // Guarantees: a command sees one consistent state of all keys that it reads. If one of these keys
 //             changes during the read, the read is repeated.
-// Threads:    reads run on any thread that their map allows; writes run where entries are applied.
+// Threads:    reads run on any thread that may use ReadCall::map; writes run on the apply thread.
 #ifndef SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
 #define SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
 
@@ -92,7 +92,7 @@ class CollectionReader {
   template <ValueType kType>
   [[nodiscard]] Contents<kType>* open(std::string_view key);
   [[nodiscard]] ClusterVersion cluster_version() const { return call_.cluster_version; }
-  // Returns the type of `key`, or nullopt if it is absent or can't be read.
+  // Returns the type of `key`, or nullopt if the key is absent or unreadable.
   [[nodiscard]] std::optional<ValueType> type_of(std::string_view key) {
     StoredValue value;
     const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
@@ -130,7 +130,8 @@ class CollectionReader {
   [[nodiscard]] bool charge_lookup_work() { return charge_work(kWorkPerLookup); }
 
   // Returns whether the command may take longer than about a millisecond on this thread. If not,
-  // the command should end: its reply is discarded, and it runs again on another thread.
+  // the command should return. Its reply is then discarded, and the command runs again on another
+  // thread.
   [[nodiscard]] bool try_begin_long_work() {
     if (call_.budget.must_finish_quickly && read_status_ == Lookup::kFound)
       read_status_ = Lookup::kNotInMemory;
@@ -157,7 +158,7 @@ class CollectionReader {
     if (!may_continue && read_status_ == Lookup::kFound) read_status_ = Lookup::kNotInMemory;
     return may_continue;
   }
-  // A key that the command has read, remembered to detect whether it changes during the command.
+  // A key that the command has read. This record is used to detect concurrent changes to the key.
   struct OpenedKey {
     std::string key;
     Index mod_index;  // index of the log entry that last changed the key; 0: the key was absent
@@ -167,9 +168,10 @@ class CollectionReader {
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   Contents<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. The key may change before the clock is read, so finish_and_validate()
-  // must recheck the key. finish_and_validate() always rechecks if `opened_keys_` has two or more items, and
-  // this function adds an extra item for the expiry times.
+  // Opens a hash whose fields can expire. The key may change before the clock is read, so
+  // finish_and_validate() must recheck the key. The recheck always happens if `opened_keys_` has
+  // two or more items. The extra item that is added here for the expiry times therefore forces the
+  // recheck.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiring_fields(std::string_view key,
                                                                      const StoredValue& value) {
     const ExpiryCheckTimes times = call_.times();
@@ -242,7 +244,7 @@ template <ValueType kType>
 template <class Read>
 [[nodiscard]] bool read_collections_during_write(WriteCall& call, Read read);
 
-// A collection that a write command has opened to change it. save() stores the changes.
+// A collection that a write command has opened for modification. save() stores the changes.
 template <ValueType kType>
 class WritableCollection {
  public:
@@ -266,10 +268,10 @@ class WritableCollection {
   [[nodiscard]] bool key_existed() const { return key_existed_; }
   [[nodiscard]] Contents<kType>& operator*() { return *contents_; }
   [[nodiscard]] Contents<kType>* operator->() { return contents_.get(); }
-  // Sets the key's expiry time; nullopt removes it. Without this call, the key keeps its expiry
-  // time.
+  // Sets the key's expiry time; nullopt means that the key never expires. Without this call, the
+  // key keeps its expiry time.
   void set_expiry_time_ms(std::optional<std::uint64_t> ms) { expires_at_ms_ = ms; }
-  // Stores the changes. Deletes the key if the collection is empty, unless it is a stream.
+  // Stores the changes. Deletes the key if the collection is empty, but keeps an empty stream.
   void save() {
     Collection& collection = collection_calls_detail::underlying_collection(*contents_);
     std::string data;
@@ -362,15 +364,16 @@ class RandomGenerator {
 
 // Parses and answers HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 struct RandomElementsRequest {
-  // How many elements to pick; if negative, they may repeat.
+  // How many elements to pick. A negative count allows duplicates.
   std::optional<std::int64_t> count = {};
   bool with_values = false;
 
-  // Parses the arguments. `option` is the name of the command's WITHVALUES or WITHSCORES option, or
-  // empty if it has none. On failure, writes an error reply and returns false.
+  // Parses the arguments. `option` is the name of the command's WITHVALUES or WITHSCORES option.
+  // Pass "" for a command without such an option. On failure, writes an error reply and returns
+  // false.
   [[nodiscard]] bool parse(const ReadCall& call, resp::Writer& reply, std::string_view option);
-  // Picks random elements of `contents`, which may be null, and calls visit(element) to write each
-  // one to the reply.
+  // Picks random elements of `contents`, and calls visit(element) to write each one to the reply.
+  // `contents` may be null.
   template <class Elements, class Visit>
   void reply_with_elements(const ReadCall& call, resp::Writer& reply, CollectionReader& in,
                            Elements* contents, Visit visit) const;

@@ -2,7 +2,7 @@
 // seshat/kv/commands/encodings.hpp - the names that TYPE and OBJECT ENCODING report.
 //
 // Seshat does not use Redis' encodings (see collections/collection.hpp), but some clients and tests
-// check them. So it reports the encoding that Redis 7.4 would choose with its default thresholds.
+// check them. Seshat therefore reports the encoding that Redis 7.4 would choose by default.
 // Unlike in Redis, every collection that shrinks is reported with the compact encoding again.
 //
 // Threads: any.

@@ -4,7 +4,7 @@
 //   FUNCTION LOAD ──> the code runs once, and registers functions ──> rows (kv/function_store.hpp)
 //   FCALL         ──> runs a stored function the way EVAL runs a script (kv/commands/script.hpp)
 //
-// Every replica loads a library when its entry is applied, and gets the same functions.
+// Each replica loads the library while applying the log entry, so all get the same functions.
 //
 // Threads: see kv/commands/script.hpp.
 #ifndef SESHAT_KV_COMMANDS_FUNCTION_HPP
@@ -104,7 +104,7 @@ struct CompiledLibrary {
 #ifdef SESHAT_WITH_LUA
 
 // Runs a library's code to find the functions that it registers. Returns nullopt after writing an
-// error reply, or if this node can't apply the entry now. If `call.is_validation_only()`, it checks only
+// error reply, or if this node can't apply the entry now. A validation-only call checks just
 // the header, and always returns nullopt.
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::thread_local_interpreter();
@@ -304,7 +304,6 @@ inline void reply_too_large_error(const ReadCall& call, resp::Writer& reply) {
       "LIBRARYNAME");
 }
 
-// The options of FUNCTION LIST.
 struct FunctionListOptions {
   std::optional<std::string_view> pattern;
   bool with_code = false;
@@ -450,7 +449,8 @@ inline std::string_view fcall_ro_write_error(std::string_view command,
 
 #ifdef SESHAT_WITH_LUA
 
-// Builds the Script that executes the FCALL request `args`. `code` is the function's library.
+// Builds the ScriptCall for the FCALL request `args`. `code` is the source of the function's
+// library.
 inline script::ScriptCall make_fcall_script(Args args, const FoundFunction& function,
                                             std::string_view code) {
   script::ScriptCall script =
@@ -488,8 +488,8 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   if (refusal.empty()) refusal = fcall_ro_write_error(call.args[0], function);
   if (!refusal.empty()) return reply_with_error(reply, refusal);
   std::string code;
-  // Read the library's code. If it is missing, the library was replaced after the lookup above, so
-  // return kNotInMemory, which makes the command run again.
+  // Read the library's code. If it is missing, the library was replaced after the lookup above.
+  // Returning kNotInMemory then makes the command run again.
   if (const Lookup read = read_library_code(call.map, function.sha1, code);
       read != Lookup::kFound) {
     return read == Lookup::kAbsent ? Lookup::kNotInMemory : read;
@@ -500,8 +500,8 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Stubs for builds without Lua. Such a node does not announce support for scripts, so its log never
-// contains an entry that calls apply_fcall().
+// Stubs for builds without Lua. A node without Lua does not announce support for scripts, so its
+// log never contains an entry that calls apply_fcall().
 inline void apply_fcall(WriteCall& call) { call.keys->mark_read_failed(); }
 
 inline Lookup try_fcall_as_read(const ReadCall& /*call*/, resp::Writer& reply) {
@@ -525,7 +525,8 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
     {.name = "function|delete", .write = &delete_library, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Deletes a library with its functions", .arguments = "library-name",
-     .access_scope = AccessScope::kEverything, .reply_merge_policy = ReplyMergePolicy::kOneSucceeded},
+     .access_scope = AccessScope::kEverything,
+     .reply_merge_policy = ReplyMergePolicy::kOneSucceeded},
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},

@@ -53,7 +53,7 @@ enum class DistanceOrder : std::uint8_t { kNone, kNearestFirst, kFarthestFirst }
 // The parsed arguments of GEOSEARCH, GEORADIUS and their variants.
 struct GeoQuery {
   geohash::SearchArea area;
-  std::optional<std::string_view> center_member = {};  // if set, determines `area.center`
+  std::optional<std::string_view> center_member = {};  // if set, `area` is centered on this member
   double meters_per_unit = 1;  // size of the query's distance unit, such as 1000 for km
   DistanceOrder order = DistanceOrder::kNone;
   std::uint64_t count = 0;   // maximum number of results; 0: no limit
@@ -145,7 +145,7 @@ struct SeenSearchOptions {
 };
 
 // Parses one FROMMEMBER, FROMLONLAT, BYRADIUS or BYBOX option. Returns the number of arguments
-// consumed, or 0 if it does not recognize the option or has written an error reply.
+// consumed. Returns 0 for an unknown option, and after writing an error reply.
 inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_options, GeoQuery& query,
                                      resp::Writer& reply) {
   const std::string_view name = options[0];
@@ -174,7 +174,7 @@ inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_optio
 }
 
 // Parses one option that shapes the result, such as WITHDIST, COUNT or STORE. Returns the number of
-// arguments consumed, or 0 if it does not recognize the option or has written an error reply.
+// arguments consumed. Returns 0 for an unknown option, and after writing an error reply.
 inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQuery& query,
                                        resp::Writer& reply) {
   const auto is_option = [&](std::string_view name) {
@@ -297,8 +297,8 @@ inline void sort_and_limit_matches(std::vector<GeoMatch>& found, const GeoQuery&
 }
 
 // Returns the members of `set` that lie in the query's area, searching one geohash cell at a time.
-// With ANY, the search ends after COUNT matches. With COUNT but without ANY, it saves memory by
-// periodically sorting the matches and keeping only the first COUNT.
+// With ANY, the search ends after COUNT matches. With COUNT but without ANY, the search saves
+// memory by periodically sorting the matches and keeping only the first COUNT.
 inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSet& set,
                                                   const GeoQuery& query) {
   // Maximum number of members to check on a thread that must not be delayed. Checking one member

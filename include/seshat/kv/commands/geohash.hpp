@@ -64,7 +64,7 @@ struct ScoreRange {
   double end = 0;
 };
 
-inline constexpr int kMaxBitsPerCoordinate = 26;  // bits per coordinate in a score
+inline constexpr int kMaxBitsPerCoordinate = 26;
 inline constexpr double kEarthRadiusMeters = 6372797.560856;
 inline constexpr double kRadiansPerDegree = 3.14159265358979323846 / 180.0;
 
@@ -103,7 +103,8 @@ struct Cell {
   [[nodiscard]] std::uint64_t geohash_bits() const {
     return spread_to_even_bits(column) << 1 | spread_to_even_bits(row);
   }
-  // Returns the cell `east` columns and `north` rows away. The grid wraps around at its edges.
+  // Returns the cell at an offset from this one: `east` counts columns, and `north` counts rows.
+  // The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
     const std::uint32_t last = (1U << precision) - 1;
     Cell next = *this;
@@ -116,8 +117,8 @@ struct Cell {
   bool operator==(const Cell&) const = default;
 
  private:
-  // Returns the degrees that grid row or column `number` covers, on an axis from -max_degrees to
-  // max_degrees.
+  // Returns the range of degrees for the row or column with the index `number`. The axis runs from
+  // -max_degrees to max_degrees.
   [[nodiscard]] DegreeRange degree_range(std::uint32_t number, double max_degrees) const {
     const auto cells = static_cast<double>(1U << precision);
     const auto at = [&](double edge) {
@@ -185,7 +186,6 @@ inline BoundingBox bounding_box_of(const SearchArea& area) {
           {center.latitude - north, center.latitude + north}};
 }
 
-// Returns whether `cell` and its neighbors together cover `bounds`.
 inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds) {
   return cell.neighbor(0, 1).latitude_range().max >= bounds.latitudes.max &&
          cell.neighbor(0, -1).latitude_range().min <= bounds.latitudes.min &&

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/hash.hpp - HSET, HGET, HGETALL and other commands for hashes.
 //
-// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
-// arguments, then on every replica (docs/adding-a-command.md).
+// Replies and errors match Redis 7.4. A write function runs twice: first to check the arguments,
+// and then on every replica to apply the write (docs/adding-a-command.md).
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_HASH_HPP
@@ -22,10 +22,8 @@
 
 namespace seshat::hash_commands {
 
-// A hash that a write command has opened for modification.
 using WritableHash = WritableCollection<ValueType::kHash>;
 
-// The parts of a hash that a reply lists.
 enum class RequestedHashParts : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.

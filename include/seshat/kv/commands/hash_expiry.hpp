@@ -148,11 +148,9 @@ class FieldExpiryUpdate {
   FieldExpiryUpdate(WriteCall& call, WritableHash& hash, std::optional<std::uint64_t> expires_at_ms)
       : keyspace_(*call.keys), hash_(hash), expires_at_ms_(expires_at_ms) {}
 
-  // Returns whether the new expiry time has already passed, so that setting it deletes the fields.
   [[nodiscard]] bool is_expiry_in_past() const {
     return expires_at_ms_ && *expires_at_ms_ <= keyspace_.expiry_cutoff_ms();
   }
-  // Returns the name of the keyspace notification for this change.
   [[nodiscard]] std::string_view keyspace_event_name() const {
     return is_expiry_in_past() ? "hdel" : expires_at_ms_ ? "hexpire" : "hpersist";
   }
@@ -178,8 +176,8 @@ class FieldExpiryUpdate {
   bool has_hash_changed_ = false;
 };
 
-// Sets the expiry time of each hash field in `fields`, if `flags` allow it; nullopt removes the
-// expiry time. Replies with one result code per field.
+// Sets the expiry time of each hash field in `fields`, if `flags` allow the change. Passing nullopt
+// removes the expiry time. Replies with one result code per field.
 inline void update_expiries_and_reply(WriteCall& call, WritableHash& hash, Args fields,
                                       std::optional<std::uint64_t> expires_at_ms,
                                       const key_commands::ExpireFlags& flags = {}) {

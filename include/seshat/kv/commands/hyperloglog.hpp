@@ -6,8 +6,9 @@
 //   PFADD visitors ann bob ann;  PFCOUNT visitors ──> 2
 //
 // Each element is hashed. 14 bits of the hash choose one of 16,384 registers. In the other 50 bits,
-// the trailing zeros are counted, and the register keeps the highest count plus 1. High counts need
-// many distinct elements, so the registers reveal that number, with a standard error of 0.81 %.
+// the trailing zeros are counted, and the register keeps the highest count plus 1. A long run of
+// zeros is rare, so high counts indicate many distinct elements. The standard error of the estimate
+// is 0.81 %.
 //
 // P. Flajolet et al., "HyperLogLog", 2007.
 // O. Ertl, "New cardinality estimation algorithms", arXiv:1702.01284.
@@ -34,7 +35,7 @@
 // update the cached count.
 //
 // Guarantees: corrupt values are handled safely. Results are equal on every machine.
-// Threads:    pfcount() may run on any thread, other commands where entries are applied.
+// Threads:    pfcount() may run on any thread. The other commands run on the apply thread.
 #ifndef SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
 #define SESHAT_KV_COMMANDS_HYPERLOGLOG_HPP
 
@@ -218,8 +219,6 @@ struct RegisterUpdate {
   std::uint8_t value;
 };
 
-// Hashes `element`, and returns the register that it selects and the candidate value for that
-// register.
 inline RegisterUpdate register_update_for(std::string_view element) {
   constexpr int kRegisterIndexBits = 14;
   const std::uint64_t hash = murmur_hash64a(element);
@@ -270,7 +269,6 @@ inline double tau_correction(double x) {
 
 }  // namespace hyperloglog_detail
 
-// Estimates the number of distinct elements from the registers.
 [[nodiscard]] inline std::uint64_t estimate_cardinality(const HyperLogLog::Registers& registers) {
   constexpr int kMaxRegisterValue = 51;               // a run of 50 zero bits in the hash, plus 1
   constexpr double kAlpha = 0.721347520444481703680;  // the estimator's constant: 1 / (2 ln 2)
@@ -407,13 +405,13 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t 
   }
   bytes_.replace(cursor.offset, run->encoded_bytes, runs);
   merge_adjacent_runs(cursor.previous_offset != 0 ? cursor.previous_offset : kHeaderBytes);
-  // Reset the cursor `start` if merge_adjacent_runs() may have merged the run that it points to.
+  // Reset the cursor `start` if its run may have been merged with another run.
   if (cursor.offset == start.offset) start = SparseRunCursor{};
   return UpdateResult::kChanged;
 }
 
-// Merges adjacent sparse runs of equal value, starting at byte offset `at`. Like Redis, it checks
-// at most five runs, so that Seshat and Redis produce identical bytes.
+// Merges adjacent sparse runs of equal value, starting at byte offset `at`. As in Redis, at most
+// five runs are checked, so that Seshat and Redis produce identical bytes.
 inline void HyperLogLog::merge_adjacent_runs(std::size_t at) {
   constexpr int kMaxRunsToCheck = 5;
   for (int i = 0; i < kMaxRunsToCheck && at < bytes_.size(); ++i) {
@@ -506,7 +504,7 @@ inline void pfadd(WriteCall& call) {
   call.reply.integer(is_changed ? 1 : 0);
 }
 
-// Implements PFMERGE. The destination is also a source. It becomes dense if any source is dense.
+// Implements PFMERGE. The destination is also a source. The result is dense if any source is dense.
 inline void pfmerge(WriteCall& call) {
   if (call.is_validation_only()) return;
   const auto registers = std::make_unique<HyperLogLog::Registers>();

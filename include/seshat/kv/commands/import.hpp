@@ -3,15 +3,15 @@
 //
 // `seshat import --follow` records its progress in each shard, as a string called the mark. Each
 // batch of commands is one log entry, and names the expected mark and the next one. The shard runs
-// the batch only if it has the expected mark. So it is safe to send a batch twice, and a delayed
-// batch from a killed import does no harm.
+// the batch only if the stored mark equals the expected mark. So it is safe to send a batch twice,
+// and a delayed batch from a killed import does no harm.
 //
 // The imported commands may be old: a key may look expired although a later command extends its
 // time to live. So expired keys and fields are not removed during an import. As on a Redis replica,
 // they are hidden from clients, but imported commands still see them. Other clients can't write
 // during an import. With APPLYDB, these rules apply to one database; the others work as usual.
 //
-// Threads: MARK may run on any thread, APPLY where entries are applied.
+// Threads: MARK may run on any thread. APPLY runs on the thread that applies entries.
 #ifndef SESHAT_KV_COMMANDS_IMPORT_HPP
 #define SESHAT_KV_COMMANDS_IMPORT_HPP
 
@@ -78,8 +78,8 @@ inline std::string validate_or_run_batch(WriteCall& call,
 //
 //   SESHAT.IMPORT APPLY slot expected-mark next-mark [database count word ...] ...
 //
-// An empty next-mark ends the import. If a command fails, the later ones do not run, and the mark
-// gets the prefix "failed ", so that no import resumes from it.
+// An empty next-mark ends the import. If a command fails, the later commands do not run. The mark
+// then gets the prefix "failed ", so that the import cannot be resumed.
 inline void apply_import_batch(WriteCall& call, std::optional<std::uint32_t> only_database) {
   if (call.is_validation_only()) {
     if (const std::string problem = validate_or_run_batch(call, only_database); !problem.empty())
@@ -111,8 +111,8 @@ inline void apply_import_batch(WriteCall& call, std::optional<std::uint32_t> onl
 // Implements SESHAT.IMPORT APPLY, whose batch of imported commands may change any database.
 inline void apply_multi_database_batch(WriteCall& call) { apply_import_batch(call, std::nullopt); }
 
-// Implements SESHAT.IMPORT APPLYDB, which applies a batch of imported commands to one database. Its
-// arguments are those of APPLY, with the database index inserted after `next-mark`.
+// Implements SESHAT.IMPORT APPLYDB, which applies a batch of imported commands to one database.
+// APPLYDB takes the same arguments as APPLY, with the database index inserted after `next-mark`.
 inline void apply_single_database_batch(WriteCall& call) {
   ArgumentReader in(call.args.subspan(5));
   const std::uint32_t database = in.take_database_index();

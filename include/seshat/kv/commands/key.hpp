@@ -130,7 +130,7 @@ inline bool copy_key_if_exists(Keyspace& keys, std::string_view from, std::strin
     collections::String text(keys.rows(), data, true);
     const std::uint64_t min_written_bytes = keys.written_bytes() + text.size();
     data = text.copy_pages_to(keys.rows(), keys.new_collection_id(to));
-    keys.raise_written_bytes_to(min_written_bytes);  // pages of zeros count, too
+    keys.raise_written_bytes_to(min_written_bytes);  // all-zero pages count as written, too
     if (text.read_status() != Lookup::kFound) keys.mark_read_failed();
   } else if (header) {
     if (copy_pages(keys.rows(), *header, keys.new_collection_id(to)) != Lookup::kFound) {
@@ -192,7 +192,7 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
 }
 
 // Returns the reason why a large collection could not be read. If the key changed during the read,
-// the collection's storage pages may only appear damaged. In that case the function returns
+// intact pages can look damaged. In that case the function returns
 // kNotInMemory, which makes the caller retry the command.
 inline Lookup classify_read_failure(const Collection& collection, const ReadCall& call,
                                     std::string_view key, Index mod_index) {
@@ -260,8 +260,8 @@ inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Estimates how many bytes the B-tree pages of a large collection occupy. It measures `samples`
-// elements, or all elements if `samples` is 0.
+// Estimates how many bytes the B-tree pages of a large collection occupy. `samples` is the number
+// of elements to measure; 0 means all.
 inline std::uint64_t estimate_collection_size_bytes(Collection& collection, std::uint64_t samples) {
   constexpr std::uint64_t kElementHeaderBytes = 3;  // overhead of each element in a page
   const std::uint64_t size = collection.size();
@@ -598,10 +598,10 @@ inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<
      .summary = "Counts the keys that exist", .arguments = "key ...",
      .access_scope = AccessScope::kEachKey, .reply_merge_policy = ReplyMergePolicy::kSum},
     {.name = "ttl",
-     .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kNow, TimeUnit::kSeconds>, .arity = 2,
-     .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
-     .complexity = "O(1)", .summary = "Returns the time to live of a key in seconds",
-     .arguments = "key"},
+     .read = &bound_read_handler<reply_ttl_or_expiry_time, TimeOrigin::kNow, TimeUnit::kSeconds>,
+     .arity = 2, .flags = kReadOnly | kNoTouch | kFast, .keys = {1, 1, 1, "RO access"},
+     .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Returns the time to live of a key in seconds", .arguments = "key"},
     {.name = "type", .read = &type, .arity = 2, .flags = kReadOnly | kNoTouch | kFast,
      .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns the type of a value", .arguments = "key"},

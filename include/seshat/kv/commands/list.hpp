@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands/list.hpp - LPUSH, LRANGE, LMOVE and other commands for lists.
 //
-// Replies and errors are those of Redis 7.4. Functions that write run twice: first to check the
-// arguments, then on every replica (docs/adding-a-command.md).
+// Replies and errors match Redis 7.4. A write function runs twice: first to check the arguments,
+// and then on every replica to apply the write (docs/adding-a-command.md).
 //
 // Threads: read commands may run on any thread; write commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_LIST_HPP
@@ -23,7 +23,6 @@
 
 namespace seshat::list_commands {
 
-// A list that a write command has opened for modification.
 using WritableList = WritableCollection<ValueType::kList>;
 enum class ListEnd : std::uint8_t { kLeft, kRight };
 
@@ -199,7 +198,8 @@ inline std::vector<std::uint64_t> find_matching_positions(Collection& list, std:
 // ---- LREM
 
 // Returns the positions of the elements that LREM removes, in ascending order. A positive `count`
-// selects the first matches of `value`, a negative one the last matches, and 0 all of them.
+// selects the first matches of `value`, and a negative `count` selects the last matches. 0 selects
+// all matches.
 inline std::vector<std::uint64_t> positions_to_remove(Collection& list, std::string_view value,
                                                       std::int64_t count) {
   LposOptions search;

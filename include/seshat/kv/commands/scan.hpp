@@ -56,7 +56,7 @@ inline constexpr int kBucketPartBits = 6;  // cursor bits that select a part of 
 // The number of low bits of a cursor that hold kCursorMagic, which marks the cursor as valid.
 inline constexpr int kCursorMagicBits = 16;
 inline constexpr std::uint64_t kCursorMagic = 0x5ca7;
-inline constexpr std::uint64_t kCursorUpperBound = 1ULL << 53;  // exclusive upper bound of cursors
+inline constexpr std::uint64_t kCursorUpperBound = 1ULL << 53;  // exclusive
 // A bucket that is too large for one reply is split into this many parts.
 inline constexpr std::uint64_t kPartsPerBucket = 1ULL << kBucketPartBits;
 // The number of buckets. A bucket consists of the keys that share a slot and a hash prefix.
@@ -104,9 +104,10 @@ inline std::uint64_t bucket_part_of_key(std::string_view key) {
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kBucketPartBits);
 }
 
-// Selects the storage rows of one database during a scan. Row keys identify the database by its
-// storage number, which SWAPDB or FLUSHDB may have changed since the request arrived. So the scan
-// first reads the number from the stored MachineState, in the same snapshot as the other rows.
+// Selects the storage rows of one database during a scan. Row keys identify the database by a
+// storage number (format/databases.hpp). SWAPDB or FLUSHDB may have changed this number since the
+// request arrived. So the scan first reads the number from the stored MachineState, in the same
+// snapshot as the other rows.
 class DatabaseRowFilter {
  public:
   DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
@@ -134,8 +135,8 @@ class DatabaseRowFilter {
     if (key_parts.slot_copy == 0 && key_parts.storage_number == *database_storage_number_) {
       return key_parts.slot_and_hash < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
-    // This row belongs to no key of the scanned database, so seek to the next position where the
-    // database can have keys. Within a slot, rows are sorted by database number.
+    // This row does not belong to the scanned database. Seek to the next position where the scanned
+    // database can have keys. Within a slot, rows are sorted by storage number.
     const std::uint64_t slot = key_parts.slot_and_hash >> 48;
     const bool comes_later =
         key_parts.slot_copy == 0 && key_parts.storage_number < *database_storage_number_;
@@ -173,10 +174,10 @@ class DatabaseRowFilter {
     return RowKind::kSkip;
   }
 
-  const std::uint32_t database_index_;  // database index, as in SELECT
+  const std::uint32_t database_index_;  // the index that clients pass to SELECT
   const std::uint64_t first_position_;
   const std::uint64_t end_position_;
-  std::optional<std::uint32_t> database_storage_number_;  // the database's storage number
+  std::optional<std::uint32_t> database_storage_number_;
 };
 
 // Charges the cost of a scan to the work limit of the enclosing transaction or script. charge_row()
@@ -191,8 +192,8 @@ class ScanWorkMeter {
     return charge_work_and_passed_slots(position,
                                         kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
   }
-  // Charges a scan's fixed cost, and the slots passed up to `position`. Returns false if the work
-  // budget is exceeded.
+  // Charges a scan's fixed cost, plus the work for each slot that was crossed to reach `position`.
+  // Returns false if the work budget is exceeded.
   [[nodiscard]] bool charge_finished_scan(std::uint64_t position) {
     return charge_work_and_passed_slots(position, kWorkPerScan);
   }
@@ -202,8 +203,8 @@ class ScanWorkMeter {
   static constexpr std::uint64_t kWorkPerScan = 10'000;
   static constexpr std::uint64_t kWorkPerRow = 400;
   static constexpr std::uint64_t kWorkPerKeyByte = 8;
-  // The work that a scan is charged for each hash slot that it crosses. It covers skipping deleted
-  // rows and rows of other databases.
+  // The work that a scan is charged for each hash slot that it crosses. This charge pays for
+  // skipping deleted rows and rows of other databases.
   static constexpr std::uint64_t kWorkPerSlot = 250;
 
   // Charges `work_units`, plus the work for each slot that the scan has passed to reach `position`.
@@ -347,9 +348,9 @@ struct ScanPage {
 };
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
-// full. It stops only between buckets (groups of keys that share a slot and a hash prefix). If the
-// first bucket exceeds kMaxUnsplitBucketRows, it adds no keys and sets `needs_parts`: the caller
-// must then use scan_bucket_part().
+// full. The scan stops only between buckets (groups of keys that share a slot and a hash prefix).
+// If the first bucket exceeds kMaxUnsplitBucketRows, no keys are added and `needs_parts` is set.
+// The caller must then use scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
                                  bool& needs_parts) {
   std::uint64_t bucket = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
@@ -430,8 +431,8 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-// Implements SCAN. The cursor is a position in the key order, so it is valid on every replica, even
-// while keys are added and removed. As in Redis, a key may be returned twice.
+// Implements SCAN. The cursor is a position in the key order, so a cursor is valid on every
+// replica, even while keys are added and removed. As in Redis, a key may be returned twice.
 inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
   if (!parse_scan_arguments(call, reply, options)) return Lookup::kFound;

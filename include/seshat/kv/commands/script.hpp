@@ -140,7 +140,8 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
 }
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
-// through the log, for example because it writes, or because EVAL has to store a new script.
+// through the log. That is the case, for example, if the script writes or if EVAL must store it
+// first.
 inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   const bool only_reads = is_read_only_variant(call.args[0]);
   const bool has_sha1 = is_evalsha(call.args[0]);
@@ -245,8 +246,8 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// SCRIPT KILL always fails with NOTBUSY. A runaway script is stopped by a limit on Lua
-// instructions, so that it ends at the same instruction on every node.
+// SCRIPT KILL always fails with NOTBUSY. An instruction limit stops runaway scripts instead, so
+// that a script ends at the same Lua instruction on every node.
 inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;
@@ -259,7 +260,8 @@ inline constexpr auto kScriptSubcommands = with_default_docs_group("scripting", 
     {.name = "script|exists", .read = &script_exists, .arity = -3, .flags = kReadOnly | kNoScript,
      .since = "2.6.0", .complexity = "O(N) where N is the number of scripts",
      .summary = "Tells which scripts EVALSHA would find", .arguments = "sha1 ...",
-     .access_scope = AccessScope::kStoredScripts, .reply_merge_policy = ReplyMergePolicy::kLogicalAnd},
+     .access_scope = AccessScope::kStoredScripts,
+     .reply_merge_policy = ReplyMergePolicy::kLogicalAnd},
     {.name = "script|flush", .write = &script_flush, .arity = -2,
      .flags = kWrite | kNoScript | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the number of scripts", .summary = "Removes all scripts",

@@ -42,7 +42,7 @@ void collect_members(CollectionReader& in, Collection& set, std::size_t max_memb
 }
 
 // Returns up to `max_members` members that are in all `sets`.
-// It iterates over the smallest set and looks up each member in the others.
+// Iterates over the smallest set and looks up each member in the others.
 inline Members intersection_of(CollectionReader& in, std::vector<Collection*> sets,
                                std::size_t max_members) {
   Members found;
@@ -81,7 +81,7 @@ inline Members union_of(CollectionReader& in, std::vector<Collection*> sets) {
 }
 
 // Returns the union, intersection or difference of the sets at `keys`.
-// It opens all sets first, so that a key of another type is always an error.
+// Opens all sets first, so that a key of another type is always an error.
 inline Members combine_sets(CollectionReader& in, Args keys, SetOperation operation,
                             std::size_t max_members = arguments::kMaxInteger) {
   std::vector<Collection*> sets;
@@ -281,20 +281,22 @@ inline constexpr auto kTable = with_default_docs_group("set", std::to_array<Comm
     {.name = "scard", .read = &reply_collection_size<ValueType::kSet>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts the members of a set", .arguments = "key"},
-    {.name = "sdiff", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kDifference>,
+    {.name = "sdiff",
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kDifference>,
      .arity = -2, .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members of the first set that no other set has",
      .arguments = "key ..."},
     {.name = "sdiffstore",
-     .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>, .arity = -3,
-     .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>,
+     .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members of the first set that no other set has",
      .arguments = "destination key ..."},
     {.name = "sinter",
-     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kIntersection>, .arity = -2,
-     .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kIntersection>,
+     .arity = -2, .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"},
+     .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Returns the members that all sets have", .arguments = "key ..."},
     {.name = "sintercard", .read = &sintercard, .arity = -3, .flags = kReadOnly,
@@ -303,8 +305,8 @@ inline constexpr auto kTable = with_default_docs_group("set", std::to_array<Comm
      .summary = "Counts the members that all sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
     {.name = "sinterstore",
-     .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>, .arity = -3,
-     .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>,
+     .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Stores the members that all sets have", .arguments = "destination key ..."},
     {.name = "sismember", .read = &reply_contains_element<ValueType::kSet>, .arity = 3,
@@ -337,9 +339,10 @@ inline constexpr auto kTable = with_default_docs_group("set", std::to_array<Comm
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the members of a set in several steps",
      .arguments = "key cursor [MATCH pattern] [COUNT count]"},
-    {.name = "sunion", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kUnion>,
-     .arity = -2, .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"},
-     .since = "1.0.0", .complexity = "O(N) where N is the number of members of all sets",
+    {.name = "sunion",
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kUnion>, .arity = -2,
+     .flags = kReadOnly | kReturnsValues, .keys = {1, -1, 1, "RO access"}, .since = "1.0.0",
+     .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members that any set has", .arguments = "key ..."},
     {.name = "sunionstore",
      .write = &bound_write_handler<store_set_operation_result, SetOperation::kUnion>, .arity = -3,

@@ -32,7 +32,7 @@ struct SortQuery {
   bool is_alphabetic = false;
   std::int64_t offset = 0;
   std::int64_t limit = -1;                          // negative: no limit
-  std::optional<std::string_view> by_pattern = {};  // BY pattern; without `*`, nothing is sorted
+  std::optional<std::string_view> by_pattern = {};  // a pattern without `*` disables sorting
   // The patterns of the GET options. If there are none, SORT returns the elements themselves.
   std::vector<std::string_view> get_patterns = {};
   std::optional<std::string_view> destination_key = {};
@@ -76,8 +76,8 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
   return true;
 }
 
-// Substitutes `element` into a BY or GET pattern, and returns the string or hash field that the
-// result refers to. Returns nullopt if that value does not exist or its key has the wrong type.
+// Looks up the value that a BY or GET pattern names, with `element` in place of `*`. The value is a
+// string or a hash field. Returns nullopt if it is missing or its key has the wrong type.
 inline std::optional<std::string> lookup_by_pattern(CollectionReader& in, std::string_view pattern,
                                                     std::string_view element) {
   if (pattern == "#") return std::string(element);
@@ -176,7 +176,7 @@ inline std::optional<std::vector<std::optional<std::string>>> run_sort_query(Col
                                                                              SortQuery query,
                                                                              resp::Writer& reply) {
   // A set has no order of its own, so sort it alphabetically even if BY disables sorting.
-  // Redis also sorts sets in scripts and with STORE; elsewhere its order is unspecified.
+  // Redis does the same in scripts and with STORE, and otherwise leaves the order unspecified.
   if (query.skips_sorting() && in.type_of(key) == ValueType::kSet) {
     query.by_pattern.reset();
     query.is_alphabetic = true;

@@ -50,15 +50,15 @@ struct RangeQuery {
   RangeKind range_kind = RangeKind::kRank;
   bool is_reverse = false;
   bool with_scores = false;
-  std::int64_t start_index = 0;  // start index of a range by rank
-  std::int64_t stop_index = 0;   // stop index (inclusive) of a range by rank
+  std::int64_t start_index = 0;  // used only for RangeKind::kRank
+  std::int64_t stop_index = 0;   // inclusive; used only for RangeKind::kRank
   RangeBound min;                // lower bound for BYSCORE or BYLEX
   RangeBound max;                // upper bound for BYSCORE or BYLEX
   std::int64_t offset = 0;
   std::int64_t limit = -1;  // negative: no limit
 };
 
-// Parses a number as leniently as Redis does with strtod(): empty text is 0, an overflow is
+// Parses a number as leniently as Redis does with strtod(). Empty text is 0, an overflow is
 // infinity, and a zero byte ends the text. Returns nullopt if `text` is not entirely a number.
 inline std::optional<double> parse_lenient_double(std::string_view text) {
   text = text.substr(0, text.find('\0'));
@@ -368,8 +368,9 @@ struct ZaddOutcome {
   bool is_nan = false;               // true if INCR produced a score that is not a number
 };
 
-// Adds or updates one member as `options` allow. If `new_members` is not null, a new member is only
-// appended to that vector, and the caller inserts it later with SortedSet::add_all().
+// Adds or updates one member as `options` allow. If `new_members` is not null, a new member goes
+// into that vector instead of `set`. The caller then inserts the new members with
+// SortedSet::add_all().
 inline ZaddOutcome add_or_update_member(SortedSet& set, std::string_view member, double score,
                                         const ZaddOptions& options,
                                         std::vector<SortedSet::ScoredMember>* new_members) {
@@ -669,7 +670,8 @@ inline constexpr auto kTable = with_default_docs_group("sorted-set", std::to_arr
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N log M) where N is the number of members returned and M the size of the set",
      .summary = "Returns random members of a sorted set",
-     .arguments = "key [options: count [WITHSCORES]]", .resp2_conversion = Resp2Conversion::kFlatPairs},
+     .arguments = "key [options: count [WITHSCORES]]",
+     .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zrange", .read = &zrange, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "1.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
@@ -730,7 +732,8 @@ inline constexpr auto kTable = with_default_docs_group("sorted-set", std::to_arr
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Returns members in a range of names, in reverse order",
      .arguments = "key max min [LIMIT offset_count: offset count]"},
-    {.name = "zrevrangebyscore", .read = &bound_read_handler<reply_zrange_variant, RangeKind::kScore,
+    {.name = "zrevrangebyscore",
+     .read = &bound_read_handler<reply_zrange_variant, RangeKind::kScore,
      Direction::kBackward>, .arity = -4, .flags = kReadOnly | kReturnsValues,
      .keys = {1, 1, 1, "RO access"}, .since = "2.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "

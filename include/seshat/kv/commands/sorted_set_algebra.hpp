@@ -127,8 +127,8 @@ struct InputSet {
     if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
-  // Calls visit(member, score) for each member. A large set is visited in hash order, which makes
-  // it fast to look up its members in the other input sets.
+  // Calls visit(member, score) for each member. A large set is visited in hash order. Other large
+  // sets are stored in the same order, so looking up each member in them is fast.
   template <class Visit>
   void visit_members(Visit visit) const {
     if (sorted_set != nullptr) sorted_set->visit_unordered(visit);
@@ -309,21 +309,22 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
 
 // clang-format off
 inline constexpr auto kSetOperationCommands = with_default_docs_group("sorted-set", std::to_array<Command>({
-    {.name = "zdiff", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kDifference>,
+    {.name = "zdiff",
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kDifference>,
      .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
      .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members of the first sorted set that no other one has",
      .arguments = "numkeys key ... [WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
     {.name = "zdiffstore",
-     .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>, .arity = -4,
-     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>,
+     .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "6.2.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members of the first sorted set that no other one has",
      .arguments = "destination numkeys key ..."},
     {.name = "zinter",
-     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kIntersection>, .arity = -3,
-     .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
-     .complexity = "O(N log N) where N is the number of members of all sets",
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kIntersection>,
+     .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
+     .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that all sorted sets have",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
          "[WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},
@@ -333,15 +334,16 @@ inline constexpr auto kSetOperationCommands = with_default_docs_group("sorted-se
      .summary = "Counts the members that all sorted sets have",
      .arguments = "numkeys key ... [LIMIT limit]"},
     {.name = "zinterstore",
-     .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>, .arity = -4,
-     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>,
+     .arity = -4, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "OW update", 2}, .since = "2.0.0",
      .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Stores the members that all sorted sets have",
      .arguments = "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | "
          "MIN | MAX]"},
-    {.name = "zunion", .read = &bound_read_handler<reply_set_operation_result, SetOperation::kUnion>,
-     .arity = -3, .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1},
-     .since = "6.2.0", .complexity = "O(N log N) where N is the number of members of all sets",
+    {.name = "zunion",
+     .read = &bound_read_handler<reply_set_operation_result, SetOperation::kUnion>, .arity = -3,
+     .flags = kReadOnly | kReturnsValues, .keys = {0, 0, 0, "RO access", 1}, .since = "6.2.0",
+     .complexity = "O(N log N) where N is the number of members of all sets",
      .summary = "Returns the members that any sorted set has",
      .arguments = "numkeys key ... [WEIGHTS weight ...] [AGGREGATE aggregate: SUM | MIN | MAX] "
          "[WITHSCORES]", .resp2_conversion = Resp2Conversion::kFlatPairs},

@@ -80,16 +80,16 @@ struct XreadArguments {
   Args ids = {};  // one id for each key
 };
 
-// Parses the time or the sequence number of a stream id. Like strtoull() in Redis, it also accepts
-// " 5", "+5" and "007".
+// Parses the time or the sequence number of a stream id. Also accepts " 5", "+5" and "007", because
+// Redis uses strtoull().
 inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
   text.remove_prefix(std::min(text.find_first_not_of(" \t\n\v\f\r"), text.size()));
   if (text.starts_with('+')) text.remove_prefix(1);
   return seshat::parse_number<std::uint64_t>(text);
 }
 
-// Parses a stream id such as "5-1". If `text` has no sequence number, as in "5", `sequence` is
-// used. Returns nullopt if `text` is not a valid id.
+// Parses a stream id such as "5-1". `sequence` is the default for an id without a sequence number,
+// such as "5". Returns nullopt if `text` is not a valid id.
 [[nodiscard]] inline std::optional<StreamId> parse_id(std::string_view text,
                                                       std::uint64_t sequence = 0) {
   constexpr std::size_t kMaxIdTextBytes = 127;
@@ -149,7 +149,7 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 // ---- Trimming
 
 // Returns how many of the oldest entries to remove. As in Redis, approximate trimming (~) removes
-// only whole blocks of entries, so most XADD calls remove nothing and write less to storage.
+// only whole blocks of entries. Most XADD calls then remove nothing and write less to storage.
 inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& stream) const {
   if (strategy == Strategy::kNone) return 0;
   const std::uint64_t length = stream.length();
@@ -651,7 +651,7 @@ inline void xtrim(WriteCall& call) {
 
 struct XsetidArguments {
   StreamId last_id;
-  std::optional<std::uint64_t> entries_added;  // over the stream's lifetime
+  std::optional<std::uint64_t> entries_added;  // number of entries ever added to the stream
   StreamId max_deleted_id;                     // 0-0 keeps the current value
 };
 
@@ -741,7 +741,8 @@ inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<C
      .complexity = "O(N) where N is the number of entries returned",
      .summary = "Returns the entries after the given ids; can wait until there is one",
      .arguments = "[COUNT count] [BLOCK milliseconds] (STREAMS streams: key ... id ...)",
-     .block_timeout = &stream_arguments::block_timeout_ms, .resp2_conversion = Resp2Conversion::kPairsByKey},
+     .block_timeout = &stream_arguments::block_timeout_ms,
+     .resp2_conversion = Resp2Conversion::kPairsByKey},
     {.name = "xrevrange", .read = &bound_read_handler<reply_range, Direction::kBackward>,
      .arity = -4, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "5.0.0", .complexity = "O(N) where N is the number of entries returned",

@@ -64,8 +64,8 @@ inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp
 }
 
 // Implements XACKDEL (if `is_xackdel`) and XDELEX. The reply for each id is 1 if the entry was
-// deleted, or 2 if a consumer group still needs the entry. It is -1 if the entry does not exist
-// (XDELEX) or is not pending (XACKDEL).
+// deleted, or 2 if a consumer group still needs the entry. The reply is -1 if the entry does not
+// exist (XDELEX) or is not pending (XACKDEL).
 inline void delete_entries(WriteCall& call, bool is_xackdel) {
   const auto deletion = parse_deletion_arguments(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
   if (!deletion || call.is_validation_only()) return;

@@ -6,8 +6,8 @@
 // and last-seen times come from the Raft log entry. The read-only commands for consumer groups are
 // in kv/commands/stream_info.hpp.
 //
-// A command stops delivering a stream's entries once they fill 8 MB of the reply, as if COUNT had
-// been reached. The client gets the remaining entries with its next command.
+// A command delivers about 8 MB of a stream's entries at most. It then stops as if COUNT had been
+// reached, and the client gets the remaining entries with its next command.
 //
 // Threads: these commands run where log entries are applied.
 #ifndef SESHAT_KV_COMMANDS_STREAM_GROUP_HPP
@@ -47,14 +47,14 @@ class ArrayReplyBuffer {
  public:
   explicit ArrayReplyBuffer(const resp::Writer& reply)
       : element_writer_(encoded_elements_, reply.protocol()) {}
-  // Starts a new array element and returns the writer to which the caller must write the element.
+  // Starts a new array element. The caller must write the element to the returned writer.
   [[nodiscard]] resp::Writer& begin_element() {
     ++count_;
     return element_writer_;
   }
   [[nodiscard]] std::size_t count() const { return count_; }
   [[nodiscard]] std::size_t size_bytes() const { return encoded_elements_.size(); }
-  // Returns whether the buffer has reached its size limit, so that no more entries should be added.
+  // Returns whether the buffer has reached kMaxReplyBytes. If so, the caller should stop adding.
   [[nodiscard]] bool is_full() const { return encoded_elements_.size() >= kMaxReplyBytes; }
   void write_to(resp::Writer& reply) const {
     reply.array(count_);
@@ -141,7 +141,7 @@ struct XgroupTarget {
       call.reply.error(kKeyMustExistError);
     }
   }
-  // Returns whether the group exists. If it returns false, an error reply has been written.
+  // Returns whether the group exists. If not, the client gets an error reply.
   [[nodiscard]] bool check_group_exists_or_reply(const WriteCall& call) const {
     if (!group) return false;
     if (group->exists()) return true;
@@ -150,8 +150,8 @@ struct XgroupTarget {
   }
 
   WritableStream stream;
-  // The consumer group that the command names. It is nullopt if the key is missing or not a stream;
-  // in that case the constructor has written an error reply.
+  // The consumer group that the command names, or nullopt if the key holds no stream. In that case,
+  // the constructor has written an error reply.
   std::optional<ConsumerGroup> group;
 };
 
@@ -309,7 +309,7 @@ inline void deliver_new_entries(WriteCall& call,
 }
 
 // Redelivers the consumer's pending entries with ids above `after_id`, and appends them to
-// `entries`. An entry that is no longer in the stream has null instead of its fields.
+// `entries`. If an entry was deleted from the stream, the reply has null in place of its fields.
 inline void redeliver_pending_entries(WriteCall& call,
                                       const stream_arguments::XreadArguments& xread_arguments,
                                       const StreamId& after_id, Stream& stream,
@@ -415,7 +415,7 @@ class PendingEntryClaimer {
 
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
   // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if
-  // any. If the entry was deleted from the stream, removes it from the PEL and returns kDeleted.
+  // any. If the entry was deleted from the stream, removes that record and returns kDeleted.
   Result try_claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
     const auto fields = stream_.find_encoded_fields(id);
     if (!fields) {
@@ -513,8 +513,8 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimAr
     if (*number >= 0) parsed.options.delivery_count = static_cast<std::uint64_t>(*number);
     return true;
   }
-  // Clamp a delivery time in the future to the current time, because the client's clock may be
-  // ahead. Commands from `seshat import` are exempt: they keep the times of the source server.
+  // The client's clock may be ahead, so replace a future delivery time with the current time.
+  // Commands from `seshat import` are exempt: they keep the times of the source server.
   std::int64_t delivered_ms = *number;
   if (is_option("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms))
     delivered_ms = now_ms;
@@ -626,8 +626,8 @@ inline void xautoclaim(WriteCall& call) {
         read_pending_entries_from(*group, *start_id, std::min(attempts, kBatchSize));
     start_id.reset();
     for (const auto& [id, entry] : pending) {
-      // read_pending_entries_from() returns one entry more than a full batch. Leave that entry for the
-      // next batch.
+      // read_pending_entries_from() returns one entry more than a full batch. Leave that entry for
+      // the next batch.
       const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
       if (starts_next_batch || !may_continue()) {
         start_id = id;
@@ -692,7 +692,8 @@ inline constexpr auto kTable = with_default_docs_group("stream", std::to_array<C
      .arguments = "key group consumer min-idle-time id ... [IDLE ms=integer] [TIME "
          "unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]"},
     {.name = "xgroup", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
-     .summary = "A container for commands about consumer groups", .subcommands = kXgroupSubcommands},
+     .summary = "A container for commands about consumer groups",
+     .subcommands = kXgroupSubcommands},
     {.name = "xreadgroup", .write = &xreadgroup, .arity = -7, .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RO access", 0, 4}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of entries returned and M the number of "

@@ -67,8 +67,8 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   return query;
 }
 
-// A pending entry identifies its consumer by number; this class looks up the consumer's name. It
-// caches the last name, because consecutive pending entries often have the same consumer.
+// Looks up a consumer's name by the consumer number that a pending entry stores. Caches the most
+// recent name, because consecutive pending entries often have the same consumer.
 class ConsumerNameCache {
  public:
   explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}
@@ -165,7 +165,8 @@ inline void reply_count_or_null(resp::Writer& reply, const std::optional<std::ui
   count ? reply_count(reply, *count) : reply.null();
 }
 
-// Replies with the number of entries not yet delivered to the group, or null if it is unknown.
+// Replies with the number of entries not yet delivered to the group, or null if that number is
+// unknown.
 inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
   const std::uint64_t added = stream.metadata().entries_added;
   if (added == 0) return reply.integer(0);

@@ -31,7 +31,7 @@ namespace seshat {
 //
 // The dynamic-programming table has one row of bits for each byte of the first string.
 // Let L(i, j) be the LCS length of the prefixes with i and j bytes.
-// Bit j of row i is 0 if L(i, j) > L(i, j - 1). 64 bits are computed at once.
+// Bit j of row i is 0 if L(i, j) > L(i, j - 1). The algorithm computes 64 bits at once.
 //
 // M. Crochemore et al., "A fast and practical bit-vector algorithm for the LCS problem", 2001.
 //
@@ -127,12 +127,11 @@ class LongestCommonSubsequence {
   using Word = std::uint64_t;
   static constexpr std::size_t kWordBits = 64;
   static constexpr std::size_t kMaxTableBytes = 32U << 20;
-  // An LCS whose table is at most this large counts as quick to compute.
   static constexpr std::size_t kMaxTableBytesForQuickLcs = 512U << 10;
   [[nodiscard]] static std::size_t bitmap_words_for(std::string_view text) {
     return (text.size() + kWordBits - 1) / kWordBits;
   }
-  // Returns whether L(i, j) > L(i, j - 1), where L(i, j) is the LCS length of the first i bytes of
+  // Returns whether L(i, j) > L(i, j - 1). L(i, j) is the LCS length of the first i bytes of
   // `first_text_` and the first j bytes of `second_text_`.
   [[nodiscard]] bool lcs_grows_at(std::size_t i, std::size_t j) const {
     return (lcs_table_[(i - 1) * words_per_row_ + (j - 1) / kWordBits] >> (j - 1) % kWordBits &
@@ -265,8 +264,8 @@ inline Lookup get(const ReadCall& call, resp::Writer& reply) {
   return call.treat_absent_as_found(lookup);
 }
 
-// Implements MGET. If a value can't be read, for example because it must first be loaded from disk,
-// the partly written reply is discarded.
+// Implements MGET. Discards the partly written reply if a value can't be read, for example because
+// the value is not in memory.
 inline Lookup mget(const ReadCall& call, resp::Writer& reply) {
   const std::size_t begin = reply.size();
   bool fits = true;
@@ -614,8 +613,8 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     return Lookup::kNotInMemory;
   } else {
     const LongestCommonSubsequence common(texts[0], texts[1]);
-    // Charge the LCS table to the read limit of a transaction or script: filling it takes about as
-    // long as reading the same number of bytes.
+    // Filling the LCS table takes about as long as reading the same number of bytes. Count the
+    // table towards the read limit of the enclosing transaction or script.
     call.scratch.read_bytes += LongestCommonSubsequence::table_bytes(texts[0], texts[1]);
     if (options.with_match_positions) {
       reply_lcs_matches(common, options, reply);

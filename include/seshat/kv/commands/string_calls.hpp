@@ -3,10 +3,11 @@
 //
 // A large string may be stored in chunks, called pages. These helpers hide that from a command.
 //
-//   read a part     answer_from_string(call, reply, [&](String* text) { ... });   null: no such key
+//   read a part     answer_from_string(call, reply, [&](String* text) { ... });
+//                   (`text` is null if the key does not exist)
 //   read all        visit_string_values(call, keys, visit), or Keyspace::get_string()
 //   change a part   WritableString text(call);
-//                   if (text.failed_to_open()) return;                                wrong type
+//                   if (text.failed_to_open()) return;   (the key has the wrong type)
 //                   text->write(offset, bytes);
 //                   text.save();
 //
@@ -33,8 +34,8 @@ using collections::String;
 
 namespace string_calls_detail {
 
-// Reads the row of a key again. Returns kNotInMemory if the key has changed since the log entry
-// `mod_index` wrote it.
+// Reads the row of a key again. Returns kNotInMemory if the key has changed since its write at log
+// index `mod_index`.
 [[nodiscard]] inline Lookup read_if_unchanged(const ReadCall& call, std::string_view key,
                                               Index mod_index, StoredValue& value) {
   const Lookup lookup =
@@ -102,8 +103,8 @@ template <class Answer>
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
-  // Pages can't be read during get_all(). Once the callback meets a paged string, it only records
-  // the version of that key and of all later keys. The loop below then reads their values.
+  // Pages can't be read during get_all(). From the first paged string onwards, the callback only
+  // records each key's version. The loop below then reads their values.
   std::size_t next = 0;
   std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
@@ -150,7 +151,7 @@ class WritableString {
   WritableString(const WritableString&) = delete;
   WritableString& operator=(const WritableString&) = delete;
 
-  // Returns whether the key has another type, so that the command was answered with WRONGTYPE.
+  // Returns whether the key has another type. If so, the constructor has replied WRONGTYPE.
   [[nodiscard]] bool failed_to_open() const { return !string_; }
   [[nodiscard]] String& operator*() { return *string_; }
   [[nodiscard]] String* operator->() { return &*string_; }
@@ -160,8 +161,8 @@ class WritableString {
     const std::uint64_t min_written_bytes =
         keyspace_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string data = string_->write_pages_and_encode(keyspace_.rows());
-    // Pages of zeros take no storage, but they do take space in backups. To keep one script from
-    // creating terabytes of zeros, charge all growth of the string to the log entry's memory limit.
+    // Pages of zeros take no storage, but they do take space in backups. Charge all growth of the
+    // string to the log entry's memory limit. Otherwise one script could create terabytes of zeros.
     if (string_->is_paged()) keyspace_.raise_written_bytes_to(min_written_bytes);
     keyspace_.put(key_, data, expires_at_ms_,
                   string_->is_paged() ? ValueType::kPagedString : ValueType::kString);

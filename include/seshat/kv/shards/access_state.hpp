@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/access_state.hpp - checks that a shard owns a request's keys and that none is
-// locked.
+// seshat/kv/shards/access_state.hpp - checks a shard's key ownership and locks for a request.
 //
 //   a log entry or a read ──> its ReadWriteSet ──> ShardAccessState
 //                                                    ├─> kAllowed: the request runs
@@ -67,7 +66,7 @@ struct ReadWriteSet {
     friend auto operator<=>(const LockId&, const LockId&) = default;
   };
 
-  std::vector<LockId> keys = {};  // the used keys, sorted
+  std::vector<LockId> keys = {};  // the keys that the request uses, sorted
   bool uses_all_keys = false;     // the request uses all keys of the shard
   bool may_write = false;         // the request may change its keys
 
@@ -104,7 +103,7 @@ struct ShardAccessState {
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
   // The number of buckets into which `last_refused_index` groups the client connections.
   static constexpr std::uint32_t kConnectionBucketCount = 64;
-  // A log index above all real ones. As the `last` argument of is_locked(), it includes all locks.
+  // A log index above all real ones. Pass it to is_locked() as `last` to check all locks.
   static constexpr Index kMaxLogIndex{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
@@ -118,9 +117,9 @@ struct ShardAccessState {
   std::array<Index, kConnectionBucketCount> last_refused_index{};
   std::uint64_t version = 0;  // counts the changes of this state since the process started
 
-  // Returns whether a request needs no check of its keys, because no key is locked, blocked by a
-  // move or routed differently now. `routing_epoch` is the epoch of the shard map that routed the
-  // request.
+  // Returns whether a request can skip the check of its keys. That is the case if no key is locked
+  // or blocked by a move, and the request's routing is still valid. `routing_epoch` is the epoch of
+  // the shard map that routed the request.
   [[nodiscard]] bool can_skip_key_checks(std::uint64_t routing_epoch) const {
     return version == 0 ||
            (prepared.empty() && !ownership->is_closed &&
@@ -181,15 +180,16 @@ class PublishedAccessState {
     if (published_version_ != event_loop_state_->version) refresh_event_loop_state();
     return event_loop_state_;
   }
-  // Returns whether any keys were locked or moved after the version of `guard`.
+  // Returns whether any keys were locked or moved since the state `guard` was read.
   [[nodiscard]] bool has_changed_since(const ShardAccessState& guard) const {
     return last_change_version_ > guard.version;
   }
-  // Returns whether a change of the shard's key ownership was announced after `guard` was current.
+  // Returns whether a change of the shard's key ownership was announced since the state `guard` was
+  // read.
   [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& guard) const {
     return last_ownership_change_version_ > guard.version;
   }
-  // Returns whether a key in `used` may have been locked after the version of `guard`.
+  // Returns whether a key in `used` may have been locked since the state `guard` was read.
   [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& guard,
                                               const ReadWriteSet& used) const {
     return std::ranges::any_of(used.keys, [&](ReadWriteSet::LockId key) {

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/shards/access_state_writer.hpp - updates and stores a shard's key locks and key
-// ownership.
+// seshat/kv/shards/access_state_writer.hpp - updates and stores a shard's key locks and ownership.
 //
-// Threads: the thread that applies entries, except published_state().
+// Threads: the thread that applies entries. Other threads may use only published_state().
 #ifndef SESHAT_KV_SHARDS_ACCESS_STATE_WRITER_HPP
 #define SESHAT_KV_SHARDS_ACCESS_STATE_WRITER_HPP
 
@@ -52,8 +51,8 @@ class AccessStateWriter {
   void publish() { published_state_.publish(state_); }
 
   // ---- Entries
-  // Returns whether the log entry may run: the shard must own its keys, and they must not be
-  // locked. After a refusal, later pipelined entries of the same client are refused too, to keep
+  // Returns whether the log entry may run: the entry's keys must belong to this shard and must not
+  // be locked. After a refusal, later pipelined entries of the same client are refused too, to keep
   // their order.
   [[nodiscard]] bool try_admit_entry(const Operation& operation, Index index, Batch& rows) {
     const std::uint32_t pipeline = operation.pipeline % ShardAccessState::kConnectionBucketCount;
@@ -124,8 +123,8 @@ class AccessStateWriter {
     return *list.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
-  // Stores the state that decides which later entries are refused: the highest aborted transaction
-  // timestamp, and the last refused log index of each bucket of client connections.
+  // Stores the state that decides which later entries are refused: `max_aborted_stamp` and
+  // `last_refused_index`.
   void write_abort_and_refusal_row(Batch& rows) const {
     std::string row;
     append_big_endian(row, state_->max_aborted_stamp, 8);

@@ -130,9 +130,9 @@ struct CommitStepApplier {
            std::ranges::none_of(kv::keys_of(part.commands[0].args), exists);
   }
 
-  // Returns the operation with each EVALSHA replaced by EVAL, because stored scripts are not locked
-  // and may change between prepare and commit. An unknown SHA-1 is replaced by a name that no
-  // script can have.
+  // Returns the operation with each EVALSHA replaced by EVAL. Stored scripts are not locked, so
+  // they could otherwise change between prepare and commit. An unknown SHA-1 is replaced by a name
+  // that no script can have.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
                                                const DecodedTransaction& part, Scripts& scripts) {
     Operation inlined = operation;
@@ -159,7 +159,7 @@ struct CommitStepApplier {
   }
 
   // Runs the prepare phase of a two-phase commit: tries this shard's commands without keeping their
-  // changes. If they succeed, stores the transaction and locks its keys.
+  // changes. If the commands succeed, stores the transaction and locks its keys.
   [[nodiscard]] Result<Outcome> prepare_transaction(const CommitStep& step,
                                                     const Operation& operation,
                                                     const DecodedTransaction& part) {
@@ -229,9 +229,9 @@ struct CommitStepApplier {
     return Outcome{};
   }
 
-  // Executes a prepared transaction after its commit. The transaction must not fail now, but it may
-  // need more work than in the prepare phase, to store scripts that were deleted in between. Its
-  // limits are therefore raised.
+  // Executes a prepared transaction after its commit. The transaction must not fail now, so its
+  // limits are raised. It can need more work than in the prepare phase, because scripts deleted
+  // since then must be stored again.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
     constexpr std::uint64_t kBudgetHeadroomFactor = 64;
     std::string bytes;

@@ -78,7 +78,7 @@ class MoveStepApplier {
         hash_moving_database_numbers() != ownership_.numbers)
       return kStepRefused;
     if (step.sequence <= ownership_.sequence) return kStepDone;
-    // A gap in the sequence numbers means that a recovery has lost log entries.
+    // A gap in the sequence numbers means that log entries were lost in a disaster recovery.
     if (step.sequence != ownership_.sequence + 1) return kStepRefused;
     if (step.kind == Kind::kClose &&
         access_state_writer_->is_locked(read_write_set_of(ownership_.keys)))
@@ -90,7 +90,8 @@ class MoveStepApplier {
       return Outcome::Kind::kRetry;
     ownership_.sequence = step.sequence;
     ownership_.is_closed = step.kind == Kind::kClose || step.kind == Kind::kComplete;
-    // Advance to the source shard's time, or keys that have expired in the source would reappear.
+    // Advance to the source shard's time. Otherwise keys that have expired in the source would
+    // reappear.
     machine_state_.time_ms = std::max(machine_state_.time_ms, step.time_ms);
     for_each_row_in_step(step, [this](MovedRow& row) { apply_received_row(row); });
     return kStepDone;
@@ -122,7 +123,7 @@ class MoveStepApplier {
       hash = hash * kSplitmix64Step + number;
     return hash;
   }
-  // Deletes all scripts and functions, because a reused spare shard still has outdated ones.
+  // Deletes all scripts and functions. A shard that is being reused may still hold outdated ones.
   void erase_scripts_and_functions() {
     ScriptStore scripts(rows_);
     FunctionStore functions(rows_);
@@ -262,7 +263,7 @@ class MoveStepApplier {
     if (is_source) return;
     keyspace_.schedule_expiry_scan(0);
     // Restart the record of deleted keys that WATCH relies on. A key that was absent at WATCH may
-    // since have existed in the source shard, which this shard can't know.
+    // have been created and deleted in the source shard. This shard has no record of that.
     if (machine_state_.removals_since != Index{})
       machine_state_.removals_since = keyspace_.entry_index();
   }
@@ -274,8 +275,8 @@ class MoveStepApplier {
     return kStepDone;
   }
 
-  // Starts deleting the rows of the keys that this shard does not keep. A database without
-  // remaining keys just gets a new internal number, and compactions drop its rows.
+  // Starts deleting the rows of the keys that this shard does not own after the move. A database
+  // without remaining keys just gets a new internal number, and compactions drop its rows.
   void start_deleting_unowned_rows() {
     for (const KeyCount& count : ownership_.counts) {
       if (database_state_of(machine_state_, count.database).key_count != 0) {

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/moved_rows.hpp - finds the rows to send when keys move to another shard.
 //
-//   MovedRowScanner   reads the existing rows: values, their pages, and outbox progress rows
-//   ScriptAndFunctionScanner    reads scripts and functions; these are copied, so the source keeps them
-//   MoveChangeRecorder    records the rows that log entries change during the move
+//   MovedRowScanner            reads the existing rows: values, their pages, and outbox progress
+//   ScriptAndFunctionScanner   reads scripts and functions, which are copied rather than moved
+//   MoveChangeRecorder         records the rows that log entries change during the move
 //
-// After RENAME, a collection's pages are still stored under the slot of the old name. So the
-// scanner finds pages through their key, not by slot. Rows of the expiry index are not sent,
-// because the target shard rebuilds them.
+// A large collection is stored in several rows, called pages. After RENAME, the pages stay under
+// the slot of the old name. The scanner therefore finds pages through their Redis key, not by slot.
+// Rows of the expiry index are not sent, because the target shard rebuilds them.
 //
 // Threads: one at a time, except where MoveChangeRecorder says otherwise.
 #ifndef SESHAT_KV_SHARDS_MOVED_ROWS_HPP
@@ -94,7 +94,8 @@ inline void append_page_key_prefixes(const StoredValue& value, std::deque<std::s
   }
 }
 
-// Reads all rows of the keys that move, in chunks. Each read_next_chunk() may see a later state of the data.
+// Reads all rows of the keys that move, in chunks. Each read_next_chunk() may see a later state of
+// the data.
 class MovedRowScanner {
  public:
   explicit MovedRowScanner(const KeySet& keys)
@@ -122,8 +123,8 @@ class MovedRowScanner {
       unread_collection_prefixes_.push_back(collection);
   }
 
-  // Appends about `size_bytes` of rows to `rows`: queued pages of collections if there are any,
-  // otherwise the next keys. Returns false if `map` can't be read.
+  // Reads about `size_bytes` from `map` and appends the result to `rows`. Queued pages of
+  // collections are read before any further keys. Returns false if `map` can't be read.
   [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t size_bytes,
                                      MovedRows& rows) {
     std::string storage;
@@ -141,8 +142,8 @@ class MovedRowScanner {
     }
     return true;
   }
-  // Appends the garbage rows (lists of pages that await deletion) of the collections to which
-  // `pages` belong. Returns false if `map` can't be read.
+  // For each collection that occurs in `pages`, reads the lists of pages that await deletion.
+  // Appends those lists to `rows`. Returns false if `map` can't be read.
   [[nodiscard]] bool read_page_deletion_lists(const OrderedMap& map, const MovedRows& pages,
                                               MovedRows& rows) {
     std::string last;
@@ -184,7 +185,7 @@ class MovedRowScanner {
                ? first_row_key_to_scan(slot + 1, 1)
                : value_row_key_lower_bound(next->first, std::uint64_t{slot} << 48);
   }
-  // Continues the scan of value rows, and appends those of the moving keys to `rows`.
+  // Continues the scan of stored values, and appends the values of moving keys to `rows`.
   [[nodiscard]] bool read_values(const OrderedMap& map, MovedRows& rows) {
     bool ok = true;
     const auto visit = [&](std::string_view row, std::string_view record, std::string& skip_to) {
@@ -233,8 +234,7 @@ class MovedRowScanner {
   const KeySet slots_to_scan_;
   MovedDatabases moving_databases_;
   std::string next_row_key_;
-  std::deque<std::string>
-      unread_collection_prefixes_;    // row key prefixes of the unread collections
+  std::deque<std::string> unread_collection_prefixes_;
   std::string next_page_key_suffix_;  // the next page to read in the first unread collection
   // The collections that queue_renamed_collection() has queued, to avoid duplicates.
   std::set<std::string> renamed_collections_;
@@ -244,8 +244,8 @@ class MovedRowScanner {
   bool was_database_flushed_ = false;
 };
 
-// Finds the rows to delete after a move. It returns a key only after its pages, so that a restarted
-// scan can still find the remaining pages through the key.
+// Finds the rows to delete after a move. A key's pages are returned before the key itself. A
+// restarted scan can then still find the remaining pages through the key.
 class LeftoverRowScanner {
  public:
   explicit LeftoverRowScanner(const KeySet& keys) : scanner_(keys) {}
@@ -257,8 +257,8 @@ class LeftoverRowScanner {
            (scanner_.has_read_all_values() && scanner_.has_read_all_pages());
   }
 
-  // Scans about `size_bytes` of `map`, and appends the keys of the rows that must be deleted to
-  // `rows`. Returns false if `map` can't be read.
+  // Scans about `size_bytes` of `map` for leftover rows, and appends their row keys to `rows`.
+  // Returns false if `map` can't be read.
   [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t size_bytes,
                                      MovedRows& rows) {
     MovedRows found;
@@ -279,12 +279,12 @@ class LeftoverRowScanner {
 
  private:
   MovedRowScanner scanner_;
-  MovedRows
-      value_rows_to_delete_last_;  // held back until read_next_chunk() has returned the keys' pages
+  // Held back until their pages have been returned.
+  MovedRows value_rows_to_delete_last_;
 };
 
-// Reads the stored scripts and functions, to send them to another shard. Each pass returns the
-// scripts and functions that exist at its start, except those that an earlier pass has returned.
+// Reads the stored scripts and functions, to send them to another shard. A scan returns those that
+// exist when the scan starts, and skips any that an earlier scan has returned.
 class ScriptAndFunctionScanner {
  public:
   explicit ScriptAndFunctionScanner(bool with_functions) : includes_functions_(with_functions) {}
@@ -340,14 +340,14 @@ class ScriptAndFunctionScanner {
   }
 
   const bool includes_functions_;
-  MovedRows remaining_rows_;  // rows that this pass has yet to read; their values are not set
+  MovedRows remaining_rows_;  // rows that this scan has yet to read; their values are not set
   std::set<std::pair<std::string, std::uint32_t>> sent_rows_;
-  // Whether the current pass has already filled `remaining_rows_`.
+  // Whether the current scan has already filled `remaining_rows_`.
   bool has_listed_rows_to_send_ = false;
   bool all_reads_ok_ = true;
 };
 
-// A Batch wrapper that records writes to keys while this node sends them to another shard. It keeps
+// A Batch wrapper that records changes to the keys that are moving to another shard. It keeps
 // only the last value of each row. The move fails at kMaxRecordedBytes of changes, but the sender
 // blocks access to the keys long before that.
 class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
@@ -358,12 +358,12 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     // The changed rows, sorted by row key. This order puts a collection's page before the row that
     // schedules the page's deletion.
     std::map<std::string, MovedRow> rows;
-    std::deque<std::string> renamed_collections;  // the row key prefixes of their pages
+    std::deque<std::string> renamed_collections;  // the row key prefix of each collection's pages
   };
 
   // ---- Called on the event loop
-  // Starts recording changes for the move with this number, or stops if `move` is 0. Call it before
-  // proposing the log entry that starts the move.
+  // Starts recording changes for the move with this number, or stops if `move` is 0. Must be called
+  // before proposing the log entry that starts the move.
   void set_move_to_record(std::uint64_t move) {
     const std::lock_guard lock(mutex_);
     restart_recording(move);

@@ -42,8 +42,8 @@ inline void add_whole_database(ReadWriteSet& used, std::uint32_t database) {
   database == 0 ? void(used.uses_all_keys = true) : used.keys.push_back({key_unit_of(database, 0)});
 }
 
-// Adds the keys of a command to `used`. For a script, adds the whole slot, database or shard that
-// the script may access, because a script may use keys that it does not declare.
+// Adds the keys of a command to `used`. A script may use keys that it does not declare. For a
+// script, this function therefore adds the whole accessible slot, database or shard.
 inline void add_command_keys(ReadWriteSet& used, const Command& command, Args args,
                              std::uint32_t database, KeyScope scope) {
   used.may_write = used.may_write || command.is_write();
@@ -109,7 +109,7 @@ inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
 }
 
 // Returns the keys that an operation uses. The result is empty for operations that move keys
-// between shards or remove expired keys, because those check locks and ownership themselves.
+// between shards or remove expired keys. Those operations check locks and ownership themselves.
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const Operation& operation) {
   ReadWriteSet used;
   const Args args = operation.arguments;

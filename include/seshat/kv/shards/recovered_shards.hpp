@@ -2,12 +2,12 @@
 // seshat/kv/shards/recovered_shards.hpp - reconciles the shards of a surviving node in a recovery.
 //
 // On this node, the logs of the shards and of the shard map may end at different points in time. A
-// moved key can therefore be in two shards or in none, and a transaction can be decided in one
-// shard but still open in another.
+// moved key can therefore be in two shards or in none. Likewise, a transaction can be decided in
+// one shard but still open in another.
 //
 //   1. load_and_replay_shard()  applies the whole log of a shard, in memory
 //   2. resolve_transactions()   commits a transaction if any shard saw it commit; aborts the rest
-//   3. assign_keys_to_shards()            gives each slot and database to the shard that has its newest
+//   3. assign_keys_to_shards()  gives each slot and database to the shard that has its newest
 //                               complete copy
 //
 // Threads: one thread makes all calls; they block on disk reads.
@@ -84,7 +84,7 @@ class ShardReconciler {
     Ownership ownership;
     // Log entries before this time were compacted away; 0 if the log is complete.
     std::uint64_t log_start_time_ms = 0;
-    KeyUnitBitset stored_keys;    // slots and databases of which the shard has rows
+    KeyUnitBitset stored_keys;    // slots and databases that have rows in this shard
     KeyUnitBitset served_keys;    // slots and databases that the shard serves at the end of its log
     KeyUnitBitset assigned_keys;  // slots and databases that the shard gets in the new cluster
   };
@@ -106,7 +106,7 @@ class ShardReconciler {
 
   // Records what a two-phase commit entry in the log of shard `id` reveals about its transaction.
   void record_commit_step(GroupId id, const Operation& operation);
-  // Records a committed multi-shard transaction as torn if some shards have lost their part of it.
+  // Records a committed multi-shard transaction as partly lost if a shard has lost its part.
   void record_if_partly_lost(const RecoveredTransaction& transaction);
   // Computes which slots and databases the shard stores, and which it serves.
   [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, ShardWorkingCopy& shard);
@@ -151,7 +151,8 @@ inline Result<void> ShardReconciler::load_and_replay_shard(GroupId id,
 // ---- Transactions -------------------------------------------------------------------------------
 
 // Records what a log entry of the shard `id` reveals about a multi-shard transaction. The stored
-// commit decision is deleted when all shards have finished, so only the logs may still show it.
+// commit decision is deleted when all shards have finished, so the logs may be the only evidence of
+// a commit.
 inline void ShardReconciler::record_commit_step(GroupId id, const Operation& operation) {
   const std::optional<CommitStep> step = decode_commit_step(operation);
   if (!step) return;
@@ -223,8 +224,8 @@ inline void ShardReconciler::record_if_partly_lost(const RecoveredTransaction& t
 
 // ---- Keys ---------------------------------------------------------------------------------------
 
-// Computes which slots and databases the shard stores and serves. It scans the rows, because before
-// version 1.1 a shard did not record which keys it had received.
+// Computes which slots and databases the shard stores and serves. The rows must be scanned, because
+// before version 1.1 a shard did not record which keys it had received.
 inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
                                                                  ShardWorkingCopy& shard) {
   const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
@@ -263,8 +264,9 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
 }
 
 // Returns the shard with the newest complete copy of the slot or database `unit`, or null. Only one
-// move runs at a time, so the shard with the later move has the newer copy. Within a move, the
-// target wins once it has received all rows, unless the source knows that the move was cancelled.
+// move runs at a time, so the shard with the later move has the newer copy. Within one move, the
+// target shard wins once it has received all rows. The exception is a move that the source shard
+// knows was cancelled.
 inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   ShardWorkingCopy* newest = nullptr;

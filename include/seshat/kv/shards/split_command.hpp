@@ -40,7 +40,7 @@ class SplitCommand {
     if (!key_scope::can_split_by_shard(command)) {
       const std::vector<std::string_view> keys = kv::keys_of(args);
       add(keys.empty() ? "" : keys.front(), args.subspan(1));
-    } else if ((args.size() - 1) % step != 0) {  // MSET lacks a value: one shard reports it
+    } else if ((args.size() - 1) % step != 0) {  // malformed MSET: one shard returns the error
       add(args[1], std::array{args[1], args[2], args[1]});
     } else {
       for (std::size_t at = 1; at < args.size(); at += step) add(args[at], args.subspan(at, step));
@@ -53,12 +53,13 @@ class SplitCommand {
     for (const GroupId shard : shards) commands_by_shard_[shard].assign(args.begin(), args.end());
   }
 
-  // Returns whether the command affects all keys or all scripts, so that it is sent to every shard.
+  // Returns whether the command affects all keys or all scripts. Such a command goes to every
+  // shard.
   [[nodiscard]] static bool is_broadcast_command(const Command& command) {
     return command.access_scope == AccessScope::kDatabase ||
            command.access_scope >= AccessScope::kStoredScripts;
   }
-  // Returns whether the reply says that a shard lacks a function library. That is no failure:
+  // Returns whether the reply says that a shard lacks a function library. That is not a failure:
   // FUNCTION DELETE succeeds if any shard has the library.
   [[nodiscard]] static bool is_library_not_found_reply(std::string_view reply) {
     return reply == "-ERR Library not found\r\n";
@@ -108,8 +109,8 @@ class SplitCommand {
     }
   }
 
-  // Removes the first line of a RESP reply, and returns the number in that line: the value of an
-  // integer, or the size of an array.
+  // Removes the first line of a RESP reply, and returns the number in that line. The number is the
+  // value of an integer, or the size of an array.
   static std::int64_t take_leading_number(std::string_view& reply) {
     const std::int64_t number =
         resp::parse_integer(reply.substr(1, reply.find('\r') - 1)).value_or(0);

@@ -27,8 +27,8 @@ class SplitTransaction {
     std::string replies;
   };
 
-  // Splits `operation` by shard. It must be a transaction in database 0, an MSETNX, or one command
-  // that can be split by key or is sent to all shards.
+  // Splits `operation` by shard. Four kinds of operation are accepted: a transaction in database 0,
+  // MSETNX, a command that splits by key, and a command for all shards.
   SplitTransaction(const Operation& operation, const RoutingTable& routing) {
     if (operation.type == OperationType::kDelete || operation.type == OperationType::kCommand) {
       std::vector<std::string_view> args = operation.arguments;
@@ -57,8 +57,8 @@ class SplitTransaction {
     return is_broadcast_ && SplitCommand::is_fatal_error_reply(replies);
   }
 
-  // Returns the outcome for the client when a shard has refused its share of the transaction,
-  // because a watched key has changed, a key of MSETNX exists, or an import is running.
+  // Returns the outcome for the client when a shard has refused its share of the transaction. A
+  // shard refuses if a watched key has changed, a key of MSETNX exists, or an import is running.
   [[nodiscard]] Outcome make_abort_outcome(const Outcome& part_outcome) const {
     if (std::holds_alternative<Outcome::ReadOnlyDuringImport>(part_outcome.detail)) {
       Outcome refusal{Outcome::Kind::kReply};
@@ -99,9 +99,8 @@ class SplitTransaction {
 
   std::map<GroupId, ShardPart> parts_by_shard_;
   std::vector<SplitCommand> split_commands_;
-  // Whether the command goes to every data group, instead of being split by its keys.
+  // Whether the command goes to every shard, instead of being split by its keys.
   bool is_broadcast_ = false;
-  // Whether the operation is an MSETNX, which runs only if none of its keys exists.
   bool is_msetnx_ = false;
 };
 

@@ -5,8 +5,8 @@
 //   seshat.versioned ""   a b ──> [version]
 //
 // The version changes whenever one of the keys does. Version 0 means that changes can't be
-// detected, because a key is absent and the shard does not record removals yet (kv/keyspace.hpp).
-// Clients can't send this command; server/requests/multi_shard.hpp uses it internally.
+// detected. That happens if a key is absent and the shard does not record key removals yet
+// (kv/keyspace.hpp). Clients can't send this command; server/requests/multi_shard.hpp uses it.
 //
 // Threads: any thread that may use `call.map`.
 #ifndef SESHAT_KV_SHARDS_VERSIONED_READ_HPP
@@ -52,7 +52,7 @@ namespace seshat::versioned_read {
 }
 
 // Executes SESHAT.VERSIONED. The reply is an array that starts with the version. If the wrapped
-// command reads each key independently, as MGET does, its reply follows the version.
+// command reads each key independently, as MGET does, that command's reply follows the version.
 inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
   if (const Lookup lookup = compute_version_of_keys(call, version); lookup != Lookup::kFound)

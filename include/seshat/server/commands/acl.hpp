@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/acl.hpp - ACL: users, and what they may do.
 //
-//   ACL SETUSER, DELUSER ──> try_build_user_change_args() hashes passwords ──> Executor ──> log entry
-//   all others           ──> answered from the Users of this node
+//   ACL SETUSER, DELUSER ──> try_build_user_change_args() ──> RequestExecutor ──> Raft log entry
+//   other subcommands    ──> answered from this node's copy of the users
 //
 // Replies and errors are those of Redis 7.4. Users belong to the whole cluster (kv/users.hpp).
 // ACL LOG covers only the clients of this node.
@@ -34,8 +34,8 @@ namespace seshat::acl_commands {
 
 // ---- SETUSER, DELUSER ---------------------------------------------------------------------------
 
-// Replies with an error. This handler is only a placeholder in the command table: ACL SETUSER and
-// DELUSER need a Raft log entry, so Executor runs them instead.
+// Replies with an error. This handler is only a placeholder in the command table. ACL SETUSER and
+// DELUSER need a Raft log entry, so RequestExecutor runs them instead.
 inline void reject_user_change(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
@@ -43,7 +43,7 @@ inline void reject_user_change(const LocalCall& call) {
 // Translates ACL SETUSER or DELUSER into the `arguments` of a log entry, with passwords replaced by
 // their hashes. Returns an error message, or "" on success.
 //
-// The ACL rules are first tried on this node's copy of the user, so that an invalid rule gets the
+// The ACL rules are first tried on this node's copy of the user. An invalid rule thus gets the
 // same error as in Redis. The rules are checked again when the entry is applied, because other
 // changes to the user may be applied first.
 inline std::string try_build_user_change_args(Args args, const Users& users, CommandTable commands,
@@ -289,7 +289,7 @@ inline std::string_view denial_reason_name(DenialReason denial) {
 }
 
 // Adds a denied request to ACL LOG. `context` says where the command ran, such as "lua". If
-// `context` is empty, the session's state determines it.
+// `context` is empty, "multi" or "toplevel" is used, depending on the session's state.
 inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
                                   const AclCheckResult& verdict, const Command& command, Args args,
                                   std::string_view context = {}) {

@@ -105,7 +105,8 @@ struct StatusRow {
   // The number of entries by which the member's applied index trails the leader's commit index.
   std::optional<std::uint64_t> apply_lag_entries = {};
   std::string_view role = "unknown";  // Raft role; "unknown" while the node is disconnected
-  // The member's state in the member list, or "down" or "restoring".
+  // "down" if the member is disconnected, and "restoring" if it is restoring this group. Otherwise
+  // the state from the member list.
   std::string_view state = "unknown";
 };
 
@@ -240,8 +241,8 @@ inline void status(const LocalCall& call) {
 // ---- SHARDS, FORWARD ----------------------------------------------------------------------------
 
 // Handles SESHAT.SHARDS: replies with one map for each shard. The counts of keys, bytes and writes
-// come from this node's replica of the shard, or else from the shard's leader. The counts are null
-// if this node has no replica and the shard has no leader.
+// come from this node's replica of the shard. Without a local replica, the counts come from the
+// shard's leader. If there is no leader either, the counts are null.
 inline void shards(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const auto id_if_known = [](NodeId node) {
@@ -307,8 +308,8 @@ inline void moves(const LocalCall& call) {
   reply.field("problem", status.problem);
 }
 
-// Handles SESHAT.FORWARD: from now on, this node forwards the client's requests to their leaders
-// instead of replying MOVED.
+// Handles SESHAT.FORWARD: from now on, this node forwards each of the client's requests to the
+// right leader instead of replying MOVED.
 inline void forward(const LocalCall& call) {
   call.session.wants_forwarding = true;
   call.reply().simple_string("OK");
@@ -341,8 +342,8 @@ inline std::optional<std::string> parse_request_with_node_id(Args args, AdminAct
 
 }  // namespace detail
 
-// Each function below parses one command, such as SESHAT.LEAVE, into `request`. It returns an error
-// text, or nullopt on success.
+// Each function below parses one command, such as SESHAT.LEAVE, into `request`. Each returns an
+// error text, or nullopt on success.
 inline std::optional<std::string> parse_leave(Args args, AdminRequest& request) {
   return detail::parse_request_with_node_id(args, AdminAction::kLeave, true, request);
 }
@@ -415,13 +416,13 @@ inline std::optional<std::string> parse_snapshot(Args, AdminRequest& request) {
 
 // The subcommands of SESHAT.BACKUP:
 //   BEGIN  replies with a map that describes the backup.
-//   USERS  adds the ACL users to the records.
+//   USERS  includes the ACL users in the backup.
 //   READ   replies with the next records as one string (docs/backup.md), or with "" at the end.
 //   DONE   tells the cluster that the client has stored a complete backup.
 //   END    ends the backup early. Closing the connection does the same.
 enum class BackupSubcommand : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
 
-// Parses the subcommand of SESHAT.BACKUP. Returns nullopt if it is invalid.
+// Parses the subcommand of SESHAT.BACKUP. Returns nullopt for an unknown subcommand.
 inline std::optional<BackupSubcommand> parse_backup_subcommand(Args args) {
   if (equals_ignoring_case(args[1], "begin")) return BackupSubcommand::kBegin;
   if (equals_ignoring_case(args[1], "read")) return BackupSubcommand::kRead;
@@ -432,7 +433,7 @@ inline std::optional<BackupSubcommand> parse_backup_subcommand(Args args) {
 }
 
 // Replies with a syntax error to an unknown subcommand of SESHAT.BACKUP. Valid subcommands never
-// reach this function, because Executor runs them.
+// reach this function, because RequestExecutor runs them.
 inline void reply_backup_syntax_error(const LocalCall& call) {
   call.reply().error("ERR syntax error at " + quote_for_error(call.args[1]) +
                      ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END");
@@ -465,7 +466,7 @@ inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& repl
 
 // ---- Permissions, answers of the cluster --------------------------------------------------------
 
-// Returns an error text if this client may not use the command, or nullopt if it may.
+// Returns an error text if this client may not use the command, and nullopt otherwise.
 inline std::optional<std::string> check_admin_access(const Command& command,
                                                      const Session& session) {
   const bool is_admin_command =

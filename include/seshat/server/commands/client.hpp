@@ -27,7 +27,7 @@ namespace seshat::client_commands {
 
 namespace detail {
 
-// The TYPE filter of CLIENT LIST and CLIENT KILL. kMasterOrReplica ("master", "replica") never matches a
+// The TYPE filter of CLIENT LIST and CLIENT KILL. kMasterOrReplica never matches a
 // client, because other nodes connect to a different port.
 enum class ClientType : std::uint8_t { kNormal, kPubSub, kMasterOrReplica };
 
@@ -220,7 +220,7 @@ inline void pause(const LocalCall& call) {
     return call.reply().error("ERR CLIENT PAUSE mode must be WRITE or ALL");
   }
   const auto length_ms = resp::parse_integer(call.args[2]);
-  // Limit the pause so that its end time can't overflow. The limit is longer than any node runs.
+  // Limit the pause so that its end time can't overflow. The limit is over 100,000 years.
   constexpr std::int64_t kMaxPauseMs = std::int64_t{1} << 52;
   if (!length_ms || *length_ms > kMaxPauseMs) {
     return call.reply().error("ERR timeout is not an integer or out of range");
@@ -301,7 +301,8 @@ inline void set_info(const LocalCall& call) {
 namespace detail {
 
 struct TrackingOptions {
-  std::uint64_t redirect_client_id = 0;  // receives the invalidations; 0: no REDIRECT
+  // The client that gets the invalidation messages; 0 without REDIRECT.
+  std::uint64_t redirect_client_id = 0;
   bool has_broadcast = false;
   bool has_opt_in = false;
   bool has_opt_out = false;
@@ -358,8 +359,8 @@ inline std::string parse_tracking_options(const LocalCall& call, TrackingOptions
   return {};
 }
 
-// Returns an error text if the options contradict each other or the client's current mode, and ""
-// otherwise.
+// Checks the options against each other and against the client's current tracking mode. Returns an
+// error text, or "" if there is no conflict.
 inline std::string_view check_tracking_options(const TrackingOptions& options,
                                                const ClientTracking& current) {
   using Mode = ClientTracking::Mode;

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/connection.hpp - PING, AUTH, HELLO, MULTI: commands about one connection.
 //
-// They are answered from the Session, without Raft. Replies and errors are those of Redis 7.4.
+// These commands are answered from the Session, without Raft. Replies and errors are those of Redis
+// 7.4.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_CONNECTION_HPP
@@ -89,7 +90,7 @@ inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
 
 // ---- Users --------------------------------------------------------------------------------------
 
-// Makes the client the default user, as every client is before it logs in.
+// Switches the session to the default user. Every client has this user until it logs in.
 inline void reset_to_default_user(Session& session, const AccessControl& access) {
   session.authenticated = !access.requires_authentication();
   session.user = kDefaultUserName;
@@ -105,9 +106,9 @@ inline bool try_refresh_permissions(Session& session, const AccessControl& acces
   return true;
 }
 
-// Rechecks a client's login once the node has loaded the cluster's ACL users. The client becomes
-// the default user. It has to log in again unless that user needs no password, or the client has
-// already given client.requirepass. Users from client.acl_file stay logged in.
+// Rechecks a client's login once the node has loaded the cluster's ACL users. Users from
+// client.acl_file stay logged in. Any other client is switched to the default user. If that user
+// needs a password, only a client that has already given client.requirepass stays authenticated.
 inline void recheck_login_after_acl_load(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
   const bool knows_password = session.gave_password && !access.default_user_password.empty() &&
@@ -160,8 +161,8 @@ inline void auth(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// The size limit for client and library names, which stay in memory as long as the connection.
-// Redis has no such limit.
+// The size limit for client and library names. These names stay in memory until the connection
+// closes. Redis has no such limit.
 inline constexpr std::size_t kMaxClientNameBytes = 1024;
 
 // Validates a client or library name. Returns an error text, or "" if the name is valid. The
@@ -301,7 +302,6 @@ inline void reset(const LocalCall& call) {
   call.reply().simple_string("RESET");
 }
 
-// Handles the READONLY command.
 inline void read_only(const LocalCall& call) {
   call.session.read_only = true;
   call.reply().simple_string("OK");
@@ -326,8 +326,8 @@ inline void multi(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Handles an EXEC that has nothing to run: there was no MULTI, or the transaction is empty or
-// aborted. server/requests/transaction.hpp runs transactions with keys.
+// Handles an EXEC that has nothing to run: MULTI was not sent, no command was queued, or the
+// transaction was aborted. server/requests/transaction.hpp runs transactions with keys.
 inline void exec(const LocalCall& call) {
   const TransactionQueue& transaction = call.session.transaction;
   if (!transaction.is_in_multi()) return call.reply().error("ERR EXEC without MULTI");
@@ -372,8 +372,8 @@ inline constexpr auto kTable = std::to_array<Command>({
      .group = "connection", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns its argument", .arguments = "message"},
     {.name = "exec", .local = &exec, .arity = 1,
-     .flags = kNoScriptLoadingStaleFlags | kSkipSlowlog | kNotQueuedInMulti, .group = "transactions",
-     .since = "1.2.0", .complexity = "O(1)",
+     .flags = kNoScriptLoadingStaleFlags | kSkipSlowlog | kNotQueuedInMulti,
+     .group = "transactions", .since = "1.2.0", .complexity = "O(1)",
      .summary = "Executes the queued commands, all of them or none", .kind = CommandKind::kExec},
     {.name = "hello", .local = &hello, .arity = -1, .flags = kNoAuthCommandFlags,
      .group = "connection", .since = "6.0.0", .complexity = "O(1)",
@@ -395,19 +395,21 @@ inline constexpr auto kTable = std::to_array<Command>({
     {.name = "readonly", .local = &read_only, .arity = 1, .flags = kConnectionCommandFlags | kFast,
      .group = "cluster", .since = "3.0.0", .complexity = "O(1)",
      .summary = "Allows reads on a follower (client.follower_reads)"},
-    {.name = "readwrite", .local = &read_write, .arity = 1, .flags = kConnectionCommandFlags | kFast,
-     .group = "cluster", .since = "3.0.0", .complexity = "O(1)", .summary = "Ends READONLY"},
+    {.name = "readwrite", .local = &read_write, .arity = 1,
+     .flags = kConnectionCommandFlags | kFast, .group = "cluster", .since = "3.0.0",
+     .complexity = "O(1)", .summary = "Ends READONLY"},
     {.name = "reset", .local = &reset, .arity = 1,
      .flags = kNoAuthCommandFlags | kNotQueuedInMulti | kClearsWatches | kAllowedWhileSubscribed,
      .group = "connection", .since = "6.2.0", .complexity = "O(1)",
      .summary = "Resets the state of the connection"},
     {.name = "select", .local = &select, .arity = 2,
-     .flags = kConnectionCommandFlags | kFast | kSelectsDatabase, .group = "connection", .since = "1.0.0",
-     .complexity = "O(1)", .summary = "Chooses the database for the commands that follow",
-     .arguments = "index"},
+     .flags = kConnectionCommandFlags | kFast | kSelectsDatabase, .group = "connection",
+     .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Chooses the database for the commands that follow", .arguments = "index"},
     {.name = "unwatch", .local = &unwatch, .arity = 1,
-     .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kClearsWatches, .group = "transactions",
-     .since = "2.2.0", .complexity = "O(1)", .summary = "Stops watching all keys"},
+     .flags = kNoScriptLoadingStaleFlags | kFast | kAllowBusy | kClearsWatches,
+     .group = "transactions", .since = "2.2.0", .complexity = "O(1)",
+     .summary = "Stops watching all keys"},
 });
 // clang-format on
 

@@ -101,8 +101,8 @@ inline std::string truncate_for_error(std::string_view text, std::size_t max_byt
 
 }  // namespace detail
 
-// Returns the "unknown command" error. Like processCommand() of Redis 7.4, it quotes the first 128
-// bytes of the arguments.
+// Returns the "unknown command" error. As in Redis 7.4 (processCommand), the error quotes the first
+// 128 bytes of the arguments.
 inline std::string unknown_command_error(Args args) {
   std::string quoted_args;
   for (std::size_t i = 1; i < args.size() && quoted_args.size() < 128; ++i) {

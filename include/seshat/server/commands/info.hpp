@@ -3,7 +3,7 @@
 //
 // The node answers from its local state, without Raft. Replies have the layout of Redis 7.4.
 // A client that sends CLUSTER SLOTS, SHARDS or NODES is assumed to understand MOVED. From then on,
-// it gets redirections even with client.on_follower = "auto".
+// that client gets redirections even with client.on_follower = "auto".
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_INFO_HPP
@@ -333,8 +333,9 @@ inline void cluster_slots(const LocalCall& call) {
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable_nodes_of_shard(topology, *shard);
     // List the master as its own replica, because phpredis would otherwise wait forever for a
-    // replica to read from. However, the duplicate makes node-redis lose track of the master. So
-    // omit it for newer libraries, which send CLIENT SETINFO and need no replica.
+    // replica to read from. However, the duplicate makes node-redis lose track of the master. Newer
+    // libraries need no replica, so omit the duplicate for them. They are recognized by having sent
+    // CLIENT SETINFO.
     if (shard->is_on_selected_nodes && call.session.lib_name.empty())
       nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());

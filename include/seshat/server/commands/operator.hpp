@@ -110,8 +110,8 @@ inline void slow_log_reset(const LocalCall& call) {
 
 // ---- LATENCY ------------------------------------------------------------------------------------
 
-// Handles LATENCY LATEST: replies with each event's name, the time and duration of its last sample,
-// and its maximum duration. Durations are in milliseconds.
+// Handles LATENCY LATEST: replies with one entry per event. An entry has the event's name, the last
+// sample's time and duration, and the maximum duration. Durations are in milliseconds.
 inline void latency_latest(const LocalCall& call) {
   const auto& events = call.server.stats.latency_monitor.history_by_event();
   resp::Writer reply = call.reply();
@@ -230,11 +230,10 @@ inline void time(const LocalCall& call) {
   reply.bulk(std::to_string(now_us % 1'000'000));
 }
 
-// Returns how many followers have all committed entries, for WAIT. With several shards, the result
-// is the minimum over the shards that the client has written to, or over all shards if the client
-// has written nothing. Only a shard's leader knows the count. For other shards, this function
-// assumes a bare majority. Returns nullopt if there is only one shard and this node does not lead
-// it.
+// Returns how many followers have all committed entries, for WAIT. With several shards, returns the
+// minimum over the shards that the client has written to. If the client has written nothing, all
+// shards are included. Only a shard's leader knows the count, so a bare majority is assumed for
+// shards led by other nodes. Returns nullopt on a follower of an unsharded cluster.
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
@@ -254,7 +253,7 @@ inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call
 }
 
 // Handles WAIT numreplicas timeout: replies with the number of other voters that are known to have
-// every committed entry. This function never blocks: it runs after the client's earlier writes were
+// every committed entry. This function never blocks. It runs after the client's earlier writes were
 // acknowledged, so a majority already has these writes on disk.
 inline void wait(const LocalCall& call) {
   const std::optional<std::size_t> replicas = count_caught_up_replicas(call);
@@ -346,9 +345,9 @@ inline void last_save(const LocalCall& call) {
   call.reply().integer(call.server.save_status().last_saved_at_secs);
 }
 
-// Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC: "capa
-// eof" (the client reads up to an end marker) and "rdb-only 1" (the client wants only the RDB
-// file). See server/requests/backup.hpp.
+// Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC. "capa
+// eof" means that the client reads up to an end marker. "rdb-only 1" means that the client wants
+// only the RDB file. See server/requests/backup.hpp.
 inline void replconf(const LocalCall& call) {
   const Args options = call.args.subspan(1);
   for (std::size_t i = 0; i + 1 < options.size(); i += 2) {
@@ -361,9 +360,9 @@ inline void replconf(const LocalCall& call) {
   call.reply().simple_string("OK");
 }
 
-// Refuses SYNC from a Redis replica. Seshat does not stream the writes that follow the copy, so a
-// replica would request a full copy again and again. After REPLCONF rdb-only 1, Executor handles
-// SYNC instead.
+// Refuses SYNC from a Redis replica. A replica expects a full copy of the data, followed by a
+// stream of writes. Seshat sends no such stream, so the replica would keep requesting full copies.
+// After REPLCONF rdb-only 1, RequestExecutor handles SYNC instead.
 inline void sync(const LocalCall& call) {
   call.reply().error(
       "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "
@@ -379,13 +378,15 @@ inline constexpr auto kConfigSubcommands = std::to_array<Command>({
      .complexity = "O(N) where N is the number of settings", .summary = "Gets settings by pattern",
      .arguments = "parameter ..."},
     {.name = "config|resetstat", .local = &config_reset_stat, .arity = 2,
-     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.0.0", .complexity = "O(1)",
-     .summary = "Resets the statistics of INFO"},
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.0.0",
+     .complexity = "O(1)", .summary = "Resets the statistics of INFO"},
     {.name = "config|rewrite", .local = &config_rewrite, .arity = 2,
-     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.0", .complexity = "O(1)",
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.8.0",
+     .complexity = "O(1)",
      .summary = "Always fails, because nodes do not write their configuration file"},
-    {.name = "config|set", .local = &config_set, .arity = -4, .flags = kNoScript | kAdminCommandFlags,
-     .group = "server", .since = "2.0.0", .complexity = "O(N) where N is the number of settings",
+    {.name = "config|set", .local = &config_set, .arity = -4,
+     .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.0.0",
+     .complexity = "O(N) where N is the number of settings",
      .summary = "Changes settings until this node ends",
      .arguments = "(parameter_value: parameter value) ..."},
 });

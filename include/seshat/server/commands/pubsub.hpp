@@ -69,7 +69,8 @@ inline bool are_in_same_slot(Args names) {
   return true;
 }
 
-// Returns an error text if the channel or pattern is too long or too slow to match, else "".
+// Returns an error text if `name` is too long, or is a pattern that would match too slowly.
+// Otherwise returns "".
 inline std::string_view check_channel_or_pattern(SubscriptionKind kind, std::string_view name) {
   if (name.size() > kMaxChannelNameBytes) return kChannelTooLargeError;
   const bool is_slow = kind == SubscriptionKind::kPattern && !is_cheap_to_match(name);
@@ -117,8 +118,8 @@ inline void publish(const LocalCall& call, bool is_sharded) {
   call.reply().integer(receivers);
 }
 
-// A subcommand of PUBSUB. If `takes_glob_pattern` is set, the subcommand selects channel names with an
-// optional glob pattern. Otherwise its arguments are the channel names.
+// A subcommand of PUBSUB. If `takes_glob_pattern` is set, an optional glob pattern selects the
+// channels. Otherwise, the request lists the channels by name.
 struct PubSubSubcommand {
   std::string_view subcommand;
   SubscriptionKind kind;
@@ -187,7 +188,7 @@ inline bool is_subscriber_count_query(Args args) {
   return query != nullptr && !(query->takes_glob_pattern && args.size() > 3);
 }
 
-// Counts this node's subscribers for the names that the PUBSUB request `args` selects. Returns
+// Counts this node's subscribers for the names selected by the PUBSUB request in `args`. Returns
 // nullopt if matching the pattern takes too long.
 inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptions& subscriptions,
                                                                Args args) {
@@ -199,7 +200,8 @@ inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptio
   };
   if (query->takes_glob_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
-    // Give the glob matcher an extra work budget for each name, about the cost of listing the name.
+    // The glob matcher's work limit grows by this much per name. Listing a name costs about as
+    // much.
     constexpr std::uint64_t kGlobStepsPerName = 128;
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
                      kGlobStepsPerName * subscriptions.subscribed_name_count(query->kind));

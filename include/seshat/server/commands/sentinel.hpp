@@ -5,19 +5,20 @@
 //   client ── SENTINEL GET-MASTER-ADDR-BY-NAME mymaster ──> any node ──> the leader's address
 //   client ── ROLE ──> the leader ──> "master"
 //
-// Before it connects, such a client asks one of its Sentinels for the master's address. In Seshat,
+// A Sentinel client first asks a Sentinel for the master's address. In Seshat,
 // every node acts as a Sentinel on its normal client port. The master is the leader, whatever name
-// the client asks for. SENTINEL MASTERS takes no name, so it lists those in client.master_names.
+// the client asks for. SENTINEL MASTERS takes no name, so it lists the names in
+// client.master_names.
 //
 // With several shards, the name "db3" stands for the leader of database 3. A node that leads any
 // shard reports itself as a master, and forwards requests for other shards to their leaders.
 //
 // During an election, Connection delays these commands, so that the reply names the new leader.
-// Without a majority there is no master, and the reply is null or has the flags s_down and o_down.
+// Without a majority there is no master. The reply is then null or has the flags s_down and o_down.
 // Clients that have subscribed to +switch-master get a message when the leader changes
 // (SwitchMasterAnnouncer in server/subscriptions.hpp).
 //
-// Replies have the fields of Redis 7.4. Those that have no meaning here are 0.
+// Replies have the fields of Redis 7.4. Fields that have no meaning here are 0.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_SENTINEL_HPP
@@ -58,7 +59,7 @@ inline const ClusterNode* last_known_leader(const Topology& topology, const Clus
   return node == nullptr || node->host.empty() ? nullptr : node;
 }
 
-// Returns the shard's current leader, or null if it has none.
+// Returns the shard's current leader, or null if there is none.
 inline const ClusterNode* current_leader(const Topology& topology, const ClusterShard& shard) {
   return shard.has_leader ? last_known_leader(topology, shard) : nullptr;
 }
@@ -133,7 +134,6 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
 
 // ---- ROLE ---------------------------------------------------------------------------------------
 
-// Implements ROLE.
 inline void role(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
@@ -293,11 +293,13 @@ inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
     {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
      .group = "sentinel", .since = "6.2.0", .complexity = "O(1)",
      .summary = "Gets the id of this node"},
-    {.name = "sentinel|replicas", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
-     .group = "sentinel", .since = "5.0.0", .complexity = "O(N) where N is the number of nodes",
-     .summary = "Lists the followers", .arguments = "master-name"},
-    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3, .flags = kNoScriptLoadingStaleFlags,
-     .group = "sentinel", .since = "2.8.4", .complexity = "O(N) where N is the number of nodes",
+    {.name = "sentinel|replicas", .local = &replicas, .arity = 3,
+     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "5.0.0",
+     .complexity = "O(N) where N is the number of nodes", .summary = "Lists the followers",
+     .arguments = "master-name"},
+    {.name = "sentinel|sentinels", .local = &sentinels, .arity = 3,
+     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
+     .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the other nodes, because each node is a Sentinel",
      .arguments = "master-name"},
     {.name = "sentinel|slaves", .local = &replicas, .arity = 3, .flags = kNoScriptLoadingStaleFlags,

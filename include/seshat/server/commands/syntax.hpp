@@ -13,10 +13,10 @@
 //   name: NX | XX      a choice. Only COMMAND DOCS shows its name
 //   name: key value    several arguments that belong together
 //   GET@6.2.0          an argument that was added in this version of Redis
-//   [...]  (...)       optional; a group
+//   [...]  (...)       an optional part; a group
 //   key ...            one or more times
 //   GET pattern ...    the token once, then the argument one or more times
-//   (GET pattern) ...  both one or more times
+//   (GET pattern) ...  the token and the argument together, one or more times
 //
 // Threads: any; these are pure functions.
 #ifndef SESHAT_SERVER_COMMANDS_SYNTAX_HPP
@@ -47,13 +47,13 @@ struct ArgumentSpec {
   std::vector<ArgumentSpec> arguments = {};  // nested arguments, if `type` is "oneof" or "block"
 };
 
-// Parses a command's syntax string into a tree of arguments. Brackets must match, which a test
-// checks for every command.
+// Parses a command's syntax string into a tree of arguments. Brackets must be balanced. A test
+// checks this for every command.
 [[nodiscard]] std::vector<ArgumentSpec> parse_syntax(std::string_view syntax);
 // Returns the usage text for `arguments`, such as "key value [NX | XX]".
 [[nodiscard]] std::string format_usage(const std::vector<ArgumentSpec>& arguments);
 
-// Lists each type with the names of its arguments, separated by spaces.
+// For each type, the space-separated names of the arguments that have this type.
 // Arguments that are not listed are strings.
 inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentNamesByType =
     {{
@@ -101,7 +101,7 @@ class SyntaxParser {
     return !next_word_.empty() && next_word_.front() >= first && next_word_.front() <= last;
   }
 
-  // Reads the next word: a bracket, or everything up to a bracket or space.
+  // Reads the next word. Spaces and brackets end a word, and each bracket is a word of its own.
   void advance() {
     unparsed_text_.remove_prefix(
         std::min(unparsed_text_.find_first_not_of(' '), unparsed_text_.size()));
@@ -110,7 +110,7 @@ class SyntaxParser {
     unparsed_text_.remove_prefix(next_word_.size());
   }
 
-  // Parses the next argument of the syntax text, including any brackets around it.
+  // Parses the next argument of the syntax text, including any enclosing brackets.
   ArgumentSpec parse_argument() {
     ArgumentSpec parsed;
     const bool is_group = next_word_is("(");

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/admission.hpp - decides whether and when a request may run.
 //
-//   args ──> decide_admission() ──> kRun      the command is valid, and the user may run it
-//                    ├─> kRefuse   refusal_reply() is the error, or the HELP of a command
-//                    └─> kWait     until must_wait() is false
+//   args ──> decide_admission() ──┬─> kRun      the command is valid, and the user may run it
+//                                 ├─> kRefuse   refusal_reply() is an error or a HELP text
+//                                 └─> kWait     the request waits until must_wait() is false
 //
-// A write waits until earlier reads are served, so that they don't see it. Some commands wait for
-// all earlier replies, and writes that may be slow wait for each other. Requests also wait during
-// CLIENT PAUSE, during an election, and while the Raft log is full. The first SUBSCRIBE on a node
-// waits until the other nodes have started to forward their Pub/Sub messages.
+// A write waits until earlier reads are served, so that those reads don't see its effect. Some
+// commands wait for all earlier replies, and writes that may be slow wait for each other. Requests
+// also wait during CLIENT PAUSE, during an election, and while the Raft log is full. The first
+// SUBSCRIBE on a node waits until the other nodes have started to forward their Pub/Sub messages.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_ADMISSION_HPP
@@ -72,7 +72,7 @@ class AdmissionControl {
     if (delay_reason_ != DelayReason::kNothing) return Decision::kWait;
     return admitted_command_ != nullptr ? Decision::kRun : Decision::kRefuse;
   }
-  // Returns the command that decide_admission() accepted, or null if it refused the request.
+  // Returns the command that decide_admission() accepted, or null if the request was refused.
   [[nodiscard]] const Command* admitted_command() const { return admitted_command_; }
   // Returns the reply to a request that decide_admission() has refused: an error, or a HELP text.
   [[nodiscard]] const std::string& refusal_reply() const { return refusal_reply_; }
@@ -118,7 +118,7 @@ class AdmissionControl {
     if (depends_on_reply) return DelayReason::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_in_flight > 0) {
-      // A read waits for an earlier WATCH, so that it can't return older data than WATCH saw.
+      // A read waits for an earlier WATCH, so that the read can't return older data than WATCH saw.
       const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
       if (may_write || command.has_flag(kClearsWatches) || follows_watch)
         return DelayReason::kReads;
@@ -226,8 +226,8 @@ class AdmissionControl {
                               (command.is_read() && !session_.read_only);
     return touches_keys && !session_.should_queue(command) && requests_.should_forward(to);
   }
-  // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard does
-  // not report yet, because it must first finish the log entries that it is applying.
+  // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard is
+  // not reporting yet. Such a shard must first finish the log entries that it is applying.
   [[nodiscard]] bool try_start_key_tracking() const {
     bool all_enabled = true;
     for (const GroupId shard : requests_.routing.shards()) {
@@ -274,7 +274,7 @@ class AdmissionControl {
   AccessControl& access_control_;
   ReplicatedStore& store_;
   const Command* admitted_command_ = nullptr;
-  std::string refusal_reply_;  // error or HELP text for the last request; its buffer is reused
+  std::string refusal_reply_;  // error or HELP text for the last request
   // What the last checked request must wait for before it may run.
   DelayReason delay_reason_ = DelayReason::kNothing;
   PublishStages pending_publish_stages_;  // the stages at which pending requests may publish

@@ -41,7 +41,7 @@ class SyncRdbEncoder {
   SyncRdbEncoder(const SyncRdbEncoder&) = delete;
   SyncRdbEncoder& operator=(const SyncRdbEncoder&) = delete;
 
-  // Converts `records` and returns the next bytes to send. Empty `records` end the file.
+  // Converts `records` and returns the next bytes to send. Pass an empty string to end the file.
   [[nodiscard]] Result<std::string> encode_records(std::string_view records) {
     const bool is_end = records.empty();
     for (backup::Record record; !records.empty();) {
@@ -182,7 +182,7 @@ class BackupSession {
   }
 
   ReplicatedStore& store_;
-  std::uint64_t backup_id_ = 0;                  // id of the current backup; 0: there is none
+  std::uint64_t backup_id_ = 0;                  // id of the current backup, or 0 if none
   std::unique_ptr<SyncRdbEncoder> rdb_encoder_;  // null unless SYNC is sending a file
   std::uint64_t backup_taken_at_ms_ = 0;
   bool is_connection_closed_ = false;

@@ -60,8 +60,8 @@ class AclChangeRequest final : public ReplicatedRequest {
   }
 
  private:
-  // Writes the reply. If the change was forwarded to the leader, delays the reply until this node
-  // has applied it too, so that the client can use the change at once.
+  // Writes the reply. If the change was forwarded to the leader, the reply waits until this node
+  // has applied the change too. The client can then use the change at once.
   void finish_with_outcome(const Outcome& outcome) override {
     resp::Writer to = writer();
     kv::reply_outcome(outcome, command, to);
@@ -75,7 +75,7 @@ class AclChangeRequest final : public ReplicatedRequest {
     requests.finish(*this);
   }
 
-  bool is_applied_on_leader_ = false;  // whether the leader has applied the ACL change
+  bool is_applied_on_leader_ = false;
 };
 
 // Executes the validated requests of one client connection.
@@ -90,7 +90,7 @@ class RequestExecutor {
   RequestExecutor(const RequestExecutor&) = delete;
   RequestExecutor& operator=(const RequestExecutor&) = delete;
 
-  // Executes a request that check_request() has accepted, or queues it after MULTI.
+  // Executes a request that AdmissionControl has accepted. After MULTI, queues the request instead.
   void execute(const Command& command, Args args) {
     Session& session = requests_.session;
     session.last_command = command.name;
@@ -143,7 +143,7 @@ class RequestExecutor {
     }
     run_local_command(command, args);
   }
-  // Sends the error (or help text) that check_request() wrote instead of accepting the request.
+  // Sends the error (or help text) for a request that was refused before execution.
   // After MULTI, an error makes EXEC refuse the whole transaction.
   void send_refusal_reply(Args args, std::string_view reply) {
     TransactionQueue& transaction = requests_.session.transaction;
@@ -274,7 +274,7 @@ class RequestExecutor {
                                  : write_executor_.run(command, args, to);
   }
   // Runs a command that spans several shards. If `replaced` is set, the command runs in place of
-  // that request and gives it the reply.
+  // that request and supplies its reply.
   void run_multi_shard(const Command& command, Args args, Request* replaced = nullptr) {
     const auto run_part = [this](const Command& part_command, Args words, const Route& to) {
       part_command.is_read() ? read_executor_.run(part_command, words, to)

@@ -4,13 +4,14 @@
 // kv/shards/split_command.hpp splits the command into one sub-request per shard, and merges the
 // replies. If one sub-request would have to wait, the whole request waits and then restarts.
 //
-// MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If no key was locked
-// or has changed, all values were current at one moment between the two rounds. Otherwise the
-// request locks the keys and reads them again.
+// MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If all keys were
+// unlocked and unchanged, all values were current at one moment between the two rounds. Otherwise
+// the request locks the keys and reads them again.
 //
 // Multi-shard writes such as MSET run as transactions instead (node/coordinator.hpp). This file
-// handles only the broadcast writes for which Router::atomic_broadcast_route() returns nullopt. If
-// such a write fails in only some of the shards, the client gets an "outcome unknown" error.
+// handles only the broadcast writes for which RouteBuilder::atomic_broadcast_route() returns
+// nullopt. If such a write fails in only some of the shards, the client gets an "outcome unknown"
+// error.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP
@@ -54,9 +55,9 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     if (is_watch_command()) ++requests.watches_in_flight;
   }
 
-  // Starts the request. If `replaced` is not null, it is a request whose keys now span several
-  // shards. This request then runs instead of `replaced`, and passes the reply to it. This object
-  // may be deleted before the call returns.
+  // Starts the request. `replaced` is null, or points to an earlier request whose keys now span
+  // several shards. This request then runs in place of the earlier one and supplies its reply. This
+  // object may be deleted before the call returns.
   void begin(Args words, Request* replaced);
 
   // ---- Request
@@ -129,8 +130,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     return command->access_scope == AccessScope::kDatabase && command->is_read() &&
            !requests.should_forward();
   }
-  // Returns a shard without a known leader, if there is one and the command covers only the shards
-  // that this node leads. Otherwise returns nullopt.
+  // Returns a shard without a known leader, or nullopt if there is none. Always returns nullopt if
+  // targets_only_shards_we_lead() is false.
   [[nodiscard]] std::optional<GroupId> find_leaderless_shard() const {
     for (const GroupId shard : routing().shards()) {
       if (targets_only_shards_we_lead() && !requests.host.store().is_leader_of(shard).has_value())
@@ -169,10 +170,11 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
 
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
-  std::map<GroupId, KeySet> keys_by_written_shard_;  // with the keys each owned at the write
+  // The keys that each shard owned when it executed this write.
+  std::map<GroupId, KeySet> keys_by_written_shard_;
   std::size_t pending_sub_request_count_ = 0;
-  std::size_t total_shard_reply_bytes_ = 0;  // total size of the shards' replies
-  KeyUnit scan_end_slot_ = kSlotCount;       // first slot after the range that SCAN is reading
+  std::size_t total_shard_reply_bytes_ = 0;
+  KeyUnit scan_end_slot_ = kSlotCount;  // first slot after the range that SCAN is reading
 };
 
 // =================================================================================================
@@ -241,8 +243,8 @@ inline void MultiShardRequest::run_sub_requests() {
 
 // ---- Dividing -----------------------------------------------------------------------------------
 
-// Returns the shards that still have to execute the request. When a write is retried, a shard that
-// has already executed the write is skipped, unless the shard has received moved keys since then.
+// Returns the shards that still have to execute the request. A retried write skips the shards that
+// have already executed it. The exception is a shard that has received moved keys since then.
 inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
@@ -255,8 +257,9 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
 }
 
 // Returns the groups to which the request is broadcast. SCAN also covers shards that this node led
-// until recently. Otherwise the client could miss such a shard: it may have finished its scan of
-// the new leader, or not know that node. The overlap is safe, because SCAN may return a key twice.
+// until recently. Otherwise the client could miss such a shard. The client may have already scanned
+// the new leader, or may not know that node. The overlap is safe, because SCAN may return a key
+// twice.
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
@@ -302,7 +305,7 @@ inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) co
   return std::nullopt;
 }
 
-// Handles a SCAN reply that has reached the end of the current slot range: drops the keys beyond
+// Handles a SCAN reply that has reached the end of the current slot range. Drops the keys beyond
 // the range, and points the cursor at the next slot to scan. The shard's own cursor would skip the
 // slots of other shards.
 inline void MultiShardRequest::clamp_scan_to_slot_range() {
@@ -401,8 +404,9 @@ inline void MultiShardRequest::continue_versioned_read() {
                                       {OperationType::kTrackRemovals, 0, {}}, *this);
 }
 
-// Merges the replies of all shards and finishes the request. "Not found" from FUNCTION DELETE
-// becomes OK if an earlier attempt, or another master, may have deleted the library.
+// Merges the replies of all shards and finishes the request. FUNCTION DELETE is a special case: an
+// earlier attempt or another master may already have deleted the library. If that is possible, the
+// error "not found" becomes OK.
 inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
   resp::Writer to = writer();
   split_command_->merge_replies(std::move(replies), to);

@@ -6,8 +6,8 @@
 //                  │                            └── a key is about to expire: a log entry first
 //                  └── this node has no replica: the leader reads (remote_reads.hpp)
 //
-// Guarantees: A read sees the earlier writes of its connection. Connection makes sure that it does
-//             not see later ones.
+// Guarantees: A read sees the earlier writes of its connection. It never sees later writes of that
+//             connection, because those wait for the read (admission.hpp).
 // Threads:    the event loop. A disk read runs on one of the store's threads, and changes only its
 //             own request.
 #ifndef SESHAT_SERVER_REQUESTS_READ_HPP
@@ -90,8 +90,8 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
       });
 }
 
-// Proposes a read as a transaction, so that it queues for the locks of its keys. Otherwise, a read
-// of keys that are constantly locked would starve. The request's on_done() must call
+// Proposes a read as a transaction, so that the read queues for the locks of its keys. Otherwise, a
+// read of keys that are constantly locked would starve. The request's on_done() must call
 // finish_read_through_log().
 inline void propose_read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
@@ -129,10 +129,10 @@ class ReadExecutor {
   // Executes a read command: at once if possible, and otherwise as a queued ReadRequest.
   void run(const Command& command, Args args, const Route& to);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
-  // kNotInMemory, because it would delay heartbeats. For a script, `report` receives the called
-  // commands and their keys. A blocking command may store the arguments for its retry in
-  // `retry_args`; `has_waited` is true during that retry. `is_fresh` means that a log entry has
-  // advanced the shard's clock since the request arrived.
+  // kNotInMemory, because running it on the event loop would delay heartbeats. For a script,
+  // `report` receives the called commands and their keys. A blocking command may store the
+  // arguments for its retry in `retry_args`. `has_waited` is true during that retry. `is_fresh`
+  // means that a log entry has advanced the shard's clock since the request arrived.
   [[nodiscard]] Lookup try_read_from_memory(const Command& command, const Route& route, Args args,
                                             resp::Writer& reply,
                                             std::vector<std::string>* retry_args = nullptr,
@@ -153,11 +153,12 @@ class ReadExecutor {
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
-  // Returns the numbers that identify the group's databases in row keys. Also switches the other
-  // cached pointers, such as key_access_times(), to this group.
+  // Returns the storage numbers of the group's databases. A storage number identifies a database in
+  // the keys of stored rows. Also switches the other cached pointers, such as key_access_times(),
+  // to this group.
   [[nodiscard]] const DatabaseStorageNumbers& load_storage_numbers(GroupId group);
-  // Returns the access times of keys (OBJECT IDLETIME) in the group last passed to
-  // load_storage_numbers(), or null if they are not recorded.
+  // Returns the key access times (OBJECT IDLETIME) of the group last passed to
+  // load_storage_numbers(). Returns null if access times are not recorded.
   [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
 
   // Returns whether the client may WATCH more keys, and replies with an error if not. `keys` is the
@@ -167,7 +168,7 @@ class ReadExecutor {
  private:
   InFlightRequests& requests_;
   ReadScratch scratch_;
-  // Cached pointers for the group that was read last, which save calls to the store.
+  // Cached pointers for the group that was read last. They save calls to the store.
   GroupId cached_group_;
   const DatabaseStorageNumbers* storage_numbers_ = nullptr;
   KeyAccessTimes* key_access_times_ = nullptr;
@@ -181,8 +182,9 @@ class ReadRequest : public Request {
               ReadExecutor& reads)
       : Request(connection_requests, request_command), read_executor_(reads) {}
 
-  // Calls on_read_allowed() once the local replica is current enough for this read. To find that out, a
-  // follower asks the leader for a read index. A node without a replica forwards the read instead.
+  // Calls on_read_allowed() once the local replica is current enough for this read. To find that
+  // out, a follower asks the leader for a read index. A node without a replica forwards the read
+  // instead.
   void wait_until_readable() {
     if (replica_generation() == 0) return read_remotely();
     const bool reads_here = requests.session.read_only ||
@@ -249,14 +251,14 @@ class ReadRequest : public Request {
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
   // Blocks a read that has found nothing. If the store does not report key changes yet, the read
-  // could miss its wake-up. In that case, commits a log entry and repeats the read. The entry can't
-  // precede the first attempt, because XREAD must resolve the id "$" without delay.
+  // could miss its wake-up. In that case, commits a log entry and repeats the read. The first
+  // attempt can't wait for such an entry, because XREAD must resolve the id "$" without delay.
   void block_on_empty_result() {
     may_have_missed_wakeup_ ? advance_clock_and_retry() : block_on_keys();
   }
   // Finishes the request with its reply. There are two exceptions. If a blocking read has found
-  // nothing, it blocks. If WATCH needs the shard to start recording deletions, it runs again
-  // afterwards.
+  // nothing, it blocks. If WATCH needs the shard to start recording deletions, WATCH runs again
+  // once recording is on.
   void finish_or_block() {
     if (is_watch_command() && maybe_start_tracking_deletions()) return;
     if (is_blocking_command() && is_null_reply(reply)) {
@@ -272,7 +274,7 @@ class ReadRequest : public Request {
   // Completes WATCH: stores the key versions from `reply` in the session, and replies OK.
   void finish_watch() {
     TransactionQueue& transaction = requests.session.transaction;
-    // Skip a WATCH that a MultiShardRequest has completed, or whose refusal it will handle.
+    // Do nothing if a MultiShardRequest has completed this WATCH or will handle the refusal.
     if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
     if (!reply.starts_with('*')) return transaction.mark_watch_failed();
     for (WatchedKey& watched : parse_watch_tokens_reply(args, reply, route.database)) {
@@ -285,8 +287,8 @@ class ReadRequest : public Request {
 
   ReadExecutor& read_executor_;
   std::vector<std::string> retry_args_;  // arguments for the next attempt of a blocking read
-  std::uint64_t replica_generation_at_read_ =
-      0;  // id of the local replica when the disk read began
+  // Taken when the disk read began.
+  std::uint64_t replica_generation_at_read_ = 0;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
@@ -294,11 +296,12 @@ class ReadRequest : public Request {
   std::uint64_t unfinished_move_id_ = 0;
 
   std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
-  Index max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;  // the read ignores later locks
+  // The read ignores locks taken after this log index.
+  Index max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;
   int lock_wait_count_ = 0;
   std::uint64_t lock_wait_deadline_ms_ = 0;
-  bool has_shard_clock_advanced_ =
-      false;  // the shard's clock has advanced since the request arrived
+  // Since the request arrived.
+  bool has_shard_clock_advanced_ = false;
   // Whether this blocking read may have missed a notification that a key has gained elements. If
   // so, the read runs again before it blocks.
   bool may_have_missed_wakeup_ = false;
@@ -329,9 +332,9 @@ inline int first_key_position(const Command& command) {
 }
 
 // Returns whether the read must see several keys atomically. This matters when a transaction locks
-// keys after the read began. Other reads ignore such locks, and are ordered before the transaction.
-// An atomic read can't do that, because one of its keys may already show a write that came after
-// the transaction.
+// keys after the read began. A non-atomic read ignores such locks, and is ordered before the
+// transaction. An atomic read can't do that, because one of its keys may already show a write that
+// came after the transaction.
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
   return !used.uses_exactly_one_key() && !used.uses_all_keys &&
          command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
@@ -614,9 +617,9 @@ inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   return true;
 }
 
-// Retries the read when the shard's locks or key ownership have changed, or sends it through the
-// Raft log. The wait is kept short, because reads from other nodes may be queued behind this read
-// (cluster/forwarding.hpp).
+// Retries the read after a change of the shard's locks or key ownership. An atomic read that has
+// already waited may go through the Raft log instead. The wait is kept short, because reads from
+// other nodes may be queued behind this read (cluster/forwarding.hpp).
 inline void ReadRequest::wait_for_available_keys() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();

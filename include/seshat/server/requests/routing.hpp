@@ -6,11 +6,11 @@
 //   keys of many slots    group 1     CROSSSLOT, or in parts         the shard of the database
 //   no keys               group 1     group 1, or in parts           the shard of the database
 //
-// "In parts" means that the request is split among shards. node/coordinator.hpp executes such a
-// request if it writes keys, and server/requests/multi_shard.hpp does otherwise.
+// "In parts" means that the request is split among shards. If such a request writes keys,
+// node/coordinator.hpp executes it. server/requests/multi_shard.hpp executes the others.
 //
-// Redis Cluster clients know only the slots of database 0. A MOVED reply to any other request would
-// corrupt their slot map, so nodes forward those requests to the leader.
+// Redis Cluster clients know only the slots of database 0. A MOVED reply to a request outside these
+// slots would corrupt the client's slot map. So nodes forward such requests to the leader.
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_REQUESTS_ROUTING_HPP
@@ -43,7 +43,7 @@ struct Route {
   KeyScope scope = {};
   bool must_forward = false;        // whether a follower must forward instead of redirecting
   std::uint64_t routing_epoch = 0;  // version of the routing table that gave this route
-  std::uint64_t group_mask = 0;     // bitmask of the shards if the keys span several; else 0
+  std::uint64_t group_mask = 0;     // bit mask of the request's shards, or 0 if it uses only one
 
   // Returns whether `test` is true for any Raft group that the request is routed to.
   template <class Test>
@@ -64,7 +64,8 @@ class RouteBuilder {
   RouteBuilder(const RoutingTable& routing, const Session& session, std::uint32_t database)
       : routing_(routing), session_(session), database_(database) {}
 
-  // Returns whether every shard gets a copy of the request, in which case no Router is needed.
+  // Returns whether every shard gets a copy of the request, in which case no RouteBuilder is
+  // needed.
   [[nodiscard]] static bool must_broadcast_to_shards(const RoutingTable& routing,
                                                      const Command& command,
                                                      std::uint32_t database) {
@@ -191,21 +192,23 @@ class RouteBuilder {
         !why.empty())
       cross_slot_error_ = why;
   }
-  // Records that the request uses `database`. Using two databases is an error with several shards.
+  // Records that the request uses `database`. In a cluster with several shards, a request may use
+  // only one database.
   void add_database(std::uint32_t database) {
     if (has_database_ && database != database_)
       cross_database_error_ = key_scope::kCrossDatabaseError;
     has_database_ = true;
     database_ = database;
   }
-  // Records that the request uses `slot`. If it differs from the first slot, also records its
-  // shard.
+  // Records that the request uses `slot`. For any slot other than the first, also records the
+  // slot's shard.
   void add_slot(Slot slot) {
     if (!first_slot_) first_slot_ = slot;
     if (slot != *first_slot_)
       other_shards_mask_ |= std::uint64_t{1} << routing_.shard_of(0, slot).value;
   }
-  // Adds the slot whose number is `text`. Ignores an invalid number, which the command refuses.
+  // Adds the slot whose number is `text`. Ignores an invalid number, because the command itself
+  // reports that error.
   void add_slot_from_text(std::string_view text) {
     const std::int64_t slot = resp::parse_integer(text).value_or(-1);
     if (slot >= 0 && slot < kSlotCount) add_slot(static_cast<Slot>(slot));

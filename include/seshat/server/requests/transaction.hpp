@@ -105,8 +105,8 @@ class TransactionRequest final : public ReplicatedRequest {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
     constexpr std::size_t kMaxLocalCommandReplyBytes = 8 << 20;
-    // Bytes charged against kMaxLocalCommandReplyBytes for each slow command. CONFIG GET, for example, can
-    // take a millisecond although its reply is short.
+    // Bytes charged against kMaxLocalCommandReplyBytes for each slow command. CONFIG GET, for
+    // example, can take a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);
@@ -167,7 +167,8 @@ class TransactionExecutor {
     TransactionQueue& transaction = requests_.session.transaction;
     const std::size_t max_bytes = requests_.host.limits().max_request_size_bytes;
     std::string problem;
-    const bool mutes_replies = command.name == "client|reply";  // would leave gaps in EXEC's reply
+    // CLIENT REPLY is refused, because it would leave gaps in EXEC's reply.
+    const bool mutes_replies = command.name == "client|reply";
     if (command.kind == CommandKind::kAdmin ||
         !command.is_allowed_in_transaction(requests_.host.store().cluster_version()) ||
         mutes_replies) {
@@ -246,8 +247,8 @@ class TransactionExecutor {
   }
 
  private:
-  // Returns an error if the user may not run a queued command, or else an empty string. The
-  // permissions may have changed since the commands were queued.
+  // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
+  // string. The permissions may have changed since the commands were queued.
   [[nodiscard]] std::string permission_error_for(const TransactionQueue& transaction) const {
     const Session& session = requests_.session;
     if (!session.permissions) return {};

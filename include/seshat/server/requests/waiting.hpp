@@ -14,7 +14,8 @@
 
 namespace seshat {
 
-// Returns the timeout of a blocking command (0: forever), or nullopt if it does not block.
+// Returns the command's timeout, where 0 means forever. Returns nullopt if the command does not
+// block.
 [[nodiscard]] inline std::optional<std::uint64_t> blocking_timeout_ms(
     const InFlightRequests& requests, const Command& command, Args args) {
   if (requests.host.blocked_clients() == nullptr || command.block_timeout == nullptr)
@@ -146,7 +147,6 @@ class BlockingRequest final : public Type, private BlockedRequest {
   void prevent_client_caching();
 
   BlockedClients::Id blocked_client_id_ = 0;
-  // Whether the request has blocked at least once.
   bool has_ever_blocked_ = false;
 };
 

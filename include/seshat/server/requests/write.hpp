@@ -150,8 +150,8 @@ class ReplicatedRequest : public Request {
   virtual void on_replies_discarded() {}
 
  private:
-  // Saves the operation for a retry. A forwarded operation may reach a node that is no longer the
-  // leader.
+  // Saves the operation for a retry if it may be forwarded, because the receiver may no longer be
+  // the leader. Large operations are not saved.
   void maybe_save_for_retry(const Operation& operation) {
     constexpr std::size_t kMaxSavedOperationBytes = 1 << 20;
     if (!requests.should_forward(route)) return;
@@ -165,8 +165,9 @@ class ReplicatedRequest : public Request {
   }
 
   // ---- Many shards
-  // Keeps pipelined writes in order: marks `operation` so that the shard refuses it if an earlier
-  // write of the connection was refused. Returns false if the write must wait for earlier requests.
+  // Keeps pipelined writes in order. Marks `operation`, so that the shard refuses this write if an
+  // earlier write of the connection was refused. Returns false if the write must wait for earlier
+  // requests.
   [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
     if (operation.type == OperationType::kChangeAclUsers) return true;
     const bool is_first = reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
@@ -287,9 +288,9 @@ class WriteExecutor {
   }
 
  private:
-  // Returns whether all keys of a blocking write (BLPOP) are absent, so that it can block without a
-  // log entry. Returns false if the store was not yet reporting key changes, because the client
-  // could then miss its wake-up.
+  // Returns whether all keys of a blocking write (BLPOP) are absent, in which case the write can
+  // block without a log entry. Returns false if the store was not yet reporting key changes,
+  // because the client could then miss its wake-up.
   [[nodiscard]] bool can_block_without_log_entry(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;

@@ -40,7 +40,8 @@ class WalArchiver {
   // How often the archiver's thread runs.
   static constexpr std::chrono::milliseconds kArchiveInterval{500};
 
-  // Creates an archiver that writes to `directory` (sql.archive_dir). An empty path disables it.
+  // Creates an archiver that writes to `directory` (sql.archive_dir). An empty path disables
+  // archiving.
   WalArchiver(std::string directory, sql::RaftGroup& group, Logger logger)
       : directory_(std::move(directory)),
         group_(group),
@@ -67,7 +68,7 @@ class WalArchiver {
   }
   // Returns how often WAL was skipped, leaving a gap in this node's archive.
   [[nodiscard]] std::uint64_t wal_gap_count() const { return wal_gap_count_; }
-  // Returns why archiving fails or lags, or an empty string if it works.
+  // Returns why archiving fails or lags. The string is empty while archiving is healthy.
   [[nodiscard]] std::string unhealthy_reason() const {
     const std::lock_guard lock(mutex_);
     if (!last_error_.empty() || lag_secs() < 20) return last_error_;
@@ -85,7 +86,7 @@ class WalArchiver {
       if (folder) folder = Directory::open(folder->absolute_path(name));
     }
     if (!folder) return folder.error();
-    // 0 in an empty folder.
+    // In a new folder, the file is missing and `next` is 0.
     std::uint64_t next = parse_uint_or_zero(folder->read_file_or_empty("next-piece"));
     const bool has_gap =
         (next != 0 || next_piece_to_archive_ != 0) && next < view.wal_metadata.first;

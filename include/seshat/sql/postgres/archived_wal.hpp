@@ -99,9 +99,9 @@ class WalArchiveReader {
  private:
   static constexpr std::size_t kRecordHeaderBytes = 24;
 
-  // One node's archive folder, with its open file and cached page. The last element of source_folders_ has
-  // no folder: it overlays the pages of all folders, to read records that no single folder has in
-  // full.
+  // One node's archive folder, with its open file and cached page. The last element of
+  // source_folders_ has no folder of its own. Instead, that element merges the pages of all
+  // folders. This recovers records that no single folder has in full.
   struct SourceFolder {
     std::string folder;
     std::string name = {};  // name of the open `file`
@@ -112,7 +112,8 @@ class WalArchiveReader {
 
   // Returns the page that contains `position`. Missing bytes are zero.
   [[nodiscard]] std::string_view read_page(SourceFolder& source, Lsn position);
-  // Reads the WAL record at `position` from `source`. Returns nullopt if it is missing or damaged.
+  // Reads the WAL record at `position` from `source`. Returns nullopt if the record is missing or
+  // damaged.
   [[nodiscard]] std::optional<Record> read_record_from(SourceFolder& source, Lsn position);
   [[nodiscard]] bool has_valid_page_header(std::string_view page, Lsn at) const;
   static void parse_record_head(std::string_view head, Record& record);
@@ -125,18 +126,16 @@ class WalArchiveReader {
     return (position + unit - 1) / unit * unit;
   }
 
-  // The archive folders from which WAL is read; see SourceFolder.
   std::vector<SourceFolder> source_folders_;
   std::size_t current_source_index_ = 0;
-  std::map<Lsn, std::size_t> source_index_by_start_lsn_ = {
-      {0, 0}};  // values are indexes into source_folders_
+  std::map<Lsn, std::size_t> source_index_by_start_lsn_ = {{0, 0}};  // indexes source_folders_
   // The WAL positions at which the available segment files begin.
   std::set<Lsn> segment_start_lsns_;
   std::uint32_t latest_timeline_ = 0;
   // The WAL position at which each earlier timeline ends, by timeline number.
   TimelineSwitchPoints timeline_switch_points_;
-  // The end of the archived WAL: the highest (timeline, position) in any node's file "end". It is
-  // zero for archives of Seshat 1.0, which have no such file.
+  // The end of the archived WAL: the highest (timeline, position) in any node's file "end". The
+  // value is zero for archives of Seshat 1.0, which have no such file.
   std::pair<std::uint64_t, Lsn> archive_end_position_;
   std::uint64_t page_magic_ = 0;  // page magic number, which depends on PostgreSQL's version
 };
@@ -293,9 +292,10 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn
   return std::nullopt;
 }
 
-// Searches page by page for the first readable record after `position`. Stops at archive_end_position_,
-// because later WAL may have been archived during the read. Only the first page that a node
-// archived can lack a header; there the search starts at the first nonzero byte.
+// Searches page by page for the first readable record after `position`. Stops at
+// archive_end_position_, because later WAL may have been archived during the read. Only the first
+// page that a node archived can lack a header. On such a page, the search starts at the first
+// nonzero byte.
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_after(Lsn position) {
   for (const Lsn start : segment_start_lsns_) {
     for (Lsn at = std::max(start, position - position % kWalPageBytes);

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/base_backup.hpp - produces a backup of the SQL database, on any node.
 //
-//   read_next_chunk() ...   returns pg_basebackup's archive, then the WAL files that are complete
-//   pause_outbox_and_mark_end()          pauses the outbox, and fixes the WAL position at which the backup ends
+//   read_next_chunk() ...         returns pg_basebackup's archive, then the complete WAL files
+//   pause_outbox_and_mark_end()   records the WAL position at which the backup ends
 //   resume_outbox()
-//   read_next_chunk() ...   returns the WAL up to that position; the last file is padded with zeros
+//   read_next_chunk() ...         returns the WAL up to that position, zero-padded to a whole file
+//
+// The outbox holds the Redis commands that SQL transactions have queued (outbox.hpp).
 //
 // A temporary replication slot keeps the primary from deleting WAL that the backup needs.
 // backup/sql_file.hpp describes the format of the backup.
@@ -71,14 +73,15 @@ class BaseBackup {
                    "--username=" + std::string(kSuperuserName)},
                   {},
                   child_socket.fd()});
-    backup->pg_basebackup_->send_signal(0);  // only waits until the child has its socket
+    backup->pg_basebackup_->send_signal(0);  // waits until the child has inherited the socket
     return backup;
   }
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
       : primary_connection_(std::move(primary)), tar_socket_(std::move(archive)) {}
 
   // Returns the next bytes of the backup. After the first empty result, the caller must call
-  // pause_outbox_and_mark_end() and resume_outbox(), and then read on. The next empty result ends the backup.
+  // pause_outbox_and_mark_end() and resume_outbox(), and then read on. The next empty result ends
+  // the backup.
   [[nodiscard]] Result<std::string> read_next_chunk() {
     constexpr std::size_t kChunkBytes = 1 << 20;
     Result<void> taken;
@@ -103,8 +106,8 @@ class BaseBackup {
     end_lsn_ = parse_lsn(now->front());
     return primary_connection_->await_wal_in_raft_log();
   }
-  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox_and_mark_end(). Fails if the pause
-  // ended early because its connection broke.
+  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox_and_mark_end(). Fails if
+  // the pause ended early because its connection broke.
   [[nodiscard]] Result<void> resume_outbox() {
     const std::unique_ptr<Connection> paused = std::move(outbox_pause_connection_);
     return paused ? paused->execute("") : Error{"this backup has not paused"};
@@ -119,7 +122,8 @@ class BaseBackup {
     output_read_offset_ = 0;
   }
 
-  // Reads from pg_basebackup until `pending_output_` holds at least `size_bytes` or the tar stream ends.
+  // Reads from pg_basebackup until `pending_output_` holds at least `size_bytes` or the tar stream
+  // ends.
   [[nodiscard]] Result<void> read_tar_stream(std::size_t size_bytes) {
     while (pending_output_.size() < size_bytes) {
       const std::string_view bytes = tar_socket_.read();
@@ -142,8 +146,8 @@ class BaseBackup {
     return {};
   }
 
-  // Reads the next WAL file into pending_output_. The base backup begins with a checkpoint, so it needs no
-  // WAL from before begin().
+  // Reads the next WAL file into pending_output_. The base backup begins with a checkpoint, so the
+  // backup needs no WAL from before begin().
   [[nodiscard]] Result<void> read_next_wal_segment() {
     const auto flushed = primary_connection_->query_row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();
@@ -167,15 +171,15 @@ class BaseBackup {
   const std::unique_ptr<Connection> primary_connection_;
   std::unique_ptr<Connection> outbox_pause_connection_;  // the outbox is paused while this is open
   Socket tar_socket_;
-  std::optional<Subprocess> pg_basebackup_;  // reset when its output ends
+  std::optional<Subprocess> pg_basebackup_;  // nullopt once the program's output has ended
   std::uint32_t timeline_ = 0;
   Lsn next_segment_start_lsn_ = 0;  // the next WAL file begins here
-  std::optional<Lsn>
-      end_lsn_;  // WAL position at which the backup ends; set by pause_outbox_and_mark_end()
+  // End of the backup; set by pause_outbox_and_mark_end().
+  std::optional<Lsn> end_lsn_;
   bool has_read_wal_segment_ = false;
   std::string pending_output_;
-  std::size_t output_read_offset_ =
-      0;  // bytes of pending_output_ that read_next_chunk() has returned
+  // Offset of the first unread byte in pending_output_.
+  std::size_t output_read_offset_ = 0;
 };
 
 }  // namespace seshat::postgres

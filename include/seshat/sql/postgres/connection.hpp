@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/connection.hpp - Seshat's own connection to PostgreSQL, as the superuser.
 //
-// Threads: every function blocks its caller. Any thread may interrupt it with socket().close().
+// Threads: every function blocks its caller. Any thread may abort a call with socket().close().
 #ifndef SESHAT_SQL_POSTGRES_CONNECTION_HPP
 #define SESHAT_SQL_POSTGRES_CONNECTION_HPP
 
@@ -28,8 +28,8 @@
 
 namespace seshat::postgres {
 
-// The PostgreSQL superuser that Seshat connects as. It needs no password: only the node can reach
-// the socket, and the node refuses clients that use this name.
+// The PostgreSQL superuser that Seshat connects as. This user needs no password: only the node can
+// reach the socket, and the node refuses clients that use this name.
 inline constexpr std::string_view kSuperuserName = "seshat_admin";
 
 // Formats a WAL position as PostgreSQL does: "16/B374D848".
@@ -186,7 +186,7 @@ class Connection {
     if (rows->empty() || rows->front().size() < columns) return Error{"PostgreSQL has sent no row"};
     return std::move(rows->front());
   }
-  // Waits until the Raft log has all WAL that the primary has written so far, by making a
+  // Waits until the Raft log has all WAL that the primary has written so far. To do so, makes a
   // synchronous commit.
   [[nodiscard]] Result<void> await_wal_in_raft_log() {
     return execute("SELECT pg_logical_emit_message(true, 'seshat', '')");
@@ -199,7 +199,8 @@ class Connection {
     if (!rows) return rows.error();
     return parse_lsn(rows->at(1).at(0));
   }
-  // Returns the first `size_bytes` of a file in pg_wal, or an empty string if it does not exist.
+  // Returns the first `size_bytes` of a file in pg_wal, or an empty string if the file does not
+  // exist.
   [[nodiscard]] Result<std::string> read_wal_file(
       const std::string& name, std::uint64_t size_bytes = sql::kWalSegmentBytes) {
     const auto found =

@@ -227,8 +227,8 @@ class DataDirectoryBuilder {
   }
 
   // Copies the WAL files that the clone needs from the PostgreSQL standby on the Raft leader.
-  // Streaming is not enough: a standby streams only the records that it has replayed, but the Raft
-  // log may end in the middle of a record.
+  // Streaming is not enough, because a standby streams only complete records that it has replayed.
+  // The Raft log may end in the middle of a record.
   [[nodiscard]] Result<void> fetch_wal_from_standby() {
     const auto segment_suffix = [](Lsn position) {
       return quote_sql(segment_file_name(0, position).substr(8));
@@ -275,7 +275,7 @@ class DataDirectoryBuilder {
     return moved;
   }
 
-  // Copies the folder "data" to "next". Some file systems share the blocks between the two.
+  // Copies the folder "data" to "next". Some file systems make this cheap with copy-on-write.
   [[nodiscard]] Result<void> duplicate_data_directory() {
     if (home_.free_disk_bytes() < home_.disk_usage_bytes("data") + environment_.reserve_bytes) {
       return Error{"the disk has no room for a duplicate"};
@@ -301,8 +301,8 @@ class DataDirectoryBuilder {
   }
 
   // Runs pg_rewind on a duplicate of the old data directory. First forces a checkpoint on the
-  // primary, so that pg_rewind sees the new timeline. Afterwards verifies that the copied WAL
-  // reaches back far enough, which pg_rewind does not check.
+  // primary, so that pg_rewind sees the new timeline. pg_rewind does not check that the copied WAL
+  // reaches back far enough, so this function checks that afterwards.
   [[nodiscard]] Result<Lsn> rewind_data_directory() {
     Result<void> done = duplicate_data_directory();
     home_.remove_all("next/postmaster.pid");

@@ -20,7 +20,8 @@
 
 namespace seshat::postgres {
 
-// Opens a connection to the local PostgreSQL whose commits do not wait for replication.
+// Opens a connection to the local PostgreSQL. Commits on this connection do not wait for
+// replication.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control_connection(
     const PostgresHome& home) {
   auto control = Connection::open(home, {.timeout = std::chrono::seconds(15)});
@@ -31,8 +32,8 @@ namespace seshat::postgres {
 }
 
 // Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
-// was dropped. If the database forbids connections, this function allows them briefly, because the
-// database may still hold Redis commands queued by seshat.at_commit().
+// was dropped. A database that forbids connections may still hold Redis commands queued by
+// seshat.at_commit(). So this function briefly allows connections to such a database.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_and_upgrade_database(
     const PostgresHome& home, Connection& control, std::uint64_t oid, std::uint32_t major) {
   const auto found = control.query(

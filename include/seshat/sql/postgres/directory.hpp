@@ -44,7 +44,7 @@ class ScopedFilesystemUser {
   ScopedFilesystemUser& operator=(const ScopedFilesystemUser&) = delete;
 
  private:
-  // Switches this thread's file access to `account`, and returns the previous account. It makes raw
+  // Switches this thread's file access to `account`, and returns the previous account. Uses raw
   // system calls, because the C library would change the groups of all threads.
   static OsAccount switch_account(OsAccount account) {
 #ifdef __linux__
@@ -103,7 +103,8 @@ class Directory {
     return ScopedFilesystemUser(owner_account_);
   }
 
-  // Opens `file` with the flags of open(2). It follows no symlink, and does not block on a FIFO.
+  // Opens `file` with the flags of open(2). Does not follow a symlink, and does not block on a
+  // FIFO.
   [[nodiscard]] FileHandle open_file(std::string_view file, int flags) const {
     const ScopedFilesystemUser owner = impersonate_owner();
     return FileHandle(
@@ -176,7 +177,8 @@ class Directory {
     if (sync == Sync::kNo) return {};
     return backup::sync_directory(std::filesystem::path(syscall_path(to)).parent_path());
   }
-  // Writes `file` atomically, through a temporary file, and pads it with zeros to `size_bytes`.
+  // Writes `file` atomically, through a temporary file, and pads the contents with zeros to
+  // `size_bytes`.
   [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
                                                    std::string_view contents, Sync sync,
                                                    std::size_t size_bytes = 0) const {
@@ -197,7 +199,7 @@ class Directory {
   Directory() = default;
 
   std::string absolute_path_;
-  std::string syscall_path_;  // the directory as /proc/self/fd/N, or `absolute_path_` without /proc
+  std::string syscall_path_;  // /proc/self/fd/N, or `absolute_path_` if /proc is unavailable
   FileHandle handle_;
   std::optional<OsAccount> owner_account_;
 };

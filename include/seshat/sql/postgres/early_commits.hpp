@@ -5,8 +5,9 @@
 // that wait if the statement is cancelled or times out, or if the session is terminated. The commit
 // then becomes visible early, and is reported as successful.
 //
-// PostgreSQL first writes a warning to its server log, and this file counts those warnings. Clients
-// can't suppress them. There is no warning if the wait ends because PostgreSQL's main process died.
+// Before such a commit becomes visible, PostgreSQL writes a warning to its server log. This file
+// counts those warnings. Clients can't suppress them. There is no warning if the wait ends because
+// PostgreSQL's main process died.
 //
 // Threads: any.
 #ifndef SESHAT_SQL_POSTGRES_EARLY_COMMITS_HPP
@@ -37,7 +38,7 @@ class EarlyCommitCounter {
   }
 
   // Returns how many commits PostgreSQL has made visible without waiting for replication. Returns
-  // nullopt if PostgreSQL has ended, because there may then be such commits that it has not logged.
+  // nullopt if PostgreSQL has exited, because some early commits may then be missing from its log.
   [[nodiscard]] std::optional<std::uint64_t> drain_log_and_count() {
     const std::lock_guard lock(mutex_);
     if (server_process_ == nullptr || !server_process_->drain_output_and_check_alive())

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/extensions.hpp - manages extensions that need the superuser.
 //
-// An extension's script runs as the superuser. It looks up names in the extension's schema, and in
-// the schemas of required extensions. A user who could write to one of these schemas could hijack
-// the script. So the script runs in the protected schema `extensions`. Afterwards, relocatable
-// extensions move to `public`, where dumps expect them.
+// An extension's script runs as the superuser. The script looks up names in the extension's schema,
+// and in the schemas of required extensions. A user who could write to one of these schemas could
+// hijack the script. So the script runs in the protected schema `extensions`. Afterwards,
+// relocatable extensions move to `public`, where dumps expect them.
 //
 // The database's owner becomes the owner of the extension, but not of the objects in it. That lets
 // the owner restore a dump with COMMENT ON EXTENSION. It also lets the owner add objects to the
 // extension, so Seshat checks for such objects before it runs a script.
 //
-// Threads: it blocks its caller.
+// Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_EXTENSIONS_HPP
 #define SESHAT_SQL_POSTGRES_EXTENSIONS_HPP
 
@@ -23,8 +23,8 @@
 namespace seshat::postgres {
 
 // SQL script that installs or updates an extension, and installs the extensions that it requires.
-// The script avoids CASCADE and IF NOT EXISTS, so that it fails if a user creates an extension or a
-// schema of the same name first.
+// The script must fail if a user gets ahead of it and creates an extension or schema of the same
+// name. So it avoids CASCADE and IF NOT EXISTS.
 inline constexpr std::string_view kInstallExtensionSql = R"sql(DO $$
 DECLARE each record; place name; moves text := '';
   wanted name := current_setting('seshat.extension');
@@ -79,8 +79,8 @@ BEGIN
   EXECUTE moves;
 END $$;)sql";
 
-// SQL script that drops an extension. It refuses to drop plpgsql, because Seshat's schema is
-// registered as a member of that extension.
+// SQL script that drops an extension. The script refuses to drop plpgsql, because Seshat's schema
+// is registered as a member of that extension.
 inline constexpr std::string_view kDropExtensionSql = R"sql(DO $$ DECLARE detail text; BEGIN
   IF current_setting('seshat.extension') = 'plpgsql' THEN RAISE 'Seshat needs it'; END IF;
   EXECUTE format('DROP EXTENSION %I', current_setting('seshat.extension'));

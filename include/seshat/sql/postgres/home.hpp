@@ -6,7 +6,7 @@
 //   sql/next/             a new data directory; it is complete once the file sql/next-copy exists
 //   sql/old/              a replaced data directory that is not deleted yet
 //   sql/lock              locked while any PostgreSQL program runs here
-//   sql/.s.PGSQL.<port>   Unix sockets; see Port
+//   sql/.s.PGSQL.<port>   Unix sockets; see UnixSocketPort
 //
 // On Linux, PostgreSQL's programs reach the directory as /proc/self/fd/9. That keeps socket paths
 // within the length limit. Also, PostgreSQL's OS user needs no access to the parent directories.
@@ -36,8 +36,9 @@
 
 namespace seshat::postgres {
 
-// The port numbers in the names of the Unix sockets. kLocalServer reaches this node's PostgreSQL,
-// kRedisKeys the Redis keys, and kPrimary the PostgreSQL primary on whichever node it runs.
+// The port numbers in the names of the Unix sockets. kLocalServer reaches this node's PostgreSQL.
+// kRedisKeys gives access to the Redis keys. kPrimary reaches the PostgreSQL primary, which may run
+// on any node.
 enum class UnixSocketPort : std::uint16_t {
   kLocalServer = 5432,
   kRedisKeys = 5433,

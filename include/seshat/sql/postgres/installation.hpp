@@ -31,7 +31,7 @@
 namespace seshat::postgres {
 
 // The oldest supported major version of PostgreSQL. Replicas of older versions recycle WAL files,
-// and could replace one that Seshat is writing.
+// and could replace a file that Seshat is writing.
 inline constexpr std::uint32_t kMinSupportedMajorVersion = 15;
 
 // An installation of PostgreSQL on this machine.
@@ -63,7 +63,7 @@ namespace detail {
       .value_or(0);
 }
 
-// Returns the installation in the directory `bin`, if there is one. It parses the output of
+// Returns the installation in the directory `bin`, if there is one. Parses the output of
 // `postgres --version`, such as "postgres (PostgreSQL) 15.8 (Debian 15.8-1)".
 [[nodiscard]] inline std::optional<Installation> detect_installation_in(const std::string& bin) {
   if (::access((bin + "/postgres").c_str(), X_OK) != 0 || bin.find('\'') != std::string::npos) {
@@ -105,8 +105,8 @@ namespace detail {
   return program.size() < (1 << 20) || std::ranges::all_of(kSyncRepCancelWarnings, has);
 }
 
-// Returns why Seshat can't use the given installation, or "" if it can. `major` is the required
-// major version, or 0 for any.
+// Returns why Seshat can't use the given installation, or "" if the installation is usable. `major`
+// is the required major version, or 0 for any.
 [[nodiscard]] inline std::string unsupported_reason(const Installation& found,
                                                     std::uint32_t major) {
   const std::string has = found.bin_dir + " has PostgreSQL " + found.version;
@@ -162,8 +162,8 @@ namespace detail {
       "on Debian and Ubuntu), or set sql.postgres_dir to the directory with its programs"};
 }
 
-// Returns the names of the extensions whose files are installed, separated by spaces. It searches
-// the share/ directories that Debian, other packages, and a build from source use.
+// Returns the names of the extensions whose files are installed, separated by spaces. Searches the
+// share/ directories used by Debian, by other packages, and by source builds.
 [[nodiscard]] inline std::string available_extensions(const Installation& installation) {
   std::error_code error;
   const std::filesystem::path root =
@@ -191,9 +191,9 @@ namespace detail {
   return normal;
 }
 
-// Returns the OS account under which to run PostgreSQL, because PostgreSQL refuses to run as root.
-// `name` is the setting sql.user. Returns nullopt if this process is not root: PostgreSQL then runs
-// as the same user.
+// Returns the OS account under which to run PostgreSQL, which refuses to run as root. `name` is the
+// setting sql.user. Returns nullopt if this process is not root. PostgreSQL then runs under this
+// process's account.
 [[nodiscard]] inline Result<std::optional<OsAccount>> find_postgres_account(
     const std::string& name) {
   if (::geteuid() != 0) return std::optional<OsAccount>();

@@ -44,8 +44,8 @@ struct LogLine {
     return !pid.empty() && text.starts_with(kWarningPrefix) &&
            std::ranges::count(kSyncRepCancelWarnings, text.substr(kWarningPrefix.size())) != 0;
   }
-  // Returns whether the line reports that recovery has failed because of damaged files, rather than
-  // for lack of resources or because of a setting.
+  // Returns whether the line reports that recovery has failed because of damaged files. Failures
+  // caused by a setting or by a lack of resources do not count.
   [[nodiscard]] bool reports_corruption() const {
     return backend_type == "startup" &&
            (text.starts_with("FATAL:") || text.starts_with("PANIC:")) &&

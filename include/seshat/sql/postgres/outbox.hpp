@@ -5,11 +5,12 @@
 //   COMMIT ────── await_commands() <──────────────┘
 //
 // The outbox runs on the primary's node. A database must not be dropped while it has queued
-// commands, and DROP DATABASE waits while a worker is connected. So a worker stays connected from a
-// call of at_commit() until the database's outbox is empty.
+// commands. Each database is served by a worker thread, and DROP DATABASE waits while that worker
+// is connected. So a worker stays connected from a call of at_commit() until the database's outbox
+// is empty.
 //
-// An initial scan starts a worker for every database, to run the commands that the previous primary
-// has left. A client's DROP DATABASE is delayed until this scan has ended.
+// An initial scan starts a worker for every database, to run the commands left over from the
+// previous primary. A client's DROP DATABASE is delayed until this scan has ended.
 //
 // Bounds:  at most max_workers databases at a time, each with kMaxPendingTransactions pending
 //          transactions. At these limits, at_commit() waits for room, and fails after a timeout.
@@ -65,7 +66,7 @@ class Outbox {
     Logger logger;
     sql::DatabaseIdentity database;
     // Identifies the SQL data since its last restore or recovery; see
-    // sql::RaftGroupView::history_name().
+    // sql::RaftGroupView::database_history_id().
     std::string database_history_id;
     std::size_t max_workers;
   };
@@ -90,9 +91,9 @@ class Outbox {
   // Registers a call of seshat.at_commit(). Blocks until a worker thread is connected to the call's
   // database. That connection keeps the database from being dropped.
   [[nodiscard]] Result<void> register_call(const AtCommitCall& call);
-  // Waits until the committed at_commit commands of session `pid` have run; 0 means all sessions.
-  // Call it when the session may have committed. Returns a warning for the client, "" if there is
-  // none, or nullopt if the outbox has stopped.
+  // Waits until the committed at_commit commands of session `pid` have run. A `pid` of 0 means all
+  // sessions. Call this function when the session may have committed. Returns a warning for the
+  // client, which is empty if all went well. Returns nullopt if the outbox has stopped.
   [[nodiscard]] std::optional<std::string> await_commands(Oid oid, Pid pid);
   // Returns whether await_commands(oid, pid) would return at once, without a warning.
   [[nodiscard]] bool are_session_commands_done(Oid oid, Pid pid) const {
@@ -148,7 +149,7 @@ class Outbox {
   }
 
  private:
-  // The time limit for waits on the worker threads, and the pause before
+  // The time limit for waiting on a worker thread. It is also the pause before
   // scan_for_pending_commands() retries a database.
   static constexpr std::chrono::seconds kWorkerWaitTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
@@ -168,8 +169,8 @@ class Outbox {
   };
   // The thread that delivers the outbox of one database, and its state.
   struct Worker {
-    // Returns when delivery last made progress for transaction `xid`: the latest time at which
-    // one of the shards that the transaction waits for completed a batch.
+    // Returns when delivery last made progress for transaction `xid`. Any batch completed by one of
+    // the transaction's pending shards counts as progress.
     [[nodiscard]] std::uint64_t last_progress_at_ms(Xid xid) {
       std::uint64_t at_ms = 0;
       if (!pending_shards.contains(xid)) return at_ms;
@@ -185,7 +186,8 @@ class Outbox {
     std::map<Xid, std::set<raft::GroupId>> pending_shards;
     std::map<raft::GroupId, std::uint64_t> last_batch_done_at_ms;
     std::uint64_t last_used_at_ms = 0;
-    // queue_ended_transactions() numbers its PostgreSQL snapshots. These are the latest numbers.
+    // queue_ended_transactions() numbers its PostgreSQL snapshots. These fields hold the numbers of
+    // the last snapshot requested and the last one processed.
     std::uint64_t last_requested_snapshot = 0;
     std::uint64_t last_processed_snapshot = 0;
     std::uint64_t failure_count = 0;
@@ -227,14 +229,13 @@ class Outbox {
   mutable std::mutex mutex_;  // guards the members below, and each Worker
   std::condition_variable state_changed_;
   bool is_stopping_ = false;
-  // The number of active pauses. Workers begin new batches only while it is 0.
+  // The number of active pauses. Workers begin new batches only while this count is 0.
   std::size_t pause_count_ = 0;
-  // The databases that were not yet checked for commands that the previous primary left in the
-  // outbox.
+  // The databases that must still be checked for commands left over from the previous primary.
   std::set<Oid> unscanned_databases_;
   std::map<Oid, std::string> errors_by_database_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;
-  std::vector<std::shared_ptr<Worker>> ended_workers_;  // their threads are not joined yet
+  std::vector<std::shared_ptr<Worker>> ended_workers_;  // workers whose threads are not joined yet
   Wakeup stop_wakeup_;
   std::thread scan_thread_;
 };
@@ -435,8 +436,8 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker
 }
 
 // Finds the transactions in `worker.open_xids` that have ended, and queues their outbox rows. The
-// PostgreSQL snapshot is taken before `worker.open_xids` is read, so the set can't miss a
-// transaction that the snapshot shows as ended.
+// PostgreSQL snapshot is taken before `worker.open_xids` is read. In this order, the set can't miss
+// a transaction that the snapshot shows as ended.
 inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
                                                      OutboxDelivery& delivery) {
   if (worker.open_xids.empty()) return {};

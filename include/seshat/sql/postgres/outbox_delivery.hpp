@@ -7,14 +7,16 @@
 //   3. The shard executes each row of the batch once (kv/outbox.hpp).
 //   4. The rows are deleted. A row whose command has failed stays, with its error.
 //
-// Each shard has one batch at a time, and does not wait for other shards. The batch number is the
-// id of the transaction in step 2, so batch numbers increase.
+// Each shard works on one batch at a time, and does not wait for other shards. The batch number is
+// the id of the transaction in step 2, so batch numbers increase.
 //
 // Queues are in commit order. Just before it commits, a client's transaction stores a sequence
-// number in seshat.commits. So it sorts after all transactions that it has seen or waited for.
+// number in seshat.commits. This places the transaction after all others that it has seen or waited
+// for.
 //
 // Only load_pending_xids() scans the table. Later queries look rows up by transaction id. So
-// deleted rows don't slow them down, even if an old snapshot keeps VACUUM from removing these rows.
+// deleted rows don't slow those queries down, even if an old snapshot keeps VACUUM from removing
+// these rows.
 //
 // Threads: one owner; every function blocks on the server. After an error, make a new object.
 #ifndef SESHAT_SQL_POSTGRES_OUTBOX_DELIVERY_HPP
@@ -62,7 +64,7 @@ class OutboxDelivery {
     Connection& connection;
     sql::RedisBridge& redis_bridge;
     std::string source;  // identifies this outbox to the shards; see sql::RedisBridge::OutboxBatch
-    // Called when a shard has replied. It may be called on any thread, even after the
+    // Called when a shard has replied. The call may come on any thread, even after the
     // OutboxDelivery is destroyed.
     std::function<void()> wake;
   };
@@ -84,8 +86,8 @@ class OutboxDelivery {
   // Scans the outbox table. Returns the transactions that have pending rows there, and the prepared
   // (two-phase) transactions. Call it before any other function.
   [[nodiscard]] Result<std::set<Xid>> load_pending_xids();
-  // Returns PostgreSQL's current snapshot. It parses text such as "10:20:10,14": the oldest running
-  // transaction id, the next id, and the list of running ids.
+  // Returns PostgreSQL's current snapshot. PostgreSQL sends it as text such as "10:20:10,14": the
+  // oldest running transaction id, the next id, and the list of running ids.
   [[nodiscard]] Result<MvccSnapshot> query_mvcc_snapshot() {
     const auto row = connection_.query_row("SELECT pg_current_snapshot()");
     if (!row) return row.error();
@@ -95,11 +97,12 @@ class OutboxDelivery {
       snapshot.running_xids.insert(parse_uint_or_zero(numbers[i]));
     return snapshot;
   }
-  // Appends the outbox rows of the `ended` transactions to the queues of their shards. To keep
-  // the commit order, pass all transactions that one snapshot shows as ended in a single call.
+  // Appends the outbox rows of the `ended` transactions to the queues of their shards. To keep the
+  // commit order, make one call per snapshot, with all transactions that the snapshot shows as
+  // ended.
   [[nodiscard]] Result<void> enqueue_transactions(const std::vector<Xid>& ended);
   // Groups queued outbox rows into batches, sends the batches to their shards, and deletes
-  // executed rows. It does not wait for a shard. It forms new batches only if `may_claim` is
+  // executed rows. Does not wait for any shard. Forms new batches only if `may_claim` is
   // true.
   [[nodiscard]] Result<Progress> advance_batches(bool may_claim);
   // Returns whether some shard has a batch of outbox commands whose delivery is unfinished.
@@ -113,8 +116,8 @@ class OutboxDelivery {
 
   static constexpr std::uint64_t kMaxBatchRows = 500;
   static constexpr std::uint64_t kTargetBatchBytes = 512 << 10;
-  // The rows of a batch are sorted by a 64-bit position. Its low kRowIdBits bits hold the row id.
-  // Its high bits hold the column `part`, which orders the batch's transactions.
+  // The rows of a batch are sorted by a 64-bit position. The low kRowIdBits bits hold the row id.
+  // The high bits hold the column `part`, which orders the batch's transactions.
   static constexpr int kRowIdBits = 48;
   // The SQL column list for reading rows of the outbox table.
   static constexpr std::string_view kOutboxColumnsSql =
@@ -170,7 +173,7 @@ class OutboxDelivery {
     return "('{" + text + "}'::bigint[])";
   }
 
-  // Updates the target shard of each pending outbox row, and adds its transaction to `found`.
+  // Updates the target shard of each pending outbox row, and adds the row's transaction to `found`.
   [[nodiscard]] Result<void> recompute_row_shards(std::set<Xid>& found);
   // Assigns queued rows to a new batch for each idle shard, and commits that assignment.
   [[nodiscard]] Result<void> claim_batches();
@@ -197,8 +200,9 @@ class OutboxDelivery {
 // Bodies
 // =================================================================================================
 
-// Scans the outbox table, and returns the pending transactions. It first deletes the pending rows
-// that CREATE DATABASE has copied from a template, because the template's own outbox executes them.
+// Scans the outbox table, and returns the pending transactions. CREATE DATABASE may have copied
+// pending rows from a template database. Such rows are deleted first, because the template's own
+// outbox executes them.
 inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   const auto prepared = connection_.query(
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
@@ -225,7 +229,7 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
 }
 
 // Recomputes the shard of each pending row, and adds the row's transaction to `found`. A restored
-// cluster may have other shards than the cluster that wrote the rows.
+// cluster may have different shards than the cluster that wrote the rows.
 inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& found) {
   std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" +
                            std::string(kOutboxColumnsSql) +

@@ -43,8 +43,8 @@ class PipeWatcher {
   // Asks the watcher to poll the file descriptor `socket` for the given event. The pipe is ready
   // when that socket is ready.
   virtual void watch_socket(int socket, PipeEvent what) = 0;
-  // Reports that the pipe is ready. Any thread may call it. If `may_run_inline` is true, the
-  // watcher may do brief work on the calling thread.
+  // Reports that the pipe is ready. Any thread may call this function. If `may_run_inline` is true,
+  // the watcher may do brief work on the calling thread.
   virtual void on_pipe_ready(bool may_run_inline) = 0;
 
  protected:
@@ -90,7 +90,7 @@ class Socket final : public Pipe {
       ::setsockopt(socket_handle_.fd(), SOL_SOCKET, option, &limit, sizeof limit);
     }
   }
-  // Waits up to `time` for the socket to become readable, and returns whether it is.
+  // Waits up to `time` for the socket to become readable, and returns false on timeout.
   [[nodiscard]] bool wait_until_readable(std::chrono::milliseconds time) const {
     pollfd watched{socket_handle_.fd(), POLLIN, 0};
     return ::poll(&watched, 1, static_cast<int>(time.count())) > 0;
@@ -150,8 +150,8 @@ class Socket final : public Pipe {
   }
 
   FileHandle socket_handle_;
-  std::string receive_buffer_ =
-      std::string(8 << 10, '\0');  // receive buffer; grows while reads fill it
+  // Grows when a read fills it.
+  std::string receive_buffer_ = std::string(8 << 10, '\0');
   std::size_t last_read_size_ = 0;
   bool has_timeout_ = false;
 };

@@ -2,8 +2,8 @@
 // seshat/sql/postgres/probe.hpp - a health check of this node's PostgreSQL primary.
 //
 // A probe opens a new connection, commits, and expects that commit to reach the Raft log. An
-// overloaded server still counts as healthy: the probe tolerates errors such as "too many clients",
-// and its own commit may be slow as long as other WAL reaches the Raft log.
+// overloaded server still counts as healthy. So the probe tolerates errors such as "too many
+// clients". The probe's commit may also be slow, as long as other WAL reaches the Raft log.
 //
 // Threads: one thread calls run(), which may block while the server hangs. Any may call the rest.
 #ifndef SESHAT_SQL_POSTGRES_PROBE_HPP
@@ -30,7 +30,7 @@ class HealthProbe {
  public:
   // The time between two health checks of PostgreSQL.
   static constexpr std::chrono::milliseconds kProbeInterval{1'500};
-  // How long PostgreSQL may fail or not answer before the node reports that it does not serve.
+  // How long PostgreSQL may fail or hang before the node reports SQL as unavailable.
   static constexpr std::uint64_t kHangTimeoutMs = 6'000;
 
   // For how long and why the health probe has been failing.
@@ -46,8 +46,8 @@ class HealthProbe {
       is_blocked = true;
     }
     // Records that PostgreSQL has made progress. Stops the timer, or restarts it if the probe is
-    // still blocked. A blocked probe needs the timer, because no later probe would notice if
-    // PostgreSQL hung now.
+    // still blocked. No new probe starts while this one is blocked, so only the timer could detect
+    // a later hang.
     void record_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
@@ -111,8 +111,9 @@ class HealthProbe {
   }
 
  private:
-  // Query that fails if one of PostgreSQL's shared memory segments for statistics is gone; systemd
-  // may remove them. The query reads the statistics of all databases, to touch every segment.
+  // Query that fails if one of PostgreSQL's shared memory segments for statistics is gone. systemd
+  // may remove such segments. The query reads the statistics of all databases, to touch every
+  // segment.
   static constexpr std::string_view kSharedMemoryCheckQuery =
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
 

@@ -2,11 +2,11 @@
 // seshat/sql/postgres/restored_database.hpp - makes a node's copy of the database from a backup.
 //
 //   unpack_backup_chunk() ...   tar unpacks the backup into sql/data
-//   replay_wal_and_finish()                    replays the WAL, checks that each database opens, writes sql/copy
+//   replay_wal_and_finish()     replays the WAL, checks that each database opens, writes sql/copy
 //
-// WAL from the archive is supplied on demand, so the disk holds only a few of its files at a time.
-// PostgreSQL's restore_command prints the name of the WAL file that it needs. It then waits on a
-// named pipe until DatabaseRestorer has written that file.
+// WAL from the archive is supplied on demand, so the disk holds only a few WAL files at a time.
+// PostgreSQL's restore_command prints the name of the WAL file that it needs. The command then
+// waits on a named pipe until DatabaseRestorer has written that file.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_RESTORED_DATABASE_HPP
@@ -24,14 +24,14 @@
 
 namespace seshat::postgres {
 
-// Where a backup begins in the WAL archive. It is parsed from the file backup::kWalOriginFileName.
+// Where a backup begins in the WAL archive, as recorded in the file backup::kWalOriginFileName.
 struct BackupWalOrigin {
   std::string history_name;  // name of the archive folder with the database's WAL
   // The WAL position at which the backup begins.
   Lsn start_lsn = 0;
 
-  // Parses the first line of `text`: a folder name and an LSN. Returns nullopt if it has another
-  // form.
+  // Parses the first line of `text`: a folder name and an LSN. Returns nullopt if the line is
+  // malformed.
   [[nodiscard]] static std::optional<BackupWalOrigin> parse(std::string_view text) {
     const std::vector<std::string_view> words = split(text.substr(0, text.find('\n')), " ");
     if (words.size() != 2 || words[0].find_first_not_of("0123456789-") != words[0].npos)
@@ -46,7 +46,7 @@ class DatabaseRestorer {
   // The value of `until_us` that makes replay_wal_and_finish() replay the entire archive.
   static constexpr std::uint64_t kUntilLatestCommit = ~std::uint64_t{0};
 
-  // Prepares a restore into `home`. It uses only `config.archive_dir` and `config.postgres_dir`.
+  // Prepares a restore into `home`. Reads only `archive_dir` and `postgres_dir` from `config`.
   DatabaseRestorer(PostgresHome home, const Config::Sql& config)
       : home_(std::move(home)), config_(config) {}
 
@@ -60,7 +60,8 @@ class DatabaseRestorer {
                                                             std::optional<std::uint64_t> until_us,
                                                             bool force);
 
-  // Returns the names of the databases that replay_wal_and_finish(), called with `force`, could not open.
+  // Returns the names of the databases that replay_wal_and_finish(), called with `force`, could not
+  // open.
   [[nodiscard]] const std::vector<std::string>& unusable_databases() const {
     return unusable_databases_;
   }

@@ -95,11 +95,11 @@ CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFE
 )sql"};
 inline constexpr std::uint64_t kSchemaVersion = kSchemaMigrations.size();
 
-// SQL script that defines the functions of the schema `seshat`. Each upgrade runs it after the
-// migrations. The script qualifies variable types with their schema, because PL/pgSQL may compile a
-// function with a search_path that a user has chosen. Only seshat.connect() runs as the superuser,
-// which dblink requires. That function is safe, because it takes no input and PostgreSQL resolves
-// the names in its body when it is created.
+// SQL script that defines the functions of the schema `seshat`. Each upgrade runs this script after
+// the migrations. The script qualifies variable types with their schema, because PL/pgSQL may
+// compile a function with a search_path that a user has chosen. Only seshat.connect() runs as the
+// superuser, which dblink requires. That is safe, because the function takes no input. Also, the
+// names in its body are resolved once, when the function is created.
 inline constexpr std::string_view kCreateFunctionsSql =
     R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -239,9 +239,9 @@ inline constexpr std::string_view kManagedRolesQuery =
     "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
 
 // Returns an SQL condition that is true if a session (a row of pg_stat_get_activity()) may stay
-// connected. From PostgreSQL 16 on, users can create roles; such a role may stay connected only
-// while its creator may. The creator is the member to which the superuser (oid 10) has granted the
-// role's ADMIN option.
+// connected. From PostgreSQL 16 on, users can create roles. Such a role may stay connected only
+// while its creator is allowed to connect. The creator is the member to which the superuser (oid
+// 10) has granted the role's ADMIN option.
 [[nodiscard]] inline std::string allowed_session_condition_sql() {
   return login_role_oid_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "

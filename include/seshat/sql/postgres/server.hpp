@@ -119,8 +119,7 @@ class Server final : public sql::Postgres {
     state_ = LifecycleState::kCopying;
   }
   [[nodiscard]] Result<void> install_database_copy(const sql::LocalCopyMetadata& copy) override {
-    (void)
-        wal_files_.sync_and_close_segment();  // closes the open WAL file in the old data directory
+    (void)wal_files_.sync_and_close_segment();  // the file is in the old data directory
     const Result<void> decided =
         home_.write_file_atomically("next-copy", sql::encode(copy), PostgresHome::Sync::kYes);
     return decided ? swap_in_new_data_dir() : decided;
@@ -159,7 +158,7 @@ class Server final : public sql::Postgres {
     is_read_only_ = is_read_only;
     postgres_process_->send_signal(SIGHUP);
   }
-  // Starts or polls a checkpoint. Returns true once it has ended, or if it can't be started.
+  // Starts or polls a checkpoint. Returns true if the checkpoint has ended or can't be started.
   [[nodiscard]] bool start_or_poll_checkpoint() override {
     if (checkpoint_connection_) return checkpoint_connection_->socket().wait_until_readable({});
     auto opened = Connection::open(home_, {});
@@ -213,8 +212,8 @@ class Server final : public sql::Postgres {
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
-  // PostgreSQL's major version in the data directory when this node started. It selects the
-  // installation while the Raft log records no version yet, as after a restore.
+  // PostgreSQL's major version in the data directory when this node started. This version selects
+  // the installation if the Raft log records no version yet, for example after a restore.
   const std::uint32_t initial_major_version_ =
       detail::parse_leading_number(home_.read_file_or_empty("data/PG_VERSION"));
   std::uint32_t searched_major_version_ = 0;  // version passed to the last find_installation()
@@ -223,7 +222,7 @@ class Server final : public sql::Postgres {
   WalFiles wal_files_{home_};
 
   LifecycleState state_ = LifecycleState::kStopped;
-  LifecycleState target_state_ = LifecycleState::kReplica;  // once startup ends
+  LifecycleState target_state_ = LifecycleState::kReplica;  // the state to enter after startup
   std::uint64_t sigkill_deadline_ms_ = 0;
   bool is_read_only_ = false;
   // Lower bounds for numeric settings in postgresql.conf.
@@ -237,7 +236,6 @@ class Server final : public sql::Postgres {
   std::future<void> old_data_deletion_;  // background deletion of a replaced data directory
   std::optional<Error> unreported_failure_;
   std::optional<DataDirectoryBuilder> data_dir_builder_;
-  // The `postgres` child process.
   std::optional<Subprocess> postgres_process_;
   std::unique_ptr<Connection> control_connection_;
   std::unique_ptr<Connection> checkpoint_connection_;
@@ -298,9 +296,9 @@ inline Server::Status Server::poll() {
   return {state_};
 }
 
-// Starts PostgreSQL as a primary or a replica. It first removes stale lock files: if their owner is
-// a zombie process, PostgreSQL would think that a server still runs. On a replica it also removes
-// the replication slot, which would retain WAL forever.
+// Starts PostgreSQL as a primary or a replica. First removes stale lock files. If their owner is a
+// zombie process, PostgreSQL would otherwise think that a server still runs. On a replica, also
+// removes the replication slot, which would retain WAL forever.
 inline void Server::start(sql::LocalCopyMetadata::Kind as) {
   for (const std::string& file :
        {std::string("data/postmaster.pid"),
@@ -354,8 +352,8 @@ inline void Server::handle_log_line(std::string_view line) {
   logger_.log(log_level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
-// Replaces the data directory with the new one in sql/next, if install_database_copy() has marked the new
-// one as complete. The function can be repeated after a crash at any point.
+// Replaces the data directory with the new one in sql/next, if install_database_copy() has marked
+// the new one as complete. The function can be repeated after a crash at any point.
 inline Result<void> Server::swap_in_new_data_dir() {
   if (old_data_deletion_.valid() && !home_.contains("next-copy")) return {};
   Result<void> done;
@@ -370,7 +368,7 @@ inline Result<void> Server::swap_in_new_data_dir() {
 }
 
 // Turns a stopped primary into a replica. This requires a clean shutdown, and `log` must contain
-// the primary's last WAL record, the shutdown checkpoint. Otherwise it does nothing.
+// the primary's last WAL record, the shutdown checkpoint. Otherwise the call does nothing.
 inline void Server::try_demote_to_standby(const sql::WalMetadata& log) {
   auto control = read_control_file();
   const Lsn last = parse_lsn(control["Latest checkpoint location"]);

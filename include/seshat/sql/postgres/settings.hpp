@@ -21,11 +21,11 @@
 
 namespace seshat::postgres {
 
-// The PostgreSQL role that clients on the node's own machine use as long as no SQL user has a
-// password.
+// The PostgreSQL role for clients on the node's own machine. The role is used only while no SQL
+// user has a password.
 inline constexpr std::string_view kPasswordlessLocalRole = "seshat_local";
-// The database that the role kPasswordlessLocalRole owns. `seshat sql user app` renames kPasswordlessLocalRole to "app",
-// and gives the role a password.
+// The database that the role kPasswordlessLocalRole owns. `seshat sql user app` renames that role
+// to "app", and gives the role a password.
 inline constexpr std::string_view kDefaultDatabase = "app";
 // The pseudo-database in which SQL clients send Redis commands.
 inline constexpr std::string_view kRedisPseudoDatabase = "keys";
@@ -68,14 +68,14 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
   settings.insert(
       settings.end(),
       {{"listen_addresses", ""},
-       {"log_error_verbosity", "terse"},  // details and statements may contain passwords
+       {"log_error_verbosity", "terse"},  // verbose log messages could reveal passwords
        {"log_line_prefix", std::string(kLogLinePrefix)},
        {"log_min_error_statement", "panic"},
        {"max_connections", std::to_string(connections)},
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(UnixSocketPort::kLocalServer))},
-       // PostgreSQL must not restart itself after a crash. sql::PostgresSupervisor restarts it
+       // PostgreSQL must not restart itself after a crash. sql::PostgresSupervisor does the restart
        // instead, so that the WAL can be replicated first.
        {"restart_after_crash", "off"},
        {"superuser_reserved_connections", std::to_string(kReservedConnections)},

@@ -23,8 +23,9 @@ namespace seshat::postgres {
 
 namespace detail {
 
-// Tries the settings on a new database. Returns PostgreSQL's error message, or "" if they work. The
-// first run of `postgres` checks the values and their combination; the second begins a session.
+// Tries the settings on a new database. Returns PostgreSQL's error message, or "" if the settings
+// work. The first run of `postgres` checks the values and their combination. The second run begins
+// a session.
 [[nodiscard]] inline Result<std::string> test_settings_on_new_database(const Config::Sql& config,
                                                                        const PostgresHome& home,
                                                                        const std::string& bin) {
@@ -49,7 +50,8 @@ namespace detail {
 
 }  // namespace detail
 
-// Returns what is wrong with sql.settings, or "" if nothing is. Fails if it could not check them.
+// Returns what is wrong with sql.settings, or "" if they are valid. Fails if the check could not
+// run.
 [[nodiscard]] inline Result<std::string> find_sql_settings_error(const Config& config) {
   if (!config.sql.enabled || config.sql.settings.empty()) return std::string();
   const auto unchecked = [](const Error& why) {

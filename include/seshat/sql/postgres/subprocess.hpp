@@ -75,8 +75,9 @@ class Subprocess {
     state_changed_.wait(lock, [this] { return pid_ != 0 || exit_result_; });
     if (!exit_result_) ::kill(pid_, signal);
   }
-  // Waits up to `time` for the program to end, and returns its result. Returns nullopt if it or one
-  // of its children still runs. An error includes the last error message that the program printed.
+  // Waits up to `time` for the program to end, and returns its result. Returns nullopt if the
+  // program or one of its children still runs. An error includes the last error message that the
+  // program printed.
   [[nodiscard]] std::optional<Result<void>> wait_for_exit(std::chrono::milliseconds time) {
     std::unique_lock lock(mutex_);
     if (time.count() != 0)
@@ -147,7 +148,7 @@ class Subprocess {
                             (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr,
-              0);  // reap last, so that send_signal() can't hit a reused pid
+              0);  // reap last, or send_signal() could hit a reused pid
   }
   void set_exit_result(Result<void> result) {
     const std::lock_guard lock(mutex_);
@@ -230,8 +231,8 @@ class Subprocess {
     return pointers;
   }
 
-  // Starts the child process, and returns its pid. On Linux it uses vfork(), because fork() would
-  // stop all threads of a large node while it copies the page tables.
+  // Starts the child process, and returns its pid. Uses vfork() on Linux. fork() stops all threads
+  // while copying the page tables, which takes long for a large process.
   [[gnu::noinline]] static pid_t fork_and_exec(SpawnPlan& plan) {
 #ifdef __linux__
     const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
@@ -243,7 +244,7 @@ class Subprocess {
   }
   [[noreturn, gnu::noinline]] static void exec_program(SpawnPlan& plan) {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
-    ::setsid();  // keeps Ctrl-C from reaching the child, which the node stops explicitly
+    ::setsid();  // keeps Ctrl-C from reaching the child; the node stops the child explicitly
     for (auto& [parent_fd, child_fd] : plan.files)
       parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kInheritedDirectoryFd + 1);
     for (int fd = 3; fd <= PostgresHome::kInheritedDirectoryFd; ++fd) ::close(fd);
@@ -258,16 +259,17 @@ class Subprocess {
     constexpr std::string_view kExecFailedMessage = "error: sql.user can't run this program\n";
     ::_exit(::write(2, kExecFailedMessage.data(), kExecFailedMessage.size()) < 0 ? 126 : 127);
   }
-  // Closes all file descriptors from `first` on. Without close_range(), it stops before `end`.
+  // Closes all file descriptors from `first` on. If close_range() is unavailable, closes only those
+  // below `end`.
   static void close_fds_from(int first, int end) {
 #ifdef SYS_close_range
     if (::syscall(SYS_close_range, first, ~0U, 0) == 0) return;
 #endif
     for (int fd = first; fd < end; ++fd) ::close(fd);
   }
-  // Switches the child to `plan.account`. On Linux, it also requests SIGQUIT when the parent
-  // dies. The Linux code makes raw system calls, because after vfork() the C library would switch
-  // the account of all threads of the parent.
+  // Switches the child to `plan.account`. On Linux, also arranges for the child to get SIGQUIT when
+  // the parent dies. The Linux code makes raw system calls, because after vfork() the C library
+  // would switch the account of all threads of the parent.
   [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
     const std::optional<OsAccount>& to = plan.account;
 #ifdef __linux__

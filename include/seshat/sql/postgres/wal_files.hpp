@@ -109,8 +109,8 @@ class WalFiles {
     return {};
   }
 
-  // Syncs the open WAL file. It also closes the file, because PostgreSQL may remove it, or a new
-  // clone may replace the data directory.
+  // Syncs and closes the open WAL file. The file must not stay open, because PostgreSQL may remove
+  // it. The whole data directory may also be replaced by a new copy.
   [[nodiscard]] Result<void> sync_and_close_segment() {
     const FileHandle file = std::exchange(open_segment_file_, FileHandle());
     const std::string name = std::exchange(open_segment_path_, {});
@@ -154,7 +154,8 @@ class WalFiles {
   }
 
   // Removes the WAL files of timelines without a history file. An interrupted promotion can leave
-  // such a file, and another server may reuse its timeline number for a different fork.
+  // such WAL files behind. They must go, because another server may reuse their timeline number for
+  // a different fork.
   void remove_aborted_timelines() const {
     for (const std::string& name : base_directory_.list(wal_subdirectory_)) {
       const auto timeline = static_cast<std::uint32_t>(parse_hex_prefix(name.substr(0, 8)));

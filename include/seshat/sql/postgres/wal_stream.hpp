@@ -90,7 +90,7 @@ class WalStream {
       pgwire::Reader in(messages.body());
       if (messages.type() != 'd' || in.read_bytes(1) != "w") continue;
       if (in.read_integer(8) != next_lsn_) return;
-      in.read_bytes(16);  // skips the end position of the server's WAL, and its timestamp
+      in.read_bytes(16);  // skips two fields: the end of the server's WAL, and the send time
       next_lsn_ += in.unread_bytes().size();
       if (!in.unread_bytes().empty()) feed_->propose_wal(in.unread_bytes());
     }

@@ -5,8 +5,8 @@
 // only per process, or not at all. The watchdog keeps its connection open, because PostgreSQL
 // accepts no new connection while the lock table is full.
 //
-// Threads: any thread may call free_locks_for_replay() and is_role_banned(); one thread calls the rest.
-//          All functions except is_role_banned() block on PostgreSQL.
+// Threads: any thread may call free_locks_for_replay() and is_role_banned(). One thread calls the
+//          rest. All functions except is_role_banned() block on PostgreSQL.
 #ifndef SESHAT_SQL_POSTGRES_WATCHDOG_HPP
 #define SESHAT_SQL_POSTGRES_WATCHDOG_HPP
 
@@ -64,8 +64,8 @@ class SessionWatchdog {
   }
 
   // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
-  // ROLE would otherwise keep that access. Call it before end_offending_sessions() if PostgreSQL is
-  // a replica.
+  // ROLE would otherwise keep that access. Call this function before end_offending_sessions() if
+  // PostgreSQL is a replica.
   void enforce_redis_key_access() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < next_check_at_ms_) return;
@@ -80,9 +80,10 @@ class SessionWatchdog {
     if (connection_) roles_with_key_access_ = rows->at(0).at(0);
   }
 
-  // Ends sessions to make room in the lock table of a PostgreSQL replica. Call it before the
-  // replica gets more WAL: replay crashes if the table is full, and PostgreSQL can't reserve room
-  // for replay. A user whose advisory locks fill half of the table is banned for ten minutes.
+  // Ends sessions to make room in the lock table of a PostgreSQL replica. Call this function before
+  // the replica gets more WAL. WAL replay crashes if the table is full, and PostgreSQL can't
+  // reserve room for replay. A user whose advisory locks fill half of the table is banned for ten
+  // minutes.
   void free_locks_for_replay() {
     const std::lock_guard lock(mutex_);
     const auto users = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
@@ -137,7 +138,7 @@ class SessionWatchdog {
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
   // If the lock table is over 75% full, selects one row for each user who holds locks. A row has
-  // the user's oid and name, and whether its advisory locks fill over half of the table.
+  // the user's oid and name, and whether the user's advisory locks fill over half of the table.
   static constexpr std::string_view kUserLockUsageQuery = R"sql(
 SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   SELECT usesysid, count(*) FILTER (WHERE locktype = 'advisory') AS advisory, sum(count(*)) OVER () AS total
@@ -234,10 +235,10 @@ WHERE total > 0.75 * size)sql";
   std::map<std::string, std::uint64_t> banned_until_ms_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string roles_with_key_access_ = "{}";  // their oids, as an SQL array
+  std::string roles_with_key_access_ = "{}";  // an SQL array of role oids
   std::uint64_t next_check_at_ms_ = 0;
   // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8`
-  // below it, the sessions that write are ended.
+  // below this baseline, the sessions that write are ended.
   std::uint64_t free_disk_baseline_bytes_ = 0;
 };
 

@@ -219,8 +219,8 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
       "CLONE | BACKUP step [id]"};
 }
 
-// Installs, updates or drops an extension. To install or update it, every node must have its files;
-// otherwise the extension would stop working after a failover.
+// Installs, updates or drops an extension. Installing or updating requires the extension's files on
+// every node. Otherwise the extension would stop working after a failover.
 inline Result<std::string> AdminCommands::change_extension(Words words,
                                                            const ServiceStatus& now) const {
   const std::string& name = words[0];
@@ -251,10 +251,10 @@ inline Result<std::string> AdminCommands::change_extension(Words words,
   return "the database " + database + " has the extension " + name + ", version " + *version;
 }
 
-// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. A
-// failure of pg_waldump is ignored if it has printed records, because the last record may be
-// incomplete. The WAL files are named explicitly; otherwise pg_waldump first opens an arbitrary
-// file, and fails if that file is empty.
+// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. The last
+// record may be incomplete, so a failure is ignored once pg_waldump has printed any record. The WAL
+// files are named explicitly. Otherwise pg_waldump first opens an arbitrary file, and fails if that
+// file is empty.
 inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count,
                                                            const ServiceStatus& now) const {
   constexpr sql::Lsn kWalLookBackBytes = 1 << 20;
@@ -313,7 +313,6 @@ inline Result<std::string> AdminCommands::request_clone(const ServiceStatus& now
 }
 
 inline Result<std::string> AdminCommands::begin_backup(const ServiceStatus& now) {
-  // The limit for concurrent SQL backups on this node.
   constexpr std::size_t kMaxConcurrentBackups = 4;
   if (now.postgres_bin_dir.empty()) return Error{now.own_report().problem};
   {

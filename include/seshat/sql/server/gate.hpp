@@ -6,7 +6,7 @@
 //    (sql/postgres/early_commits.hpp).
 // 2. This node is still the leader, so the reply can't be stale.
 //
-// Threads: any. It may block its caller.
+// Threads: any. Functions may block their caller.
 #ifndef SESHAT_SQL_SERVER_GATE_HPP
 #define SESHAT_SQL_SERVER_GATE_HPP
 
@@ -44,10 +44,10 @@ class ReplyGate {
     return count && *count <= logged_early_commit_count_ && group_.has_lease(term);
   }
 
-  // Returns whether this node still leads in `term`; without a lease, it asks a majority. Seshat's
-  // own connections use this check instead of await_safe_to_reply() to avoid a deadlock.
-  // await_safe_to_reply() may wait for a commit. That commit may need another node to finish its
-  // clone, and the clone uses one of Seshat's own connections.
+  // Returns whether this node still leads in `term`. Without a leader lease, the node asks a
+  // majority. Seshat's own connections use this check instead of await_safe_to_reply() to avoid a
+  // deadlock. await_safe_to_reply() may wait for a commit. That commit may need another node to
+  // finish copying the database, and the copying uses one of Seshat's own connections.
   [[nodiscard]] bool confirm_leadership(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();
@@ -61,8 +61,8 @@ class ReplyGate {
   }
 
  private:
-  // Waits until the Raft log has every commit that PostgreSQL has made visible without waiting for
-  // replication. Returns false on failure.
+  // Waits until all early commits are in the Raft log. An early commit is one that PostgreSQL made
+  // visible before it was replicated. Returns false on failure.
   [[nodiscard]] bool await_early_commits_in_log() {
     const std::optional<std::uint64_t> count = early_commit_counter_.drain_log_and_count();
     if (!count || *count <= logged_early_commit_count_) return count.has_value();

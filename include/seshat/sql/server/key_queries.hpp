@@ -65,11 +65,11 @@ class RedisQueryHandler {
     sql::RedisBridge& redis_bridge;
     std::size_t max_query_bytes;
     const std::atomic<bool>& has_session_ended;
-    // Registers an at_commit call. It is set if the client is an SQL function of
-    // sql/postgres/schema.hpp, and null for a user who is connected to the database `keys`.
+    // Registers an at_commit call. This callback is set if the client is one of Seshat's SQL
+    // functions (sql/postgres/schema.hpp). It is null for a user who is connected to the database
+    // `keys`.
     RegisterAtCommit register_at_commit;
-    std::function<bool()> may_use_redis_keys =
-        {};  // returns whether the user may still use Redis keys
+    std::function<bool()> may_use_redis_keys = {};
   };
 
   explicit RedisQueryHandler(Environment environment) : environment_(std::move(environment)) {}
@@ -84,7 +84,8 @@ class RedisQueryHandler {
            ready_for_query_message();
   }
 
-  // Answers queries until the client disconnects. `received` has the bytes already read from it.
+  // Answers queries until the client disconnects. `received` has the bytes already read from
+  // `client`.
   void serve_client(postgres::Pipe& client, std::string received) {
     postgres::PgMessageReader messages(client, environment_.max_query_bytes, std::move(received));
     while (messages.read_next() && messages.type() != 'X') {
@@ -135,7 +136,8 @@ class RedisQueryHandler {
   }
 
   // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Any other query is
-  // acknowledged as an SQL SET statement, which dblink sends if the database is not in UTF-8.
+  // acknowledged as an SQL SET statement. Those functions connect through dblink, which sends a SET
+  // if the database is not in UTF-8.
   [[nodiscard]] std::string answer_sql_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";

@@ -91,7 +91,7 @@ class LoginAuthorizer {
   }
 
   // Ensures that the role for an operator in a user's database (`rights.stand_in_role`) exists.
-  // Creates it on the primary if needed, and waits until this node's PostgreSQL sees it.
+  // Creates the role on the primary if needed, and waits until this node's PostgreSQL sees it.
   [[nodiscard]] Result<void> ensure_stand_in_role(const SessionRights& rights) {
     if (rights.database_owner.starts_with("seshat_") &&
         rights.database_owner != postgres::kPasswordlessLocalRole)
@@ -151,8 +151,8 @@ class LoginAuthorizer {
     if (!row) return row.error();
     return row->front() == "t";
   }
-  // Runs a query, and returns its row. It reconnects and retries once, because the server may have
-  // restarted since the last query.
+  // Runs a query, and returns its row. On failure, reconnects and retries once, because the server
+  // may have restarted since the last query.
   [[nodiscard]] Result<postgres::Connection::Row> query_row(const std::string& query) {
     const std::lock_guard lock(connection_mutex_);
     if (connection_) {

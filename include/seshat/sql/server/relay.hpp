@@ -76,18 +76,18 @@ class Relay {
  public:
   using Pipe = postgres::Pipe;
   // The size of the chunks in which PostgreSQL sends a large query result. A read of at least this
-  // size counts as such a chunk. After the session's thread has run `slow_check` on it, that thread
-  // also waits for the next chunk. This keeps large results off the shared event loop.
+  // size counts as such a chunk. After the session's thread has run `slow_check` on a chunk, that
+  // thread also waits for the next chunk. This keeps large results off the shared event loop.
   static constexpr std::size_t kLargeReadBytes = 8 << 10;
 
   // The callbacks that decide whether the bytes of a read may be forwarded.
   struct ForwardingChecks {
-    // Returns true to forward the bytes at once, or false to let `slow_check` decide. It must not
-    // block.
+    // Returns true to forward the bytes at once, or false to let `slow_check` decide. The callback
+    // must not block.
     std::function<bool(std::string_view)> quick_check;
     // Returns true to forward the bytes, or false to end this direction of the relay. The callback
-    // may block. It may also point the view at other bytes, which must stay valid until the
-    // callback runs again.
+    // may block. It may also point its argument at replacement bytes. Those bytes must stay valid
+    // until the callback runs again.
     std::function<bool(std::string_view&)> slow_check;
   };
 
@@ -181,7 +181,8 @@ class Relay {
     bool polls_on_session_thread_ = false;
   };
 
-  // Queues `direction`, so that the session's thread runs `slow_check` on its bytes.
+  // Queues `direction`, so that the session's thread runs `slow_check` on that direction's unsent
+  // bytes.
   void queue_slow_check(Direction& direction) {
     const std::lock_guard lock(mutex_);
     slow_check_queue_.push_back(&direction);
@@ -212,8 +213,8 @@ class Relay {
   Pipe& server_pipe_;
   Direction client_to_server_;
   Direction server_to_client_;
-  // asio's wrappers of the sockets, by file descriptor. Only the event loop uses them; the pipes
-  // own the sockets.
+  // asio's wrappers of the sockets, by file descriptor. Only the event loop uses the wrappers. The
+  // pipes own the sockets.
   std::map<int, Descriptor> sockets_;
 
   std::mutex mutex_;  // guards the members below

@@ -2,8 +2,8 @@
 // seshat/sql/server/service.hpp - the implementation of sql.hpp.
 //
 //   sql::RaftGroup ── view, reports ──> supervisor thread ──> postgres::Server, PrimaryServices
-//                                         │ SharedStatus
-//   ports, tunnels ─────────────────> Sessions            SESHAT.SQL ──> AdminCommands
+//                                              │ SharedStatus
+//   ports, tunnels ───────────────────> SessionRegistry       SESHAT.SQL ──> AdminCommands
 //
 // Threads: the supervisor thread may block on the disk or on PostgreSQL. While it is blocked, a
 //          watchdog thread publishes the status instead. HealthProbe, SessionWatchdog and
@@ -87,8 +87,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
  private:
   // The pause between two calls of sql::PostgresSupervisor::step() while the supervisor is busy.
   static constexpr std::chrono::milliseconds kBusySupervisorStepInterval{4};
-  // The pause between two calls of sql::PostgresSupervisor::step(), so that WAL is written in
-  // batches.
+  // The normal pause between two calls of sql::PostgresSupervisor::step(). WAL accumulates during
+  // the pause, and is then written in one batch.
   static constexpr std::chrono::milliseconds kSupervisorStepInterval{10};
   // The longest wait for a wake-up before sql::PostgresSupervisor::step() runs anyway.
   static constexpr std::chrono::milliseconds kMaxSupervisorStepInterval{100};
@@ -157,8 +157,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   void fail_over_if_postgres_hangs(const ServiceStatus& now,
                                    const sql::PostgresReportTable& reports,
                                    sql::PostgresReport& own);
-  // Logs a new SQL problem, a new state of PostgreSQL, and the first time that SQL is ready for
-  // clients.
+  // Writes a log line when SQL has a new problem or PostgreSQL changes state. Also logs when SQL
+  // first becomes ready for clients.
   void log_status_changes(const sql::PostgresReport& report, const ServiceStatus& now);
 
   const Environment environment_;
@@ -176,13 +176,13 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
       home_, environment_.config.limits.min_free_disk_mb << 20, logger_};
   postgres::WalArchiver wal_archiver_{environment_.config.sql.archive_dir, environment_.group,
                                       logger_};
-  // Whether an operator has asked to clone this node's PostgreSQL replica again.
+  // Whether an operator has asked this node to copy the database from the primary again.
   std::atomic<bool> is_clone_requested_{false};
   // Whether a restart of the PostgreSQL primary was requested.
   std::atomic<bool> should_restart_primary_{false};
   std::atomic<bool> is_preparing_to_stop_{false};
-  std::uint64_t stop_deadline_ms_ =
-      0;  // deadline of try_prepare_shutdown(); used only by the event loop
+  // Used only by try_prepare_shutdown().
+  std::uint64_t stop_deadline_ms_ = 0;
   RelayEventLoopPool relay_loop_pool_;
   const Session::Environment session_environment_{
       environment_.config,       home_,           shared_status_,    tunnel_registry_,  reply_gate_,
@@ -195,7 +195,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
 
   // Only the supervisor thread uses the members from here to the next blank line.
   std::shared_ptr<PrimaryServices> primary_services_;
-  bool should_remove_restored_file_ = true;  // `seshat restore` may have left its file
+  // `seshat restore` may have left an SQL backup file on disk.
+  bool should_remove_restored_file_ = true;
   // The names of the installed PostgreSQL extensions, separated by spaces.
   std::string installed_extensions_;
   std::uint64_t next_extension_scan_at_ms_ = 0;
@@ -212,8 +213,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   std::string last_logged_problem_;
   bool has_logged_readiness_ = false;
 
-  std::mutex supervisor_mutex_;            // guards the next four members
-  sql::PostgresReportTable peer_reports_;  // latest reports of the other nodes
+  std::mutex supervisor_mutex_;  // guards the next four members
+  sql::PostgresReportTable peer_reports_;
   bool has_new_reports_ = false;
   // Whether the supervisor thread should wake up and call sql::PostgresSupervisor::step().
   bool needs_supervisor_step_ = false;
@@ -227,8 +228,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
 // Bodies
 // =================================================================================================
 
-// Shuts the service down. PostgreSQL is stopped first, which unblocks the sessions and commands
-// that wait for it.
+// Shuts the service down. PostgreSQL is stopped first, to unblock any session or command that is
+// waiting for PostgreSQL.
 inline Service::~Service() {
   environment_.group.set_listener(nullptr);
   is_preparing_to_stop_ = true;
@@ -428,7 +429,7 @@ inline void Service::publish_status() {
 }
 
 // Transfers leadership if this node's PostgreSQL hangs. A primary counts as hung if its health
-// probe keeps failing. Any other server counts as hung if it blocks
+// probe keeps failing. A server that is not the primary counts as hung if it blocks
 // sql::PostgresSupervisor::step(). A hung primary is also restarted: at once if another node can
 // take over, otherwise after kRestartAfterHangMs.
 inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& now,

@@ -67,7 +67,7 @@ class Session {
     std::shared_ptr<Pipe> client;
     EndpointKind endpoint_kind = EndpointKind::kPrimaryPort;
     ClientKind client_kind = ClientKind::kRegularClient;
-    Term term = {};                                // for a forwarded connection: its Raft term
+    Term term = {};                                // the forwarding node's Raft term (kTunnel only)
     std::shared_ptr<const tls::Context> tls = {};  // null: clients can't use TLS
     std::string host = {};                         // the client's host; empty for Seshat itself
     std::uint16_t port = 0;
@@ -110,8 +110,8 @@ class Session {
       environment_.login_authorizer.release_client_slot(*user_holding_client_slot_);
   }
 
-  // Ends the session if its PostgreSQL server is no longer the primary (or replica) that the
-  // session connected to, or if the client's login has timed out.
+  // Ends the session if its PostgreSQL server has changed role, for example if the server is no
+  // longer the primary. Also ends the session if the client's login has timed out.
   void close_if_stale(const ServiceStatus& now) {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
@@ -147,8 +147,8 @@ class Session {
 
  private:
   // The PostgreSQL server to which the session connects. kTunnel means the server of the leader,
-  // which is another node. kCloneSource means this leader's own server while it is still a replica;
-  // other nodes clone that server before it is promoted.
+  // which is another node. kCloneSource means this leader's own server while it is still a replica.
+  // Other nodes copy the database from that replica before its promotion.
   enum class ServerRoute : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
   enum class ReplyKind : std::uint8_t {
@@ -213,7 +213,8 @@ class Session {
   // Serves the connection, beginning with its startup packet. Returns the fatal error, if any.
   [[nodiscard]] MaybeError serve_connection();
   [[nodiscard]] MaybeError read_first_packet();
-  // Chooses the PostgreSQL server for this client, on this node or the leader, and connects to it.
+  // Connects to the PostgreSQL server that should serve this client: this node's server or the
+  // leader's.
   [[nodiscard]] MaybeError connect_to_server();
   [[nodiscard]] MaybeError prepare_startup_parameters();
   [[nodiscard]] MaybeError forward_cancel_request();
@@ -282,7 +283,7 @@ class Session {
   // Where the session's traffic goes, such as the local primary or a tunnel to another node.
   ServerRoute server_route_ = ServerRoute::kNone;
   Term term_;
-  std::shared_ptr<PrimaryServices> primary_services_;  // set only for Route::kPrimary
+  std::shared_ptr<PrimaryServices> primary_services_;  // set only for ServerRoute::kPrimary
   std::shared_ptr<Pipe> server_pipe_;
   std::uint64_t disconnect_deadline_ms_;  // when close_if_stale() disconnects the client; 0: never
 };
@@ -328,8 +329,8 @@ inline Session::MaybeError Session::serve_internal_client() {
 }
 
 // Pauses the delivery of the Redis commands that SQL transactions have queued with
-// seshat.at_commit(). A backup requests the pause by connecting to the database `keys`, and ends it
-// by sending its first query.
+// seshat.at_commit(). A backup requests the pause by connecting to the database `keys`, and ends
+// the pause by sending its first query.
 inline Session::MaybeError Session::pause_outbox_for_backup() {
   const bool is_paused = primary_services_->outbox.pause_and_await_batches();
   if (is_paused && client_pipe_->write(RedisQueryHandler::login_accepted_messages()) &&
@@ -474,8 +475,8 @@ inline Session::MaybeError Session::connect_to_server() {
 }
 
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
-// may use any user name. If that client asks for the database named after its user (the default),
-// and no such database exists, it is connected to the database "app".
+// may use any user name. By default, a client asks for the database named after its user. If no
+// such database exists, the local client is connected to the database "app".
 inline Session::MaybeError Session::prepare_startup_parameters() {
   pgwire::Parameters& parameters = first_packet_.parameters;
   const std::string user = parameters["user"];
@@ -483,14 +484,15 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
     return FatalError{
         "28000", "the user " + user + " is for Seshat itself; `seshat sql user NAME` makes others"};
   }
-  // Refuse replication clients: they would take slots that nodes need to clone the database.
+  // Refuse replication clients: they would take replication slots that nodes need to clone the
+  // database.
   if (parameters.contains("replication")) {
     return FatalError{"0A000",
                       "connections for replication are for Seshat itself; see `seshat backup`"};
   }
   // Override post_auth_delay: during that delay, a backend holds its connection slot even if its
-  // client has left. The client may have set it too, with upper-case letters. Those sort first, so
-  // this lower-case name is sent last and wins.
+  // client has left. The client may also have set this parameter under an upper-case spelling.
+  // Upper-case names sort first, so this lower-case name is sent last and wins.
   parameters["post_auth_delay"] = "0";
   if (is_keys_database_client_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort &&
@@ -643,9 +645,9 @@ inline Session::MaybeError Session::authorize() {
 }
 
 // Returns whether request bytes may be forwarded at once. Requests with the word "database" must
-// wait until the Outbox has scanned all databases, because no database may be dropped or copied
-// before that. Searching the text suffices, because DROP and CREATE DATABASE can't run inside a
-// function.
+// wait until the Outbox has scanned all databases for pending Redis commands. No database may be
+// dropped or copied before that scan. Searching the text suffices, because DROP and CREATE DATABASE
+// can't run inside a function.
 inline bool Session::can_forward_request_now(std::string_view bytes) {
   has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";
@@ -674,8 +676,8 @@ inline Session::MaybeError Session::relay_until_closed() {
   return std::nullopt;
 }
 
-// Classifies a message from PostgreSQL. Returns ReplyKind::kPossibleCommit for any message after which a
-// transaction may have committed.
+// Classifies a message from PostgreSQL. Returns ReplyKind::kPossibleCommit for any message after
+// which a transaction may have committed.
 inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& reply) {
   const char type = reply.type();
   if (type == 'E' && pgwire::find_error_field(reply.body(), 'C') == "25006")
@@ -735,9 +737,9 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
   return warning ? std::optional(notice("01000", *warning)) : std::nullopt;
 }
 
-// Waits until the reply `bytes` may be forwarded, and inserts Seshat's warnings into them.
-// Returns false if the bytes must never be sent. A warning goes before the message that caused
-// it, or after that message if its beginning was already sent.
+// Waits until the reply `bytes` may be forwarded, and inserts Seshat's warnings into `bytes`.
+// Returns false if the bytes must never be sent. A warning goes before the message that caused it.
+// If part of that message was already sent, the warning follows the message instead.
 inline bool Session::await_replies_approved(std::string_view& bytes) {
   replies_with_notices_.clear();
   std::size_t copied = 0;  // how much of `bytes` was copied to `replies_with_notices_`

@@ -67,11 +67,11 @@ class SessionRegistry {
     for (const auto& [id, running] : running_sessions_) running.session->abort();
   }
 
-  // Starts a session for a new connection, or refuses it if there are too many. Seshat's own
-  // connections do not count towards the limit.
+  // Starts a session for a new connection, or refuses the connection if there are too many clients.
+  // Seshat's own connections do not count towards the limit.
   void start_session(Session::NewConnection connection);
-  // Removes ended sessions, and calls Session::close_if_stale() on the others. Call it for each new
-  // status.
+  // Removes ended sessions, and calls Session::close_if_stale() on the others. Call this function
+  // whenever the SQL status changes.
   void close_stale_sessions(const ServiceStatus& now) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();
@@ -100,7 +100,8 @@ class SessionRegistry {
     std::thread thread;
   };
 
-  // Listens on the TCP address `addr`. `key` is the name of its setting, for the error message.
+  // Listens on the TCP address `addr`. `key` is the name of the setting that holds `addr`, for the
+  // error message.
   [[nodiscard]] Result<void> listen_on_tcp(const std::string& addr, const std::string& key,
                                            EndpointKind endpoint_kind);
   void accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind);
@@ -197,7 +198,7 @@ inline void SessionRegistry::accept_client(Acceptors::Socket& socket, EndpointKi
 }
 
 // Enables TCP keepalive as sql.settings specifies. By default, a client whose machine has vanished
-// is disconnected after two minutes, which releases its locks.
+// is disconnected after two minutes. PostgreSQL then releases that client's locks.
 inline void SessionRegistry::enable_tcp_keepalive(Acceptors::Socket& socket) const {
   asio::error_code ignored;
   socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
@@ -271,8 +272,9 @@ inline void SessionRegistry::remove_ended_sessions() {
   }
 }
 
-// Returns whether another client may connect. At the limit, it aborts a session that has not logged
-// in. An aborted session may take a moment to end, so the limit can be exceeded by up to 64.
+// Returns whether another client may connect. At the connection limit, this function aborts a
+// session that has not logged in. An aborted session may take a moment to end, so the limit can be
+// exceeded by up to 64.
 inline bool SessionRegistry::try_make_room_for_client() {
   if (client_session_count_ >= max_client_sessions_) remove_ended_sessions();
   if (client_session_count_ < max_client_sessions_) return true;

@@ -33,7 +33,8 @@ struct ServiceStatus {
   std::map<NodeId, sql::PostgresReport> reports;  // recent reports by node, including this node's
   std::string postgres_bin_dir;              // directory of PostgreSQL's programs; empty: not found
   std::uint64_t postgres_failure_count = 0;  // how often this node's PostgreSQL has failed
-  bool are_commits_blocked = false;  // commits are blocked until a majority has the database
+  // Commits wait until a majority of the nodes has a copy of the database.
+  bool are_commits_blocked = false;
   std::shared_ptr<PrimaryServices> primary_services = {};  // null unless this node runs the primary
 
   [[nodiscard]] const sql::PostgresReport& report_of(NodeId node) const {
@@ -86,7 +87,7 @@ struct ServiceStatus {
   }
 };
 
-// Holds the latest Status of the SQL service, for the threads of clients and operators to read.
+// Holds the latest ServiceStatus. The threads that serve clients and admin commands read it.
 class SharedStatus {
  public:
   using Snapshot = std::shared_ptr<const ServiceStatus>;

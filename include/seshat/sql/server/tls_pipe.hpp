@@ -21,7 +21,8 @@ namespace seshat::sql_server {
 // A Pipe that encrypts another Pipe with TLS.
 class TlsPipe final : public postgres::Pipe {
  public:
-  // Wraps the pipe `transport` in TLS. `received` has the bytes that were already read from it.
+  // Wraps the pipe `transport` in TLS. `received` has the bytes that were already read from
+  // `transport`.
   TlsPipe(std::shared_ptr<Pipe> transport, std::shared_ptr<const tls::Context> context,
           std::string received = {})
       : transport_(std::move(transport)),

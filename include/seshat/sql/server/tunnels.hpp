@@ -35,7 +35,7 @@ using sql::Term;
 // The kind of client on a connection. Nodes send each other these numbers: never change them.
 enum class ClientKind : std::uint8_t {
   kRegularClient = 0,
-  kLocalClient = 1,     // a client on this machine; used only if Redis needs no password
+  kLocalClient = 1,     // a client on this machine; used only while Redis clients need no password
   kInternalClient = 2,  // Seshat itself, or a program that it runs
 };
 
@@ -132,8 +132,8 @@ class Tunnel final : public postgres::Pipe {
     accept_message(message);
   }
   // Handles `message` on the calling thread, bypassing the event loop. Returns false, and does
-  // nothing, unless the tunnel can accept it as the next data message. For a small payload, this
-  // thread also runs the tunnel's reader, which saves a thread wake-up.
+  // nothing, unless the tunnel can accept `message` as the next data message. For a small payload,
+  // this thread also runs the tunnel's reader, which saves a thread wake-up.
   [[nodiscard]] bool try_receive_on_this_thread(const TunnelMessage& message) {
     constexpr std::size_t kMaxInlineDeliveryBytes = 8 << 10;
     std::unique_lock lock(mutex_);
@@ -146,8 +146,8 @@ class Tunnel final : public postgres::Pipe {
     if (reader != nullptr) reader->on_pipe_ready(message.bytes.size() <= kMaxInlineDeliveryBytes);
     return true;
   }
-  // Closes the tunnel if the peer has timed out. On an idle tunnel it sends a ping, whose sequence
-  // number lets the peer detect a lost message. Returns false if the tunnel is closed.
+  // Closes the tunnel if the peer has timed out. Sends a ping if the tunnel is idle. The ping's
+  // sequence number lets the peer detect a lost message. Returns false if the tunnel is closed.
   [[nodiscard]] bool ping_or_time_out() {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = clock_.now_ms();
@@ -207,7 +207,7 @@ class Tunnel final : public postgres::Pipe {
   const NodeId peer_;
   const std::uint64_t id_;
   const Clock& clock_;
-  std::string last_read_buffer_;  // backs the view that the last read returned
+  std::string last_read_buffer_;  // owns the bytes that the last read() or try_read() returned
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable state_changed_;
@@ -262,7 +262,7 @@ class TunnelRegistry {
   }
   // Passes a message to its tunnel before the event loop has validated the sending node. That is
   // safe, because only a validated node knows the id of an open tunnel. Returns whether the message
-  // was handled. See sql::RaftGroup::Listener::try_receive_on_this_thread().
+  // was handled. See sql::RaftGroup::Listener::try_receive_early().
   [[nodiscard]] bool try_receive_on_this_thread(NodeId from, const TunnelMessage& message) {
     std::unique_lock lock(mutex_);
     const auto found = tunnels_.find({from, message.tunnel});

@@ -47,13 +47,14 @@ class UserAdministration {
   [[nodiscard]] Result<std::string> upsert_read_only_user(const std::string& name,
                                                           const std::string& database,
                                                           const std::string& password);
-  // Creates an operator (a user who may act as the owner of any database), or changes its password.
+  // Creates an operator, or changes an existing operator's password. An operator is a user who may
+  // act as the owner of any database.
   [[nodiscard]] Result<std::string> upsert_operator_user(const std::string& name,
                                                          const std::string& password);
   // Grants or revokes the user's access to the Redis keys.
   [[nodiscard]] Result<std::string> set_redis_key_access(const std::string& name, bool is_allowed);
   [[nodiscard]] Result<std::string> add_group(const std::string& name);
-  // Adds `name` to `group`, or removes it. `group` may also be a user.
+  // Adds `name` to `group`, or removes `name` from `group`. `group` may also name a user.
   [[nodiscard]] Result<std::string> set_membership(const std::string& name,
                                                    const std::string& group, bool is_member);
   // Forbids or allows logins of the user `name`, and of the roles that this user has created.
@@ -77,8 +78,8 @@ class UserAdministration {
   }
 
  private:
-  // SQL expression for the kind of the role in the pg_authid row `r`. The kind is "other" if a
-  // user has created the role.
+  // SQL expression for the kind of the role in the pg_authid row `r`. The kind is "other" if
+  // `seshat sql` did not create the role.
   static constexpr std::string_view kRoleKindSql =
       R"sql(coalesce((SELECT max(CASE roleid::regrole::text
       WHEN 'seshat_users' THEN 'user' WHEN 'seshat_readers' THEN 'reader' WHEN 'seshat_operator' THEN 'operator'
@@ -131,9 +132,9 @@ class UserAdministration {
                                              " PASSWORD " + postgres::quote_sql(password))
                : quiet;
   }
-  // Returns an SQL list of role oids, such as "(1, 2)". It contains the user `name`, the roles
-  // that this user has created, and the operators' stand-in roles for them
-  // (sql/server/logins.hpp).
+  // Returns an SQL list of role oids, such as "(1, 2)". The list contains the user `name` and the
+  // roles that this user has created. It also contains the related stand-in roles, under which
+  // operators' sessions run (sql/server/logins.hpp).
   [[nodiscard]] Result<std::string> own_and_dependent_role_oids(const std::string& name);
   // Revokes `role` from the user `name`, and ends that user's sessions.
   [[nodiscard]] Result<void> revoke_role(const std::string& role, const std::string& name);
@@ -265,9 +266,9 @@ inline Result<std::string> UserAdministration::upsert_read_only_user(const std::
   return success_message_or_error(done, name + " may read the database " + database);
 }
 
-// Creates an operator, who may act as the owner of any database, or changes its password. Its
-// search_path is set to pg_catalog, because nodes of Seshat 1.0 rely on that path to protect
-// operators from users' code. Newer nodes switch roles instead (sql/server/logins.hpp).
+// Creates an operator, or changes an existing operator's password. A new operator's search_path is
+// set to pg_catalog, because nodes of Seshat 1.0 rely on that path to protect operators from users'
+// code. Newer nodes switch roles instead (sql/server/logins.hpp).
 inline Result<std::string> UserAdministration::upsert_operator_user(const std::string& name,
                                                                     const std::string& password) {
   const Result<bool> is_new = validate_and_check_if_new(name, password, "operator");
@@ -343,7 +344,8 @@ inline Result<std::string> UserAdministration::set_membership(const std::string&
 // Revokes `role` from the user `name`. REVOKE alone is not enough: a session keeps a role after
 // SET ROLE, and a function keeps the rights of its owner. So the user's sessions are also ended,
 // and the objects that seshat_keys owns are reassigned. The user is locked out during these steps.
-// Otherwise it could log in between them, and use a remaining function to regain the rights.
+// Otherwise the user could log in between two steps, and use a remaining function to regain the
+// rights.
 inline Result<void> UserAdministration::revoke_role(const std::string& role,
                                                     const std::string& name) {
   if (const Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
@@ -417,9 +419,9 @@ inline Result<void> UserAdministration::run_in_databases(const std::string& oids
   return {};
 }
 
-// Returns the oids of the user `name` and of the roles that depend on it, as an SQL list. To find
-// who created a role, the query looks for the member to whom the superuser (oid 10) granted the
-// ADMIN option. On a new role, only the creator has that option.
+// Returns the oids of the user `name` and of the roles that depend on that user, as an SQL list.
+// When a user creates a role, the superuser (oid 10) grants that user the ADMIN option on the role.
+// The query follows these grants to find the roles that `name` has created.
 inline Result<std::string> UserAdministration::own_and_dependent_role_oids(
     const std::string& name) {
   Result<std::string> oids = query_single_value(
