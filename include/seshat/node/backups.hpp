@@ -256,7 +256,7 @@ class BackupRecordReader {
   // The shard's record of which keys it owns. The backup skips all other keys.
   Ownership key_ownership_;
   std::size_t next_library_index_ = 0;
-  std::string next_row_key_{1, kValueRowPrefix};
+  std::string next_row_key_{kValueRowPrefix};
   std::uint64_t next_element_index_ = 0;  // position within the collection at `next_row_key_`
 };
 
