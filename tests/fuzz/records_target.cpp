@@ -19,6 +19,7 @@
 #include "fuzz/target.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/kv/state_machine.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 #include "seshat/peer/codec.hpp"
 #include "support/memory_store.hpp"
 

@@ -37,6 +37,7 @@
 #include "seshat/kv.hpp"
 #include "seshat/kv/commands/encodings.hpp"
 #include "seshat/kv/state_machine.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 #include "seshat/raft.hpp"
 #include "sim/disk.hpp"
 #include "sim/moves/audit.hpp"

@@ -25,6 +25,7 @@
 
 #include "seshat/format/codec.hpp"
 #include "seshat/kv/state_machine.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 #include "seshat/store.hpp"
 #include "seshat/store/options.hpp"
 #include "support/catch.hpp"

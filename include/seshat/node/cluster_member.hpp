@@ -41,6 +41,7 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/state_machine.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/node/forgetting_log.hpp"
 #include "seshat/node/group.hpp"

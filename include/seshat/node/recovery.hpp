@@ -18,6 +18,7 @@
 #include "seshat/cluster/survivor.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/shards/recovered_shards.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 #include "seshat/node/sql_machine.hpp"
 #include "seshat/sql/copy.hpp"
 

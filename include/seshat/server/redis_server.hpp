@@ -33,7 +33,6 @@
 #include <span>
 #include <string>
 #include <string_view>
-#include <system_error>
 #include <utility>
 #include <vector>
 
@@ -697,10 +696,8 @@ inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const
   if (sql_server_) metrics->sql = sql_server_->metrics();
   metrics->is_stopping = is_shutting_down || is_sql_handover_pending_;
   metrics->memory_limit_bytes = startup_config_.storage.memory_mb << 20;
-  if (credentials_.client_tls_context) {
-    metrics->client_certificate_expires_at_secs =
-        credentials_.client_tls_context->certificate_expires_at_secs();
-  }
+  if (const auto& tls = credentials_.client_tls_context)
+    metrics->client_certificate_expires_at_secs = tls->certificate_expires_at_secs();
   metrics->peer_certificate_expires_at_secs = credentials_.peer_cert_expires_at_secs;
   metrics->started_at_secs = (unix_time_us() / 1000 - (now_ms() - started_at_ms_)) / 1000;
   return metrics;

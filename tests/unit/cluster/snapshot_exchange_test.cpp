@@ -19,6 +19,7 @@
 #include <vector>
 
 #include "seshat/cluster/snapshot_exchange.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 #include "support/catch.hpp"
 #include "support/memory_disk.hpp"
 #include "support/store_harness.hpp"

@@ -1,5 +1,6 @@
 // The state machines over a map in memory: what operations do, and that all replicas do the same.
 #include "seshat/kv/state_machine.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 
 #include <algorithm>
 #include <cstddef>

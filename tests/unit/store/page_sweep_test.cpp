@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "seshat/collections/page_rows.hpp"
+#include "seshat/kv/system_state_machine.hpp"
 #include "support/store_harness.hpp"
 
 namespace seshat::page_sweep_test {
