@@ -49,8 +49,8 @@ class WatchedStore final : public tests::FakeStore {
                            Waiter& waiter) override {
     node_.propose_multi_shard(operation, waited_ms, waiter);
   }
-  [[nodiscard]] WriteTicket last_two_phase_commit_ticket(GroupId group) const override {
-    return node_.last_two_phase_commit_ticket(group);
+  [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId group) const override {
+    return node_.last_commit_step_ticket(group);
   }
   [[nodiscard]] const PublishedAccessState& access_state(GroupId group) const override {
     return node_.access_state(group);

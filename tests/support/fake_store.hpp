@@ -51,9 +51,7 @@ class FakeStore : public ReplicatedStore {
                            Waiter& waiter) override {
     waiter.on_failed(Refusal::kNotLeader);
   }
-  [[nodiscard]] WriteTicket last_two_phase_commit_ticket(GroupId /*group*/) const override {
-    return {};
-  }
+  [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId /*group*/) const override { return {}; }
   [[nodiscard]] const PublishedAccessState& access_state(GroupId /*group*/) const override {
     return default_instance<PublishedAccessState>();
   }

@@ -4,7 +4,7 @@
 //   a key is due ──> the leader scans the expiry index ─┬─> expired keys ──> removal log entries
 //                                                       └─> the time at which the next key is due
 //
-// Rows identify their database by an internal number (DatabaseState::storage_number). The index has
+// Rows identify their database by an internal number (DatabaseState::number). The index has
 // two parts: one for internal number 0, and one for all other databases (kv/keyspace.hpp). Each
 // part is sorted by time, so the next key to expire is in the first row of one of the parts.
 //
@@ -16,7 +16,7 @@
 // kMinRoundIntervalMs apart. To keep up, scans take more keys when clients set more expiry times.
 //
 // Reads never return an expired key, even if its row still exists (kv/keyspace.hpp). A removal
-// entry lists pairs of a DatabaseState::storage_number and a key. Each replica removes a listed
+// entry lists pairs of a DatabaseState::number and a key. Each replica removes a listed
 // key only if the key has expired according to the state machine's clock.
 //
 // Threads: the event loop; find_expired_keys() runs on the thread pool.
@@ -60,7 +60,7 @@ struct ExpiredKeys {
   std::vector<std::string> keys;
   // No key outside `keys` expires before this time. The value is 0 if the scan has failed.
   std::uint64_t next_expiry_at_ms = 0;
-  // For each of `keys`, the internal number of its database (DatabaseState::storage_number).
+  // For each of `keys`, the internal number of its database (DatabaseState::number).
   std::vector<std::uint32_t> database_numbers = {};
   ExpiryCursor begin = {};  // index position of the first key found
   ExpiryCursor end = {};    // index position after the last key found

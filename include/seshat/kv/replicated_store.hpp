@@ -139,7 +139,7 @@ class ReplicatedStore {
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;
   // Returns the two-phase commit entry that reads must wait for after propose_multi_shard().
-  [[nodiscard]] virtual WriteTicket last_two_phase_commit_ticket(GroupId group) const = 0;
+  [[nodiscard]] virtual WriteTicket last_commit_step_ticket(GroupId group) const = 0;
   // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
   // Runs `work` when one of these changes: the shard map, the group's leader, key locks, or key

@@ -10,8 +10,7 @@
 // own clock, settings or random numbers. The index of the last applied entry (in MachineState) is
 // written in the same batch as the data. So no entry is applied twice or skipped after a crash.
 //
-// The rows of a data group (column family data_kv) are described in kv/keyspace.hpp. The system
-// group (system_data) has three records: "applied", "membership" and "shardmap".
+// The rows of a data group (column family data_kv) are described in kv/keyspace.hpp.
 //
 // Threads: apply() runs on the thread that owns the batch. The accessors return results that are
 //          published for other threads.

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/system_state_machine.hpp - applies the log of the system group.
 //
-// That log holds the cluster's members and its shard map.
+// That log holds the cluster's members and its shard map. The column family system_data has three
+// records: "applied", "membership" and "shardmap".
 //
 // Threads: as in kv/state_machine.hpp.
 #ifndef SESHAT_KV_SYSTEM_STATE_MACHINE_HPP

@@ -168,10 +168,10 @@ class BackupRecordReader {
       UserChangeQueue all;
       if (!load_stored_users(*snapshot_, all)) return false;
       all.publish();
-      remaining_users_ = all.take_changes();
+      unsent_acl_users_ = all.take_changes();
     }
-    while (!remaining_users_.users.empty() && records.size() < size_bytes) {
-      const auto user = remaining_users_.users.extract(remaining_users_.users.begin());
+    while (!unsent_acl_users_.users.empty() && records.size() < size_bytes) {
+      const auto user = unsent_acl_users_.users.extract(unsent_acl_users_.users.begin());
       backup::append_record({0, backup::RecordType::kUser, user.key(),
                              join_strings(acl::rules_of(*user.mapped()), "\n")},
                             records);
@@ -250,7 +250,7 @@ class BackupRecordReader {
   std::shared_ptr<const OrderedMap> snapshot_;
   const bool includes_functions_;
   bool must_load_users_ = false;
-  ChangedUsers remaining_users_;  // users that read_next_chunk() has not returned yet
+  ChangedUsers unsent_acl_users_;  // users that read_next_chunk() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
   // The shard's record of which keys it owns. The backup skips all other keys.

@@ -195,7 +195,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     coordinator_.try_commit(limited, waited_ms, waiter);
   }
   // Returns the last two-phase commit entry that this node has proposed to `group`.
-  [[nodiscard]] WriteTicket last_two_phase_commit_ticket(GroupId group) const override {
+  [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId group) const override {
     return coordinator_.last_commit_step_ticket(group);
   }
   // Returns the shard's key ownership and transaction locks.

@@ -154,7 +154,7 @@ class StoreGroup {
 
  private:
   // Returns the shared column family that holds the group's Raft state.
-  [[nodiscard]] static store_detail::ColumnFamilyIndex raft_state_family(GroupId group) {
+  [[nodiscard]] static store_detail::ColumnFamilyIndex raft_state_column_family(GroupId group) {
     return group == kSystemGroup ? store_detail::kSystemRaftState : store_detail::kDataRaftState;
   }
   // Creates a DataGeneration (the group's data with its caches) for the column family `family`.
@@ -212,7 +212,7 @@ inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
     : id(group.id),
       kind(group.kind),
       log(database.db(), *database.column_families_of(id).log_family,
-          database.shared_family(raft_state_family(id)),
+          database.shared_family(raft_state_column_family(id)),
           database.column_families_of(id).log_low_watermark,
           store_detail::uses_builtin_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),

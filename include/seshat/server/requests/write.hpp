@@ -203,7 +203,7 @@ class ReplicatedRequest : public Request {
   // the latest commit entry is recorded as this client's last write.
   void record_multi_shard_commit() {
     (void)route.any_group_matches([this](GroupId group) {
-      requests.record_last_write(group, requests.host.store().last_two_phase_commit_ticket(group));
+      requests.record_last_write(group, requests.host.store().last_commit_step_ticket(group));
       return false;
     });
   }
