@@ -84,7 +84,7 @@ class Writer final : public RecordSink {
 // Reads the records of a backup file, and verifies its checksums.
 class Reader final : public RecordSource {
  public:
-  // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
+  // Reads up to `size` bytes, and returns how many were read. A short read means end of file.
   using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
   // Opens a backup and reads it up to the first record. If the backup has an SQL database, `on_sql`

@@ -139,8 +139,7 @@ class ArgumentParser {
     }
   }
 
-  // Checks the positional argument, and checks that the flags don't conflict. Records a usage error
-  // otherwise.
+  // Records a usage error if the positional argument is invalid or if flags conflict.
   void validate_options() {
     const Subcommand& subcommand = *options_.subcommand;
     if (subcommand.moves_keys) return record_usage_error(find_reshard_usage_error(options_));
@@ -296,7 +295,7 @@ class ArgumentParser {
 
   // ---- Servers
 
-  // Splits HOST:PORT/DATABASE: stores the database, if any, in the options and returns HOST:PORT.
+  // Returns the HOST:PORT part of HOST:PORT[/DATABASE]. Stores the database in the options.
   [[nodiscard]] std::string split_off_target_database(const std::string& text) {
     const std::size_t slash = text.rfind('/');
     if (slash != text.npos)
@@ -360,13 +359,13 @@ class ArgumentParser {
     uses_tls_ = uses_tls_ || url->has_tls;
   }
 
-  // Fills in the connection options that no flag has set, from the --config file or else from the
-  // environment.
+  // Sets the connection options that were not given as flags. The values come from the --config
+  // file or the environment.
   //
-  // There is no flag for passwords, because other users of the machine can see flags. A password in
-  // the configuration applies only to the default user. TLS is used on request, or if
-  // client.tls_only is set. The certificate's host name is not checked if the address comes from
-  // the --config file or is a loopback address.
+  // - There is no flag for passwords, because other users of the machine can see flags.
+  // - The password in the --config file applies only to the default user.
+  // - TLS is enabled by --tls, a rediss:// URL or client.tls_only.
+  // - If the address comes from the --config file, the certificate's host name is not checked.
   void resolve_connection_options() {
     const bool has_file = !config_file_.empty();
     const CommandLine line = parse_command_line(

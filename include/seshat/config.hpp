@@ -95,8 +95,8 @@ struct CommandLine {
   std::map<std::string, SettingLocation, std::less<>> locations = {};
 };
 
-// Reads the settings from the file, the environment and the flags. --help and --version take
-// precedence over everything, even over problems. If a flag is given twice, the last one counts.
+// Reads the settings from the file, the environment and the flags. With --help or --version,
+// everything else is ignored, even errors. If a flag is given twice, the last one counts.
 template <class = void>
 [[nodiscard]] CommandLine parse_command_line(const Arguments& arguments,
                                              const Environment& environment);
@@ -306,8 +306,8 @@ class SettingsReader {
     for (const SettingFlag& setting : setting_flags_) {
       read_setting_from_text(*setting.key, {setting.flag}, setting.value);
     }
-    // Apply the defaults of node.profile. Errors in these values point to where the profile was
-    // set.
+    // Apply the defaults of node.profile. An error about one of these values names the place where
+    // the profile was set.
     const SettingLocation profile = location_of("node.profile");
     for (const std::string_view path : apply_profile(result_.config, explicitly_set_keys_)) {
       result_.locations.emplace(path, profile);

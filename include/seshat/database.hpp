@@ -101,7 +101,7 @@ class Database {
     // Every operation fails from then on.
     std::function<void(const std::string& why)> on_failure = {};
 
-    // How long blocking operations are retried while there is no leader or no majority.
+    // How long the waiting form of an operation is retried while there is no leader or no majority.
     std::chrono::milliseconds leader_timeout = std::chrono::seconds(5);
   };
 
@@ -133,8 +133,8 @@ class Database {
   // opened.
   [[nodiscard]] static seshat::Result<Database> open(Options options);
 
-  // Closes the database. Waits at most five seconds for operations in progress, except scans, and
-  // writes everything to disk.
+  // Closes the database and writes everything to disk. Operations in progress get five seconds to
+  // finish. A scan fails with kStopped if it still has keys to read.
   ~Database() {
     if (node_) node_->close();
   }
@@ -172,9 +172,9 @@ class Database {
   [[nodiscard]] Result<bool> exists(std::string_view key) const {
     return run_and_wait<bool>([&](auto done) { exists(key, std::move(done)); });
   }
-  // Returns all keys that begin with `prefix` and hold strings, with their values. The scan reads
-  // every key of the database, page by page (redis.io/commands/scan), and may miss concurrent
-  // writes. If reading a page fails, only the error is returned.
+  // Returns all keys that begin with `prefix`, and their values. Skips keys whose type is not
+  // string. The scan reads every key of the database, page by page (redis.io/commands/scan). It may
+  // miss concurrent writes. If reading a page fails, only the error is returned.
   [[nodiscard]] Result<Rows> scan(std::string_view prefix) const {
     return run_and_wait<Rows>([&](auto done) { scan(prefix, std::move(done)); });
   }
@@ -202,8 +202,8 @@ class Database {
   void remove(std::string_view key, Callback<bool> done);
   // Tells `done` whether `key` exists.
   void exists(std::string_view key, Callback<bool> done) const;
-  // Finds all keys that begin with `prefix` and hold strings. Passes these keys and their values to
-  // `done`.
+  // Finds all keys that begin with `prefix`, and passes them and their values to `done`. Skips keys
+  // whose type is not string.
   void scan(std::string_view prefix, Callback<Rows> done) const;
   // Executes a Redis command, and passes its reply to `done`.
   void command(const std::vector<std::string_view>& words, Callback<resp::Value> done);
@@ -217,8 +217,8 @@ class Database {
     virtual ~Node() = default;
     // Executes RESP-encoded `requests` in one new session. `done` gets their replies, or one error.
     virtual void execute(std::string requests, Done done) = 0;
-    // Returns whether the calling thread is in a callback of this node, where waiting would
-    // deadlock.
+    // Returns whether the calling thread is in a callback of this node. Waiting for an operation
+    // there would deadlock.
     [[nodiscard]] virtual bool is_in_callback() const = 0;
     // Finishes the operations in progress, and makes all later operations fail.
     virtual void close() = 0;
@@ -281,8 +281,8 @@ inline DatabaseError to_database_error(std::string text) {
   return {Reason::kRefused, std::move(text)};
 }
 
-// A running Database::scan(). It reads a page of keys with SCAN and their values with MGET, until
-// the cursor is 0 again.
+// A running Database::scan(). It reads a page of keys with SCAN, then their values with MGET. This
+// repeats until SCAN returns the cursor 0.
 class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
  public:
   PrefixScan(Database::Node& node, std::string_view prefix, Database::Callback<Database::Rows> done)
@@ -345,7 +345,8 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
 
 inline Database::Batch& Database::Batch::set(std::string_view key, std::string_view value,
                                              std::chrono::milliseconds expires_after) {
-  // Make an invalid expiry fail the whole batch. EXEC would skip only this SET, and run the others.
+  // Make an invalid expiry fail the whole batch. Otherwise only this SET would fail, and the other
+  // writes would take effect.
   if (expires_after.count() < 0 || expires_after > std::chrono::milliseconds::max() / 2)
     has_invalid_expiry_ = true;
   requests_ += database_detail::encode_set_request(key, value, expires_after);
@@ -360,8 +361,8 @@ inline Database::Batch& Database::Batch::remove(std::string_view key) {
 // ---- With a callback ----------------------------------------------------------------------------
 
 // Executes `requests`, converts the last reply with `convert`, and passes the result to `done`. If
-// there are errors, `done` gets the first one, because a later EXEC only says that the transaction
-// was aborted.
+// several replies are errors, `done` gets the first. In a transaction, the first error names the
+// cause, while EXEC only reports the abort.
 template <class T, class Convert>
 void Database::execute(std::string&& requests, Callback<T> done, Convert convert) const {
   node_->execute(std::move(requests), [done = std::move(done), convert](auto replies) {

@@ -56,9 +56,10 @@ struct Limits {
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
 };
 
-// Returns the read-only variant of a write command (SORT_RO for SORT) if the request in `args` only
-// reads. Otherwise returns nullptr. The variant has the same reply and needs no log entry. SORT,
-// GEORADIUS, GEORADIUSBYMEMBER and BITFIELD have such a variant (redis.io/commands/sort_ro).
+// Returns the read-only variant of a write command, such as SORT_RO for SORT. Returns nullptr if
+// there is none, or if the request in `args` writes. The variant has the same reply and needs no
+// log entry. SORT, GEORADIUS, GEORADIUSBYMEMBER and BITFIELD have such a variant
+// (redis.io/commands/sort_ro).
 [[nodiscard]] const Command* read_only_variant(const Command& command, Args args);
 // Which limit a request exceeds.
 enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
@@ -67,9 +68,9 @@ enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
 [[nodiscard]] TooLarge too_large(const Command& command, Args args, const Limits& limits);
 // Returns the error text for a key or value that is too large. The text names the setting to raise.
 [[nodiscard]] std::string too_large_text(TooLarge what, const Limits& limits);
-// The error reply for a value that grows too large while a write such as APPEND is applied. Replies
-// count towards the size of a transaction, so they must be identical on all nodes. The text
-// therefore omits the configured limit, which may differ between nodes.
+// The error reply if a write such as APPEND makes a value too large. The text omits the configured
+// limit, which may differ between nodes. Replies count towards a transaction's size, so different
+// texts could make a transaction fail on only some nodes.
 inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\n";
 
 // Writes the encoded reply `resp3` to `reply`, and converts it if the client uses RESP2. The shape
@@ -247,7 +248,7 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
   resp::write(reply, value);
 }
 
-// Returns the error text for a write that was undone because it exceeded `limit`, an
+// Returns the error text for a write that was undone because it exceeded a limit. `limit` is an
 // Outcome::Limit. `command` may be null for a transaction.
 inline std::string limit_error_text(std::int64_t limit, const Command* command,
                                     const Limits& limits) {
@@ -328,8 +329,8 @@ inline bool is_within_transaction_limits(const Operation& operation,
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::command_size_bytes(args);
-    // A single command may be part of a multi-shard request that the client sent without MULTI. So
-    // do not charge MULTI's per-argument overhead.
+    // Do not charge MULTI's per-argument overhead for a single command. The client may not have
+    // used MULTI at all: a multi-shard command also runs as a transaction.
     if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&
@@ -376,8 +377,8 @@ inline bool is_proposable_move_step(const Operation& operation) {
   return true;
 }
 
-// Returns whether `operation` holds valid commands from the outbox. The outbox is a table in which
-// a SQL transaction queues Redis commands that run after the commit.
+// Returns whether `operation` holds valid commands from the outbox. The outbox is a SQL table of
+// Redis commands. They run after the SQL transaction that inserted them commits.
 inline bool is_proposable_outbox_batch(const Operation& operation, const Limits& limits) {
   const std::optional<outbox::CommandBatch> record =
       outbox::decode_command_batch(operation.arguments);
@@ -467,8 +468,8 @@ inline Operation operation_of(const Command& command, Args args, const Limits& l
 
 // ---- Log entries (kv/apply.hpp) -----------------------------------------------------------------
 
-// Returns the error text if a script calls `command` with a key or value that is too large, and
-// otherwise an empty text. The limits come from the log entry, so all replicas agree.
+// Checks the key and value sizes of a command that a script calls. Returns an error text, or "".
+// The limits come from the log entry, so all replicas agree.
 inline std::string_view size_error(const Command& command, Args args,
                                    const CommandToApply& to_apply) {
   Limits limits;
@@ -479,8 +480,9 @@ inline std::string_view size_error(const Command& command, Args args,
   return problem == TooLarge::kKey ? "ERR key too large" : "ERR value too large";
 }
 
-// Undoes the running transaction or script if `reply` reports an exceeded limit that only Seshat
-// has, such as the key size. Does nothing until the whole cluster runs version 1.1.
+// Undoes the running transaction or script if `reply` reports an exceeded limit. This applies only
+// to limits that Redis does not have, such as the key size. Does nothing until the whole cluster
+// runs version 1.1.
 inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view reply) {
   if (!reply.starts_with('-') || to_apply.budget == nullptr ||
       to_apply.keys.cluster_version() < ClusterVersion::k1_1)

@@ -11,8 +11,8 @@
 //   process_events()       when the node has woken the loop
 //   end_loop_iteration()   at the end of each iteration
 //
-// The last call submits the iteration's disk writes together, and sends each peer one combined
-// message. New proposals may be held back until batch_deadline(), to form a larger batch.
+// end_loop_iteration() submits the iteration's disk writes together, and sends each peer one
+// combined message. New proposals may be held back until batch_deadline(), to form a larger batch.
 //
 // Start:   node/open.hpp opens a node over RocksDB and gRPC. The simulator passes its own
 //          NodeEnvironment.
@@ -75,7 +75,7 @@ class Node final : public LocalNode, private LeadershipObserver {
     for (const std::function<void()>& handle : drained_events_) handle();
   }
   void set_cpu_saturated(bool is_short) override { groups_.set_cpu_saturated(is_short); }
-  // Returns when the Raft proposals that wait for a larger batch must be sent.
+  // Returns the deadline for sending the Raft proposals that are held back for batching.
   [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const override {
     return groups_.batch_deadline();
   }
@@ -159,8 +159,8 @@ class Node final : public LocalNode, private LeadershipObserver {
    public:
     void send(GroupId, raft::Message) override {}
   };
-  // Transfers leadership in each group that this node leads and that has no pending requests. A
-  // group with pending requests completes them first, so that clients get their replies.
+  // Transfers this node's leadership of every idle group. A group with pending requests is skipped
+  // for now, so that its clients still get their replies.
   void transfer_idle_group_leadership() {
     for (const auto& [id, replica] : groups_.replicas()) {
       if (replica->raft().is_leader() && replica->pending_request_count() == 0)
@@ -189,8 +189,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Finds the shards whose local replica or remote leader has changed, and notifies this node's
   // components.
   void refresh_placement();
-  // Records and logs a fatal error, and fails all pending requests. The parameter `what` holds the
-  // cause, and `headline` holds the log message.
+  // Records and logs a fatal error, and fails all pending requests.
   void fail_fatally(std::string what, std::string_view headline);
   void log_status_changes();
   // Sends this node's status to its peers. Stops the node if its data differs from the other
@@ -273,7 +272,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::vector<std::function<void()>> drained_events_;  // reused by process_events()
   std::map<GroupId, NodeId> last_known_leaders_;       // 0: no leader
   std::uint64_t next_status_report_at_ms_ = 0;
-  // The time until which this node reports a stalled disk, to avoid being chosen as leader again.
+  // After a disk stall, this node asks not to be made leader until this time.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
   bool has_reported_disk_low_ = false;
   bool has_logged_disk_low_ = false;
@@ -302,7 +301,7 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 // ---- Starting -----------------------------------------------------------------------------------
 
 // Opens the peer port and starts all Raft groups. The system group starts first, because it stores
-// the shard map, which lists the other groups.
+// the list of the other groups.
 inline Result<void> Node::initialize() {
   Result<raft::Restored> system = cluster_member_.restore();
   if (!system) return system.error();
@@ -505,8 +504,8 @@ inline void Node::log_status_changes() {
 }
 
 // Transfers leadership to the preferred nodes, and deletes local replicas that the shard map has
-// assigned to other nodes. A replica is kept while its group's leader is known, because the replica
-// may just have been added back to its group.
+// assigned to other nodes. A replica that still hears from a leader is kept, because it may just
+// have been added back to its group.
 inline void Node::tick_placement() {
   Placement& placement = cluster_member_.placement();
   refresh_placement();

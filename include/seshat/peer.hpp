@@ -184,7 +184,7 @@ class GrpcNetwork final : public Network {
     if (from) from->end(reason, grpc::StatusCode::ABORTED);
   }
   // Closes the callback queue and joins its thread. Detaches the thread if it does not end in time.
-  // That happens when a connection accepts no data, because gRPC then can't release the call.
+  // This happens when a peer stops reading, so that gRPC can't finish a call.
   // Detaching is safe, because the thread uses only the shared NetworkCore.
   void stop_callback_thread() {
     core_->callback_queue->close();
@@ -297,9 +297,8 @@ inline void tick_all_streams(NetworkCore& core) {
   for (const auto& stream : core.list_streams(core.incoming_snapshots)) stream->tick();
 }
 
-// Returns whether the timer can tick less often. That requires that every peer stream is up, and
-// that no call or snapshot is in progress. Always returns false if the timer must repeat
-// heartbeats.
+// Returns whether the timer can tick less often. It can if every peer stream is up, and no call or
+// snapshot is in progress. Always returns false if the timer must repeat heartbeats.
 [[nodiscard]] inline bool can_timer_slow_down(NetworkCore& core) {
   if (core.options.repeats_heartbeats) return false;
   {
@@ -331,7 +330,7 @@ inline void run_timer_thread(NetworkCore& core) {
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
     lock.unlock();
-    // Read the clock regularly, or it mistakes the gap for a pause of the process.
+    // Read the clock regularly. It treats a long gap between readings as a pause of the process.
     (void)core.now_ms();
     if (const auto now = SteadyClock::now(); now >= due) {
       ticked = now;

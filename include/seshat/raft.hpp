@@ -342,8 +342,8 @@ struct Ready {
   std::vector<ReadResult> reads;
   std::vector<Fetch> fetches;
   // The peers that need log entries which were compacted away. Send each peer a snapshot, then call
-  // sending_snapshot(). The snapshot may be older than last_applied() only if the log still
-  // contains the entry that follows the snapshot.
+  // sending_snapshot(). An older snapshot will do, as long as the log still has all entries after
+  // it.
   std::vector<NodeId> snapshots;
 };
 
@@ -501,7 +501,7 @@ class Raft {
   // The assumed speed of a slow disk. This speed determines how long a large write may take without
   // counting as a stall.
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
-  // The most time that a series of small writes may add to the timeout of disk_stalled().
+  // Small writes extend the timeout of disk_stalled() by at most this much in total.
   static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
 
  public:
@@ -533,8 +533,9 @@ class Raft {
   // Returns whether take_ready() has work for the owner. Call this function after every input.
   [[nodiscard]] bool has_ready() const;
 
-  // Returns the messages to send, the state to write and the entries to apply, each only once. The
-  // next batch of committed entries comes only after applied() has confirmed the previous one.
+  // Returns the messages to send, the state to write and the entries to apply. Nothing is returned
+  // twice. The next batch of committed entries comes only after applied() has confirmed the
+  // previous one.
   [[nodiscard]] Ready take_ready(std::uint64_t now_ms);
 
   // Reports that all writes up to and including `write_id` are on disk. This releases the messages
@@ -599,9 +600,9 @@ class Raft {
   // Reports that this leader is sending `peer` a snapshot up to `last_included_index` (§7). Raft
   // then keeps the log entries after that index. Does nothing if the peer needs no snapshot.
   void sending_snapshot(NodeId peer, Index last_included_index);
-  // Reports to the leader that `peer` has installed a snapshot up to the index `installed` (§7).
-  // Pass 0 if the transfer failed or was refused. A peer that still needs a snapshot appears in
-  // Ready::snapshots again.
+  // Reports to the leader that a snapshot transfer to `peer` has ended (§7). `installed` is the
+  // snapshot's last index. Pass 0 if the transfer failed or was refused. A peer that still needs a
+  // snapshot appears in Ready::snapshots again.
   void snapshot_ended(std::uint64_t now_ms, NodeId peer, Index installed);
   // Returns whether this node should install `snapshot`. That is the case if the node's log lacks
   // the snapshot's last entry (Figure 13, step 6), or if the node's data was deleted. Returns false
@@ -628,17 +629,17 @@ class Raft {
   // Returns the time at which the lease ends, on the clock of `now_ms`. Returns 0 if there is no
   // lease.
   [[nodiscard]] std::uint64_t lease_until_ms() const { return lease_until_ms_; }
-  // Returns whether this node refuses to vote, because a leader's lease may rely on that refusal
-  // (thesis 4.2.3). Elections for a leadership transfer are exempt.
+  // Returns whether this node refuses to vote for now (thesis 4.2.3). A leader's lease may rely on
+  // that refusal. Elections for a leadership transfer are exempt.
   [[nodiscard]] bool withholds_votes(std::uint64_t now_ms) const;
 
   // ---- Advanced: leadership transfer and failure detection --------------------------------------
 
-  // Starts to transfer leadership to `to`, by default to the most advanced voter (thesis 3.10).
-  // Gives up after election_timeout_max_ms. If `waits_for_apply` is set, the leader first waits
-  // until its entries are applied, so that their clients get replies. This wait takes at most half
-  // of the timeout. Does nothing if this node does not lead, if a transfer is in progress, or if
-  // `to` is not another voter.
+  // Starts a leadership transfer (thesis 3.10). `to` is the target, and defaults to the most
+  // advanced voter. Gives up after election_timeout_max_ms. If `waits_for_apply` is set, the leader
+  // first waits until its entries are applied, so that their clients get replies. This wait takes
+  // at most half of the timeout. Does nothing if this node does not lead, if a transfer is in
+  // progress, or if `to` is not another voter.
   void transfer_leadership(std::uint64_t now_ms, NodeId to = {}, bool waits_for_apply = false);
   // Returns whether a leadership transfer is in progress. Proposals are refused during a transfer.
   [[nodiscard]] bool transferring() const { return leadership_transfer_.has_value(); }
@@ -646,11 +647,12 @@ class Raft {
   // follower that lost its leader does not wait for the election timeout. The follower starts a
   // pre-vote soon after vote_withhold_ms has passed.
   void unreachable(std::uint64_t now_ms, NodeId peer);
-  // Returns whether this node stepped down because no majority answered (thesis 6.2), and has known
-  // no leader since.
+  // Returns whether this node stepped down because no majority answered (thesis 6.2). Returns false
+  // again once a leader is known.
   [[nodiscard]] bool lost_quorum() const { return lost_quorum_; }
-  // Returns whether a write has waited for the disk for more than election_timeout_max_ms; large
-  // writes get more time. A leader then transfers its leadership, and a follower does not campaign.
+  // Returns whether a write has waited for the disk for more than election_timeout_max_ms. Large
+  // writes get more time. With a stalled disk, a leader transfers its leadership, and a follower
+  // does not campaign.
   [[nodiscard]] bool disk_stalled() const;
   // Reports a write of `size_bytes` by another group on the same disk. disk_stalled() then allows
   // this group's writes more time.
@@ -674,10 +676,10 @@ class Raft {
   // Returns the members that have lost acknowledged entries and have not caught up yet. A follower
   // knows this only about itself.
   [[nodiscard]] std::vector<NodeId> members_that_forgot() const;
-  // Begins to delete this node's data, after its removal from the group has committed. The
-  // owner must replace the log and the state machine by an empty state at the returned position.
-  // Term and vote must be kept. The owner then calls installed(). Returns nullopt if the node
-  // leads, has no data, or has unfinished work; call take_ready() first.
+  // Begins to delete this node's data. Call it after the node's removal from the group has
+  // committed. The owner must replace the log and the state machine by an empty state at the
+  // returned position. Term and vote must be kept. The owner then calls installed(). Returns
+  // nullopt if the node leads, has no data, or has unfinished work; call take_ready() first.
   [[nodiscard]] std::optional<Snapshot> begin_drop(std::uint64_t now_ms);
   // Returns whether this replica's data was deleted with begin_drop(). An empty replica accepts no
   // entries and does not vote until it gets a snapshot.
@@ -696,7 +698,7 @@ class Raft {
   // Holds back a leader's new entries while `hold` is true, so that more of them share a message
   // and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
   void hold_proposals(bool hold) { should_hold_proposals_ = hold; }
-  // Sends `peer` the commit index now instead of with the next heartbeat, because a client of
+  // Sends `peer` the commit index now instead of with the next heartbeat. Use it when a client of
   // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
   void send_commit_index(NodeId peer);
   // Makes Ready::committed repeat the entries after last_applied(). Call it after dropping
@@ -766,7 +768,7 @@ class Raft {
   [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
     return timer_ms(now_ms) - election_since_ms_;
   }
-  // Returns the time since which this node has known no leader, on the caller's clock (`now_ms`).
+  // Returns when this node became leaderless, on the caller's clock (`now_ms`).
   // The result is valid only while leader() is 0.
   [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
 
@@ -1297,9 +1299,9 @@ inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
          std::min(since_tick_ms, expected_tick_interval_ms_ + config_.tick_interval_ms);
 }
 
-// Returns the time until the next tick is due. An idle group with a leader needs few ticks. The
-// tick is due one heartbeat interval before the election timeout, which leaves time to read waiting
-// messages. The owner may also tick on each heartbeat, so that its timer rarely fires.
+// Returns the time until the next tick is due. An idle group with a leader needs few ticks. Its
+// next tick is due one heartbeat interval before the election timeout, which leaves time to read
+// waiting messages.
 inline std::uint64_t Raft::max_tick_ms() const {
   const bool is_stable =
       leader_ != NodeId{} && !lost_leader_connection_ && !leadership_transfer_ && is_idle();
@@ -1317,10 +1319,10 @@ inline std::uint64_t Raft::max_tick_ms() const {
 
 // Returns the value of timer_ms() at which the next heartbeat is due.
 //
-// An idle leader sends as few heartbeats as two rules allow. Followers must keep withholding their
-// votes, and two heartbeats must fit into an election timeout. An unused lease may expire; the next
-// read then starts a heartbeat round. Heartbeats are due when the node's clock reaches a multiple
-// of the interval. All groups of a node thus share one wake-up and one network frame.
+// An idle leader sends fewer heartbeats. It sends enough that followers keep withholding their
+// votes, and at least two per election timeout. An unused lease may expire; the next read then
+// starts a heartbeat round. Heartbeats are aligned to multiples of the interval, so that all groups
+// of a node share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_at_ms() const {
   const bool uses_lease = timeout_clock_at_tick_ms_ - last_lease_read_at_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
@@ -1373,11 +1375,10 @@ inline bool Raft::election_timed_out() const {
   return timeout_clock_at_tick_ms_ >= election_since_ms_ + election_timeout_ms_;
 }
 
-// Returns whether the oldest pending disk write is overdue. The write's age is counted in ticks,
-// because a process that was paused may not have seen the write's completion yet. The time limit
-// grows with the size of the writes, because large writes take longer than an election timeout even
-// on a good disk. A large write also delays later writes, because the store has to apply and
-// compact its data.
+// Returns whether the oldest pending disk write is overdue. Pauses of the process do not count,
+// because the write may have completed unnoticed. Large writes get more time, because they can
+// exceed an election timeout even on a good disk. The writes after a large one get more time too,
+// because the disk is still busy.
 inline bool Raft::disk_stalled() const {
   if (pending_writes_.empty() || timeout_clock_at_tick_ms_ < disk_busy_until_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
@@ -1436,9 +1437,9 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
   return true;
 }
 
-// Rejects a request of an older term, so that its sender learns the current term (§5.1). The sender
-// may lead the current term by now, and could mistake the reply for the answer to a current
-// request. So the reply holds only the term.
+// Rejects a request of an older term, so that its sender learns the current term (§5.1). The reply
+// holds only the term. The sender may have become the leader since, and would mistake any other
+// field for the answer to a newer request.
 inline void Raft::reply_to_stale_request(const Message& message) {
   if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
     send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
@@ -1534,7 +1535,6 @@ inline bool Raft::log_is_up_to_date(const RequestVote& request) const {
   return request.last_log_index >= log_.last_index();
 }
 
-// Returns whether this node must refuse to vote, because a leader's lease may rely on that refusal.
 inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
   // A sole voter need not withhold its vote once its configuration has committed. Before that
   // commit, the leader that removed the other voters may still hold a lease.
@@ -1558,7 +1558,8 @@ inline bool Raft::is_eligible_to_lead() const {
 
 // Returns whether this node is a voter in the last committed configuration or in a later one. A
 // removed node still stands for election until it knows that its removal has committed. Its log may
-// be the only one that is long enough to win, and to commit the removal (thesis 4.2.2).
+// be the only one that is long enough to win. Without this node, the group could then never elect a
+// leader (thesis 4.2.2).
 inline bool Raft::may_be_voter() const {
   for (std::size_t i = configurations_.size(); i-- > 0;) {
     if (configurations_[i].configuration.is_voter(config_.id)) return true;
@@ -1580,9 +1581,9 @@ inline void Raft::request_votes(bool pre_vote, bool transfer) {
   }
 }
 
-// Decides whether this node yields to `rival`, which has asked for a pre-vote. Two pre-candidates
-// that support each other would split the vote. So the one with the more up-to-date log campaigns
-// first. If the logs are equal, the node with the lower id campaigns first.
+// Decides whether this node yields to `rival`, which has asked for a pre-vote. The node with the
+// more up-to-date log campaigns first. With equal logs, the lower id goes first. If neither
+// yielded, both could win the pre-vote and then split the real vote.
 inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const RequestVote& request,
                                      bool is_granted) {
   if (is_granted) early_election_at_ms_ = now_ms + config_.heartbeat_interval_ms;
@@ -1678,8 +1679,9 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round) {
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, leader);
   set_leader(now_ms, leader);
-  // Record a vote for the leader, which has already won this term. This node may have lost its
-  // earlier vote along with its data, and must not help to elect a second leader in the same term.
+  // Record a vote for the leader, which has already won this term. This keeps the node from voting
+  // for anyone else. A node that has lost its data could otherwise vote twice in one term, and help
+  // to elect a second leader.
   if (voted_for_ == NodeId{}) vote_for(leader);
   lost_quorum_ = false;
   lost_leader_connection_ = false;
@@ -1889,8 +1891,8 @@ inline void Raft::snapshot_ended(std::uint64_t, NodeId peer_id, Index installed)
   probe(*peer, std::max(peer->match_index, installed) + 1);
 }
 
-// Returns the index up to which the log may be deleted. A leader keeps each member's last matching
-// entry, because that entry's term is sent with the next entries. For a member that receives a
+// Returns the index up to which the log may be deleted. A leader keeps the entry at each member's
+// match_index, because the next AppendEntries needs its term. For a member that receives a
 // snapshot, the log is kept from the snapshot's end.
 inline Index Raft::compactable_index() const {
   if (role_ != Role::kLeader) return std::min(leader_compactable_index_, last_applied_);
@@ -2198,10 +2200,10 @@ inline void Raft::installed(std::uint64_t) {
 
 // ---- Empty replicas -----------------------------------------------------------------------------
 
-// Turns this removed node into an empty replica, which has no data. An outdated candidate may still
-// count this node as a voter, and a node with an empty log would grant the vote. So an empty
-// replica must not vote. The replica votes again after a leader has added the node back and has
-// sent a snapshot with that membership change.
+// Turns this removed node into an empty replica, which has no data. An empty replica must not vote.
+// A candidate with an old configuration may still ask for its vote. Without a log to compare, the
+// replica could help to elect a leader that lacks committed entries. It votes again once it has
+// been added back and has received a snapshot.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
@@ -2277,10 +2279,9 @@ inline void Raft::begin_catch_up(Position to) {
   schedule_hard_state_write();
 }
 
-// Lets this node vote again after it lost entries, once its durable log reaches catch_up_to_. Any
-// entry of a later term also suffices, because all committed entries precede that entry. The leader
-// of that term need not know about the loss, because a leader counts acknowledgements only for
-// entries of its own term.
+// Lets a node that has lost entries vote again. Its log on disk must have reached catch_up_to_. Any
+// entry of a later term also suffices, because it comes after all entries committed in earlier
+// terms.
 inline void Raft::end_catch_up_if_done() {
   if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
 }
@@ -2326,8 +2327,8 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
 }
 
 // Gives the disk time to write `size_bytes` before it counts as stalled. Small writes together add
-// at most kMaxDiskBacklogMs. Without this limit, hours of load could hide a hung disk for a long
-// time.
+// at most kMaxDiskBacklogMs. Without this limit, the extra time would pile up under load, and a
+// hung disk would be noticed very late.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
   const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + needed_ms;
@@ -2425,9 +2426,9 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_a
 }
 
 // Continues a leadership transfer, or abandons it after an election timeout (thesis 3.10).
-// TimeoutNow is sent when the target has the complete log. From then on another node may lead
-// before our lease expires. So this leader has no lease for the rest of the term, even if the
-// transfer fails.
+// TimeoutNow is sent when the target has the complete log. This leader then gives up its lease for
+// the rest of the term, even if the transfer fails. The target could be elected at any moment, and
+// lease reads would then return stale data.
 inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
   if (!leadership_transfer_) return;
   leadership_transfer_->elapsed_ms += elapsed_ms;

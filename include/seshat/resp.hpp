@@ -62,8 +62,8 @@ enum class [[nodiscard]] Status : std::uint8_t { kComplete, kIncomplete, kError 
 
 // Limits for data from the network. They are checked before memory is allocated.
 struct Limits {
-  // The maximum total length of a request's arguments, or of a reply's strings. Protocol headers,
-  // at most 24 bytes per string, are not included.
+  // The maximum total length of a request's arguments, or of a reply's strings. Protocol headers do
+  // not count. They add at most 24 bytes per string.
   std::size_t max_request_size_bytes = 8U << 20U;
   // The maximum number of arguments in a request. Also limits the number of elements in a reply,
   // counting nested elements.
@@ -82,7 +82,7 @@ struct Limits {
     limits.max_arguments = std::max(limits.max_arguments, size_bytes / kBytesPerArgument);
     return limits;
   }
-  // Returns limits that restrict only nesting. These limits are meant for data that this program
+  // Returns limits that restrict only the nesting depth. Use them for data that this program
   // wrote itself.
   [[nodiscard]] static constexpr Limits none() {
     constexpr std::size_t kUnlimited = static_cast<std::size_t>(-1) / 2;
@@ -90,8 +90,8 @@ struct Limits {
   }
 };
 
-// Parses a decimal integer in its canonical form, as string2ll in Redis: no plus sign, leading
-// zeros, "-0" or spaces. Returns nullopt for any other text, and on overflow.
+// Parses a decimal integer strictly, like string2ll in Redis. Returns nullopt if the text is
+// invalid or the number overflows. A plus sign, leading zeros, "-0" and spaces are all invalid.
 [[nodiscard]] inline std::optional<std::int64_t> parse_integer(std::string_view text) {
   const bool negative = text.starts_with('-');
   const std::string_view digits = text.substr(negative ? 1 : 0);
@@ -135,9 +135,9 @@ class RequestParser {
   // any empty requests that were skipped, so it can exceed 0 even after kIncomplete.
   [[nodiscard]] std::size_t consumed() const { return consumed_bytes_; }
 
-  // Returns the command name and its arguments after parse() has returned kComplete. The views are
-  // valid until the next parse() or until the read buffer moves. They point into that buffer. Only
-  // the arguments of an inline command with quotes are copied into the parser.
+  // Returns the command name and its arguments after parse() has returned kComplete. The views
+  // normally point into the read buffer. They are valid until the next parse() or until that buffer
+  // moves.
   [[nodiscard]] std::span<const std::string_view> args() const { return args_; }
 
   // Returns the text of the error reply after parse() has failed, without the leading '-'.
@@ -208,8 +208,8 @@ class RequestParser {
   std::string error_;
 };
 
-// Appends replies to a string. Types that RESP2 lacks are written as Redis writes them to RESP2
-// clients. No function fails, and none checks that an aggregate gets all its elements.
+// Appends replies to a string. For a RESP2 client, RESP3 types are converted as in Redis. No
+// function fails. The caller must give each aggregate the right number of elements.
 class Writer {
  public:
   // Creates a writer that appends to `out`, which must outlive the writer.
@@ -224,8 +224,8 @@ class Writer {
   // Truncates the output to `size` bytes, an earlier result of size().
   void cut_back(std::size_t size) { out_.resize(size); }
 
-  // Writes a status such as "OK" (spec: Simple strings). CR and LF become spaces, so that no text
-  // can start a second reply.
+  // Writes a status such as "OK" (spec: Simple strings). CR and LF become spaces, because they
+  // would otherwise end the reply early.
   void simple_string(std::string_view text) { write_line('+', text); }
   // Writes an error (spec: Simple errors). `text` begins with an error code, as in "ERR syntax
   // error". CR and LF become spaces.
@@ -261,8 +261,8 @@ class Writer {
     integer(value);
   }
   // Begins the attributes of a reply (spec: Attributes). Write `count` key-value pairs next, and
-  // then the reply. RESP2 has no attributes, so for RESP2 this function writes nothing and returns
-  // false. The caller must then omit the pairs.
+  // then the reply. In RESP2, which has no attributes, writes nothing and returns false. The caller
+  // must then omit the pairs.
   [[nodiscard]] bool attribute(std::size_t count) {
     if (!is_resp3()) return false;
     write_aggregate_header('|', count);
@@ -450,8 +450,8 @@ class ReplyParser {
   std::string error_;
 };
 
-// Writes `value` with its attributes and nested elements. Parsing the output gives an equal value,
-// except for NaN and for types that the writer's protocol version lacks.
+// Writes `value` with its attributes and nested elements. Parsing the output gives an equal value.
+// The exceptions are NaN and types that the writer's protocol version lacks.
 void write(Writer& writer, const Value& value);
 
 // Appends a request to `out`, as an array of bulk strings (spec: Sending commands to a Redis
@@ -497,9 +497,9 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
 // The result of searching for the CR LF that ends a line.
 enum class CrlfSearchResult : std::uint8_t { kFound, kIncomplete, kTooLong, kNoLineFeed };
 
-// Finds the CR LF that ends the line beginning at offset `start`. The search resumes at offset
-// `scanned`, and advances `scanned` to the CR. A line of more than `max_size` bytes is too long
-// even if its end has arrived. The result therefore does not depend on how the bytes were split.
+// Finds the CR LF at the end of a line. The line begins at offset `start`. The search resumes at
+// offset `scanned`, and advances `scanned` to the CR. A line of more than `max_size` bytes is too
+// long, whether or not its end has arrived.
 [[nodiscard]] inline CrlfSearchResult find_crlf(std::string_view bytes, std::size_t start,
                                                 std::size_t max_size, std::size_t& scanned) {
   const std::size_t end = bytes.size() - start <= max_size ? bytes.size() : start + max_size + 1;
@@ -598,8 +598,8 @@ inline Status RequestParser::parse_bulk_header(std::string_view request) {
   return Status::kComplete;
 }
 
-// Parses the bytes of one argument. Redis skips the two bytes after a string without checking them.
-// Here they must be CR LF, so that a wrong length is detected at once.
+// Parses the bytes of one argument. Checks that CR LF follows them, so that a wrong length is
+// detected at once. Redis omits this check.
 inline Status RequestParser::parse_bulk_body(std::string_view request) {
   const std::size_t end = position_ + bulk_size_;
   const std::string_view line_end = request.substr(std::min(end, request.size()), 2);
@@ -633,8 +633,8 @@ inline Status RequestParser::parse_inline(std::string_view request) {
 }
 
 // Splits an inline command into args_. Returns false if its quotes are unbalanced. Follows
-// sdssplitargs in Redis, except that NUL is an ordinary character. Removing quotes never makes the
-// text longer, so unquoted_text_ is allocated once and the views into it stay valid.
+// sdssplitargs in Redis, except that NUL is an ordinary character. The views into unquoted_text_
+// stay valid, because it reserves space for the whole line first.
 inline bool RequestParser::split_inline(std::string_view line) {
   args_.clear();
   unquoted_text_.clear();

@@ -5,8 +5,7 @@
 //   if (lua.init_error().empty()) stop_reason = lua.run({sha1, body, keys, args}, {}, host, reply);
 //
 // kv/commands/script.hpp uses the interpreter for EVAL, and kv/commands/function.hpp for FCALL.
-// script/interpreter.hpp explains how scripts are kept from seeing anything that differs between
-// nodes.
+// script/interpreter.hpp explains how scripts are made deterministic.
 //
 // Threads: an Interpreter has one owner.
 // Needs:   liblua5.1-c++ 5.1.5 (Debian: liblua5.1-0-dev), if SESHAT_WITH_LUA is defined. Otherwise

@@ -31,8 +31,8 @@ class Server {
   virtual ~Server() = default;
 
   // Serves until SIGTERM or SIGINT. The server then stops accepting clients, transfers leadership,
-  // and completes the requests in flight, within a few seconds. Returns an error if the node had to
-  // stop because its storage failed.
+  // and completes the requests in flight. This takes at most a few seconds. Returns an error if the
+  // node had to stop because its storage failed.
   [[nodiscard]] virtual Result<void> run() = 0;
 
   // ---- For programs that embed the server
@@ -52,7 +52,7 @@ template <class = void>
 // Creates a server: opens the data directory and the peer port. Also opens the client ports, unless
 // node.client_addr is empty. After an error, no thread is left running. `config` must outlive the
 // server. `credentials` holds the contents of the files named in `config`. `reload` reads the
-// configuration and credentials again; if `reload` is empty, the server handles no signals. The
+// configuration and credentials again. If `reload` is empty, the server handles no signals. The
 // function is a template so that it can be compiled in another translation unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Server>> open_server(const Config& config,

@@ -7,8 +7,8 @@
 // sql/ has the replication logic, sql/postgres/ handles PostgreSQL's programs and files, and
 // sql/server/ connects both to clients. See docs/sql.md.
 //
-// Threads: the SQL service runs on its own threads. The event loop calls the functions below. Only
-//          the destructor blocks, while it stops PostgreSQL.
+// Threads: the SQL service runs on its own threads. The event loop calls the functions below. They
+//          don't block, but the destructor waits for PostgreSQL to stop.
 // Build:   with SESHAT_SEPARATE_UNITS, src/units/sql.cpp has the implementation.
 #ifndef SESHAT_SQL_HPP
 #define SESHAT_SQL_HPP
@@ -44,9 +44,8 @@ class SqlServer {
   virtual void run_admin_command(std::vector<std::string> words,
                                  std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
-  // Prepares for shutdown: if this node runs the PostgreSQL primary, hands that role to another
-  // node. Call this function repeatedly. It returns true when the node may stop, after at most 25
-  // seconds.
+  // Prepares for shutdown. If this node runs the PostgreSQL primary, transfers that role to another
+  // node. Call it repeatedly until it returns true. That takes at most 25 seconds.
   [[nodiscard]] virtual bool try_prepare_shutdown() = 0;
   // Sets the TLS context for new connections.
   virtual void set_tls(std::shared_ptr<const tls::Context> tls) = 0;

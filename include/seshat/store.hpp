@@ -23,10 +23,10 @@
 // the group's applier does. Each applier is a thread, so a slow entry delays neither the log nor
 // another group.
 //
-// Log compaction: the store first writes the applied changes of the entries that it will delete.
-// Then it writes a record with the log's new start. In this order, a power failure can't keep the
-// record and lose the changes. Once the record is durable, the entries are deleted
-// (store/compaction.hpp).
+// Log compaction: the store first writes the buffered changes to RocksDB. Then it writes a record
+// with the log's new start. Once that record is durable, the entries before the new start are
+// deleted (store/compaction.hpp). In any other order, a power failure could lose both an entry and
+// the changes that the entry made.
 //
 // Snapshots: a received snapshot is loaded into a new DataGeneration, while the old data stays in
 // use. One synced write then switches to the new generation and empties the log. Snapshots are
@@ -37,9 +37,9 @@
 // that ignores syncs (store/wal.hpp).
 //
 // Failure:  no event follows on_storage_failed, and a failed operation is never retried.
-// Threads:  the owner (the event loop) makes all calls, except those marked "any thread"; they
-//           queue their work and return. apply_now() may not be called while entries given to
-//           apply() are in progress. StoreEvents are called on the store's threads, one at a time.
+// Threads:  the owner (the event loop) makes all calls, except those marked "any thread". Most
+//           calls queue their work and return. Do not call apply_now() while an apply() is in
+//           progress. StoreEvents are called on the store's threads, one at a time.
 // Memory:   Raft's max_log_memory_size_bytes limits the queued log writes. Each group applies one
 //           batch at a time, and each peer has at most one fetch. When a buffer is full, applying
 //           waits for the writer thread. The number of clients limits the reads from disk.
@@ -137,7 +137,7 @@ class Store final : public Storage {
     identity_.shards = shards;
     work_queue_.add(identity_);
   }
-  // Queues a write of the cluster's id, which is durable no later than the next log write.
+  // Queues a write of the cluster's id. The id becomes durable no later than the next log write.
   void set_cluster_id(std::string cluster_id) override {
     identity_.cluster_id = std::move(cluster_id);
     work_queue_.add(identity_);
@@ -148,8 +148,8 @@ class Store final : public Storage {
     database_.data_dir().create_node_removed_marker();
     work_queue_.add(identity_);
   }
-  // Queues a durable record of the shards that this node will take over as their only voter, after
-  // `seshat recover --shards`.
+  // Queues a durable record of the shards to recover (`seshat recover --shards`). This node will
+  // take them over as their only voter.
   void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
     work_queue_.add(identity_);
@@ -165,9 +165,9 @@ class Store final : public Storage {
   // Opens or creates the `groups` that are not open yet. Blocks on the disk; any thread may call
   // it. Returns an Error if a group can't be created or loaded, or if the store is stopping.
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>& groups) override;
-  // Restores `machine`, which applies the group's entries from now on. Call restore() once per
-  // group. Returns Raft's persistent state (Figure 2), or an Error if that state is unreadable or
-  // inconsistent.
+  // Restores `machine` from disk. From now on, `machine` applies the group's entries. Call
+  // restore() once per group. Returns Raft's persistent state (Figure 2), or an Error if that state
+  // is unreadable or inconsistent.
   [[nodiscard]] Result<raft::Restored> restore(GroupId id, StateMachine& machine) override {
     return group_by_id(id).restore(machine, kPreloadedLogTailBytes);
   }
@@ -333,8 +333,8 @@ class Store final : public Storage {
   }
   void process_queued_work(WorkBatch& round);
   [[nodiscard]] bool write_log_batch(WorkBatch& round);
-  // Marks the store as failed after a write error. A failed sync may be the real cause, so the
-  // function first lets a running sync finish and report its own error.
+  // Marks the store as failed after a write error. First waits for any running sync. If that sync
+  // fails, its error is reported instead, because it may be the real cause.
   void fail_after_write_error(const std::string& what) {
     const std::lock_guard after_the_sync(wal_sync_mutex_);
     report_fatal_error(what);
@@ -387,8 +387,9 @@ class Store final : public Storage {
 
   // The applier thread of a group
 
-  // Applies entries and reports their outcomes. After the report, the event loop may apply the next
-  // entries at once, so this thread must no longer use the state machine or its write batch.
+  // Applies entries and reports their outcomes. After the report, this thread must not use the
+  // state machine or its write batch, because the event loop may already be applying the next
+  // entries.
   void apply_to_state_machine(Group& group, std::vector<raft::Entry> entries,
                               const AwaitedEntries& awaited) {
     std::unique_lock apply_permit(concurrent_apply_limit_, std::defer_lock);
@@ -924,7 +925,8 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
                     incoming->metadata().group == id && group_by_id(id).machine != nullptr,
                 "a snapshot was to be installed that is not finished, or not the group's");
   // Load the snapshot into a new column family, which replaces the group's data later. Sync the WAL
-  // first, because RocksDB refuses to open a column family whose tables are newer than a torn WAL.
+  // before loading. Otherwise a crash could leave the new tables ahead of the WAL, and RocksDB
+  // would refuse to open.
   io_pool_.post([this, &group = group_by_id(id), incoming = std::move(incoming)] {
     if (has_failed()) return;
     counters_.increment(&StoreStats::snapshots_received);

@@ -135,9 +135,9 @@ class Session {
     kFailed,  // the session has failed; failure_reason() says why
   };
 
-  // Decrypts the received bytes `sealed`, which may point into `plain`. Writes the plain text to
-  // `plain` at offset `end`, and advances `end`. `plain` is a resizable buffer such as std::string,
-  // and grows if necessary. A client begins the handshake by passing an empty `sealed`.
+  // Decrypts the received bytes `sealed`. Writes the plain text to `plain` at offset `end`, and
+  // advances `end`. `plain` is a buffer such as std::string, and grows if necessary. `sealed` may
+  // point into `plain`. A client begins the handshake by passing an empty `sealed`.
   template <class Bytes>
   [[nodiscard]] Status decrypt(std::string_view sealed, Bytes& plain, std::size_t& end);
   // Encrypts `bytes` in place, and moves any pending_output() in front of them. Requires
@@ -454,8 +454,8 @@ Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::siz
   }
   // The input is no longer needed: OpenSSL keeps an incomplete record in its own buffer.
   if (encrypted_input_.capacity() > kMaxIdleBufferBytes) std::string().swap(encrypted_input_);
-  // Disconnect a peer that provokes many protocol replies from OpenSSL. These replies pile up in
-  // pending_output_, because they are sent only with the next application data.
+  // Disconnect a peer that sends too many TLS requests, such as key updates. OpenSSL's replies are
+  // sent only with the next application data, so they could pile up without limit.
   if (is_ok && was_established && pending_output_.size() > kMaxIdleBufferBytes) {
     mark_failed("too many renegotiations or key updates");
     is_ok = false;

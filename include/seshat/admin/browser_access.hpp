@@ -93,7 +93,7 @@ inline bool AccessTokens::try_derive_signing_key(const std::string& password) {
         static_cast<unsigned>(text.size())};
   };
   const gnutls_datum_t secret = datum(password);
-  // All nodes must derive the same key, so the salt can't be random.
+  // Use a fixed salt, so that all nodes derive the same key.
   const gnutls_datum_t salt = datum("seshat: tokens for event streams");
   const bool done =
       !password.empty() && gnutls_pbkdf2(GNUTLS_MAC_SHA256, &secret, &salt, kPbkdf2Iterations,
@@ -150,8 +150,8 @@ inline std::string sha256_base64(std::string_view text) {
 }
 
 // Returns the value of the Content-Security-Policy header. The policy lets the page connect to
-// `members`, the HTTP addresses of all nodes. A policy can't name an IPv6 address. So if a member
-// has one, the policy allows every host.
+// `members`, the HTTP addresses of all nodes. If a member has an IPv6 address, every host is
+// allowed, because a policy can't name such an address.
 [[nodiscard]] inline std::string content_security_policy(std::string_view script_hashes,
                                                          const std::vector<std::string>& members,
                                                          bool has_tls) {

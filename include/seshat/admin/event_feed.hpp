@@ -104,8 +104,8 @@ class EventFeed {
     std::uint64_t next_event_number_ = 0;
   };
 
-  // Returns the cursor for a new stream. The cursor points at the latest state dump, or at the end
-  // of the feed if that dump was already discarded.
+  // Returns the cursor for a new stream. The stream starts at the latest state dump. If that dump
+  // was already discarded, the stream starts at the end of the feed.
   [[nodiscard]] Cursor make_cursor() const {
     Cursor cursor;
     cursor.next_batch_number_ = state_dump_batch_number_ >= first_batch_number_

@@ -89,9 +89,9 @@ class EventStreams {
 
   [[nodiscard]] std::size_t count() const { return streams_.size(); }
 
-  // Opens an event stream and returns its endless response, or null if libmicrohttpd is out of
-  // memory. `deadline` is when the browser will be disconnected. The stream postpones `deadline` on
-  // each read, so that variable must live as long as the connection.
+  // Opens an event stream. Returns its HTTP response, or null if libmicrohttpd is out of memory.
+  // `deadline` is when the browser will be disconnected, and each read postpones it. The stream
+  // keeps a reference to `deadline` until the connection closes.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
                                    Clock::time_point& deadline) {
     if (!std::exchange(is_collecting_events_, true)) {
@@ -376,7 +376,8 @@ class HttpServer final : public HttpEndpoint {
   }
 
   // Waits for socket activity, wake() or a deadline. Returns false at once if epoll is not
-  // available. The caller must then wait inside libmicrohttpd, and notices wake() a little later.
+  // available. The caller must then wait inside libmicrohttpd, where wake() can't interrupt the
+  // wait.
   [[nodiscard]] bool try_wait_for_activity() {
 #if __has_include(<sys/eventfd.h>)
     const MHD_DaemonInfo* epoll = MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_EPOLL_FD);
@@ -449,8 +450,8 @@ class HttpServer final : public HttpEndpoint {
     disconnect_overdue_clients();
   }
 
-  // Disconnects clients until a quarter of the connection limit is free, because libmicrohttpd
-  // stops accepting at the limit.
+  // Disconnects clients until a quarter of the connection limit is free. At the limit,
+  // libmicrohttpd would accept no more connections, not even health probes.
   void evict_excess_clients() {
     while (evictable_clients_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
       const std::optional<UnauthenticatedConnections::Id> id = evictable_clients_.next_to_close();
@@ -492,8 +493,8 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
-    // libmicrohttpd stops accepting at its connection limit, and starts again only on its next run.
-    // So if the server was full, wake the server's thread.
+    // If the server was full, trigger another run of libmicrohttpd. The library stopped accepting
+    // connections at the limit, and only resumes on its next run.
     if (clients_.size() >= max_connections_) wake();
     evictable_clients_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });
@@ -522,8 +523,8 @@ class HttpServer final : public HttpEndpoint {
       return value == nullptr ? std::string_view() : std::string_view(value);
     };
     const char* token = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "token");
-    // Copy the pointer at once: since libmicrohttpd 1.0, each call of MHD_get_connection_info()
-    // overwrites the result of the previous call.
+    // Read `socket_context` at once. In libmicrohttpd 1.0 and later, each call of
+    // MHD_get_connection_info() overwrites the result of the previous call.
     auto& client = *static_cast<Client*>(
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context);
     return static_cast<HttpServer*>(self)->handle_request(
@@ -663,9 +664,8 @@ class HttpServer final : public HttpEndpoint {
     add_header(response, "Connection", "close");
   }
 
-  // Adds the CORS headers that let `origin` read the response. check_page_access() has checked the
-  // origin. Browsers count client certificates as credentials, so Allow-Credentials is needed as
-  // well.
+  // Adds the CORS headers that let `origin` read the response. The caller must have checked the
+  // origin. Allow-Credentials is needed for browsers that present a client certificate.
   static void add_cors_headers(const Response& response, std::string_view origin) {
     if (origin.empty()) return;
     add_header(response, "Access-Control-Allow-Origin", origin);

@@ -120,8 +120,7 @@ class PrometheusWriter {
   };
   using Labels = std::initializer_list<Label>;
 
-  // Upper bounds of the histogram buckets. An entry n means 2^n µs, so the bounds span 16 µs to 8.4
-  // s.
+  // Upper bounds of the histogram buckets, from 16 µs to 8.4 s. An entry n means 2^n µs.
   static constexpr std::array<std::size_t, 16> kBucketExponents = {4,  6,  7,  8,  9,  10, 11, 12,
                                                                    13, 14, 15, 16, 17, 19, 21, 23};
   static constexpr std::size_t kSeriesPerHistogram = kBucketExponents.size() + 3;
@@ -221,7 +220,8 @@ struct LabeledMetrics {
   Metrics metrics;
 };
 
-// Returns the `max_count` items with the largest `size`, plus the sum of the rest, labeled "other".
+// Returns the `max_count` items with the largest `size`. Any remaining items are added up into one
+// extra item, labeled "other".
 template <class Metrics, class Size>
 std::vector<LabeledMetrics<Metrics>> keep_busiest_and_sum_rest(
     std::vector<LabeledMetrics<Metrics>> all, std::size_t max_count, Size size) {

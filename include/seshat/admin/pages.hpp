@@ -77,8 +77,7 @@ struct PageContext {
   const ServerMetrics* metrics = nullptr;  // null: the event loop has not answered in time
   bool has_loop_started = true;
   std::uint64_t loop_inactive_ms = 0;  // time since the event loop last ran
-  // The next three fields are filled in only if the requested page needs them
-  // (Page::required_input).
+  // The next three fields are set only for pages that need them (Page::required_input).
   std::string token = {};
   std::string_view cluster_page = {};
   std::string content_security_policy = {};
@@ -98,7 +97,7 @@ struct Page {
 
   std::string_view path;
   Audience audience;
-  RequiredInput required_input;  // the part of PageContext that must be filled in for this page
+  RequiredInput required_input;  // the part of PageContext that this page needs
   std::string_view content_type;
   PageResponse (*render)(const PageContext& view);  // null for an event stream
 
@@ -163,8 +162,8 @@ inline PageResponse render_readiness(const PageContext& view) {
   return unavailable_response("this node is catching up: " + behind);
 }
 
-// Answers /sql: 200 if this node can serve SQL clients. Anyone can read this page without a
-// password, so the response omits the details of a failure. `seshat sql status` shows the details.
+// Answers /sql: 200 if this node can serve SQL clients. The response omits the details of a
+// failure, because this page needs no password. `seshat sql status` shows the details.
 inline PageResponse render_sql_readiness(const PageContext& view) {
   if (view.metrics == nullptr) return no_metrics_response(view);
   if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
@@ -235,7 +234,7 @@ inline bool is_allowed_host_header(std::string_view header, const std::vector<st
          });
 }
 
-// Returns whether the Origin header `origin`, without its scheme, equals `host`.
+// Returns whether `origin` names `host`. The scheme, such as "http://", is ignored.
 inline bool is_same_origin(std::string_view origin, std::string_view host) {
   const std::size_t scheme = origin.find("://");
   return scheme != std::string_view::npos && equals_ignoring_case(origin.substr(scheme + 3), host);
@@ -293,10 +292,12 @@ inline std::string decode_basic_auth(std::string_view header) {
 }  // namespace admin_detail
 
 // Checks a request against the access rules. Returns the error response, or nullopt if the request
-// is allowed. The Host header is checked to prevent DNS rebinding, an attack through a browser. Two
-// kinds of request skip the Host check. A request without a Host header can't come from a browser.
-// A request with the password is safe, because browsers send a password only to the site where the
-// user entered it.
+// is allowed.
+//
+// The Host header is checked to prevent DNS rebinding, an attack through a browser. This check is
+// skipped in two cases:
+// - The request has no Host header. Browsers always send one.
+// - The request has the password. Browsers send a password only to the site where it was entered.
 [[nodiscard]] inline std::optional<PageResponse> check_page_access(const HttpRequest& request,
                                                                    const Page* page,
                                                                    const HttpAccessRules& access) {

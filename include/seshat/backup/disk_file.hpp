@@ -67,8 +67,8 @@ inline Error file_error(const std::string& name, std::string_view what) {
 
 }  // namespace detail
 
-// Returns the directory for temporary files: $TMPDIR if set. Otherwise /var/tmp is preferred,
-// because /tmp may be a RAM disk.
+// Returns the directory for temporary files: $TMPDIR, /var/tmp or /tmp, in order of preference.
+// /tmp comes last because it may be a RAM disk.
 [[nodiscard]] inline std::string temporary_directory() {
   const char* directory = std::getenv("TMPDIR");
   if (directory != nullptr && *directory != '\0') return directory;
@@ -148,9 +148,9 @@ inline Error file_error(const std::string& name, std::string_view what) {
 // the file if it still has the temporary name.
 class AtomicFile {
  public:
-  // Creates the file under the temporary name `partial` (default: path + ".partial"), which must be
-  // in the same directory as `path`. A file lock keeps two programs from writing the file at once.
-  // A temporary file left by a killed program is overwritten.
+  // Creates the file under the temporary name `partial` (default: path + ".partial"). Both paths
+  // must be in the same directory. A file lock keeps two programs from writing the file at once. A
+  // temporary file left by a killed program is overwritten.
   [[nodiscard]] static Result<AtomicFile> create(const std::string& path,
                                                  std::string partial = {}) {
     std::error_code ignored;
@@ -171,7 +171,8 @@ class AtomicFile {
         FileHandle(::open(partial.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600));
     const int fd = created.file_.fd();
     if (fd < 0) return detail::file_error(partial, "can't be created");
-    // Compare inodes: between open() and flock(), another program may have renamed the file.
+    // Lock the file, and check that it still has the temporary name. Another program may have
+    // renamed the file between open() and flock().
     struct ::stat opened{};
     struct ::stat named{};
     const bool is_locked = ::flock(fd, LOCK_EX | LOCK_NB) == 0 && ::fstat(fd, &opened) == 0 &&

@@ -57,9 +57,8 @@ class InputFile {
     return buffered_bytes + *got;
   }
 
-  // Restarts reading at the first byte. A pipe or a URL can't seek, so the first rewind() copies
-  // the whole input to a temporary file. For such an input, call rewind() once before the first
-  // read().
+  // Restarts reading at the first byte. For a pipe or a URL, also call this once before the first
+  // read(). That call copies the whole input to a temporary file, because such an input can't seek.
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
       return copied;
@@ -104,8 +103,7 @@ class InputFile {
 };
 
 // The destination of a backup: a file, a URL or stdout. Files and URLs have a temporary name until
-// commit(). Otherwise, if this process were killed, rclone would store the partial upload as if it
-// were complete.
+// commit(). This keeps an interrupted backup from looking like a complete one.
 class OutputFile {
  public:
   // Opens `location` for writing. A local file is written under the temporary name

@@ -278,7 +278,7 @@ class ListpackBuilder {
 // A buffered reader for the numbers and strings of the RDB format. It remembers its first error.
 class RdbInput {
  public:
-  // Reads up to `size` bytes into `into`, and returns how many. A short read means end of file.
+  // Reads up to `size` bytes, and returns how many were read. A short read means end of file.
   using ReadCallback = std::function<Result<std::size_t>(char* into, std::size_t size)>;
 
   // Returns a callback that reads from `bytes`. The bytes must outlive the callback.
@@ -293,8 +293,8 @@ class RdbInput {
   // Default limit for the size of a string: twice Redis' default of 512 MB.
   static constexpr std::uint64_t kMaxStringSizeBytes = std::uint64_t{1} << 30;
 
-  // Creates a reader that gets its bytes from `read`. A string longer than `max_string_size_bytes`,
-  // compressed or not, is treated as corruption.
+  // Creates a reader that gets its bytes from `read`. A string longer than `max_string_size_bytes`
+  // is treated as corruption. The limit also applies after decompression.
   explicit RdbInput(ReadCallback read, std::uint64_t max_string_size_bytes = kMaxStringSizeBytes)
       : read_callback_(std::move(read)), max_string_size_bytes_(max_string_size_bytes) {}
 
@@ -314,12 +314,10 @@ class RdbInput {
   }
 
   // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
-  // The total cost needs a limit (set_work_limit()), because a small input may unpack to very many
-  // elements.
   static constexpr std::uint64_t kWorkPerElement = 60;
-  // Makes reading fail once its CPU cost, as counted by charge_work(), exceeds `max_bytes`.
+  // Limits the total CPU cost of reading. Even a small input can unpack to very many elements.
   void set_work_limit(std::uint64_t max_bytes) { max_work_units_ = max_bytes; }
-  // Adds `bytes` to the cost of decoding. Reading fails once the cost exceeds the work limit.
+  // Adds to the CPU cost of reading. Reading fails once the cost exceeds the work limit.
   void charge_work(std::uint64_t bytes) {
     used_work_units_ += bytes;
     if (used_work_units_ > max_work_units_) fail(Error{"it takes too long to read"});
@@ -520,9 +518,9 @@ inline void append_rdb_library(std::string_view code, std::string& out) {
   return kRdbTypeBytes.at(static_cast<std::size_t>(type));
 }
 
-// Appends the RDB header of a collection with `count` elements. A hash with expiring fields also
-// gets a base time. RDB stores each expiry as (time - base + 1), so a base of 1 leaves the times
-// unchanged.
+// Appends the RDB header of a collection with `count` elements. For a hash with expiring fields,
+// the header includes a base time of 1. RDB stores each expiry as (time - base + 1), so with this
+// base the times can be written unchanged.
 inline void append_rdb_collection_header(RecordType type, std::uint64_t count, std::string& out) {
   if (type == RecordType::kExpiringHash) append_little_endian(out, 1, 8);
   append_rdb_length(count, out);

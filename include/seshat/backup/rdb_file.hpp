@@ -44,8 +44,7 @@
 
 namespace seshat::backup {
 
-// Returns whether a file is an RDB file, judging by its first bytes. `beginning` needs at least six
-// bytes.
+// Returns whether `beginning` is the start of an RDB file. Pass at least six bytes.
 [[nodiscard]] inline bool has_rdb_magic(std::string_view beginning) {
   return beginning.starts_with("REDIS") || beginning.starts_with("VALKEY");
 }
@@ -376,8 +375,8 @@ class RdbWriter final : public RecordSink {
  private:
   static constexpr std::size_t kBufferSizeBytes = 65'536;
 
-  // Writes what precedes a value in RDB: any change of database, the expiry time, the type and the
-  // key.
+  // Writes the expiry time, type and name of a key. If the database has changed, its number is
+  // written first.
   void begin_key(const Record& record) {
     if (database_ != record.database) {
       database_ = record.database;

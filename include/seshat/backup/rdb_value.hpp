@@ -138,15 +138,16 @@ inline void append_entry_id(const StreamEntryId& id, std::string& out) {
 
 // ---- Reading ------------------------------------------------------------------------------------
 
-// Reads a Redis stream from RDB, one StreamPart (an entry, a consumer group, ...) at a time. The
-// reader checks that the entry ids ascend, and that no two consumer groups have the same name.
+// Reads a Redis stream from RDB, one StreamPart at a time. A part is, for example, an entry or a
+// consumer group. The reader checks that the entry ids ascend, and that no two consumer groups have
+// the same name.
 class RdbStreamReader {
  public:
   RdbStreamReader(RdbInput& input, std::uint8_t type)
       : input_(input), rdb_type_(type), stream_nodes_left_(input.read_length()) {}
 
-  // Reads the next item of the stream, such as an entry or a consumer group, into `part` as a
-  // serialized StreamPart. Returns false at the end of the stream or after an error.
+  // Reads the next StreamPart, and serializes it into `part`. Returns false at the end of the
+  // stream or after an error.
   [[nodiscard]] bool next(std::string& part) {
     while (queued_parts_.empty() && input_.is_valid()) {
       if (node_cursor_ && !node_cursor_->is_at_end()) {
@@ -358,7 +359,7 @@ class RdbStreamWriter {
     append_rdb_length((length + kEntriesPerNode - 1) / kEntriesPerNode, out);
   }
 
-  // Adds one item of the stream, given as a serialized StreamPart. Entries are buffered, and
+  // Adds one serialized StreamPart. Entries are buffered, and
   // appended to `out` whenever a listpack is complete. Returns false if `bytes` is damaged.
   [[nodiscard]] bool add(std::string_view bytes, std::string& out) {
     const std::optional<StreamPart> part = parse_stream_part(bytes);
@@ -369,7 +370,7 @@ class RdbStreamWriter {
   }
 
   // Appends the stream's metadata and consumer groups to `out`. Must be called after the last
-  // add(). Returns false if entries or the metadata were never added.
+  // add(). Returns false if the stream is incomplete.
   [[nodiscard]] bool finish(std::string& out) {
     if (!last_id_) return false;
     append_rdb_length(stream_length_, out);
@@ -417,9 +418,8 @@ class RdbStreamWriter {
     return true;
   }
 
-  // Appends the buffered entries to `out` as one stream node (a listpack). The node's header
-  // (Redis' master entry) is built here, because the header needs the final entry count. The
-  // header's list of shared field names is left empty.
+  // Appends the buffered entries to `out` as one stream node (a listpack). The node gets a header
+  // with the entry count and no shared field names.
   void write_stream_node(std::string& out) {
     ListpackBuilder node;
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
@@ -733,7 +733,7 @@ class RdbElementReader {
   return key.size() > kMaxShownBytes ? text.insert(text.size() - 1, "...") : text;
 }
 
-// Counts, by type, the keys that an import skips because Seshat does not support their type.
+// Counts the keys of each unsupported type. An import skips these keys.
 class UnsupportedKeyCounts {
  public:
   void add(std::string_view type, std::string_view key) {

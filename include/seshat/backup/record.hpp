@@ -127,9 +127,8 @@ class RecordSource {
   [[nodiscard]] virtual std::string describe_unsupported_keys() const { return {}; }
 
  protected:
-  // Returns what next() must return after the last record. Normally the result is `false`. The
-  // result is an error if the source had unsupported types and skip_unsupported_types() was not
-  // called.
+  // Returns the final result of next(): false, or an error if the source had unsupported types.
+  // skip_unsupported_types() suppresses that error.
   [[nodiscard]] Result<bool> end_of_input_result() const {
     if (should_skip_unsupported_types_ || describe_unsupported_keys().empty()) return false;
     return Error{"there are types of values that seshat lacks: " + describe_unsupported_keys() +
@@ -283,7 +282,7 @@ inline void append_record(const Record& record, std::string& out) {
 // the command that recreates the item. A StreamPart does not own its strings.
 using StreamPart = std::vector<std::string_view>;
 
-// Returns the start of the XADD command that recreates a stream entry. The caller appends the
+// Returns the first words of the XADD command that recreates a stream entry. The caller appends the
 // entry's fields and values.
 [[nodiscard]] inline StreamPart make_stream_entry_part(std::string_view id) { return {"XADD", id}; }
 // Returns the XADD command that creates an empty stream. The command adds a dummy entry, and MAXLEN
@@ -526,9 +525,9 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
   if (record.is_first_record_of_key()) ++contents.key_count;
 }
 
-// Reads all records and returns their statistics. Use this function to validate a source before
-// copy_records(), because a source may report damage only at its end. `on_record` is called after
-// each record, with the number of keys so far.
+// Reads all records and returns their statistics. Use this to validate a backup before restoring
+// it. Some damage is detected only at the end, when copy_records() would already have written the
+// records. `on_record` is called after each record, with the number of keys so far.
 [[nodiscard]] inline Result<RecordStats> collect_record_stats(
     RecordSource& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   RecordStats contents;

@@ -29,13 +29,13 @@
 namespace seshat::backup {
 
 inline constexpr std::string_view kSqlBackupFileSuffix = ".sql.tar";
-// Name of the tar file that `seshat restore` wrote to the directory `sql` in release 1.0. A node
+// In release 1.0, `seshat restore` left a tar file with this name in the directory `sql`. A node
 // that finds this file creates its SQL database from it.
 inline constexpr std::string_view kRestoredSqlFileName = "restored.tar";
 // Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
 inline constexpr std::string_view kSqlTrailerFileName = "seshat-backup";
-// Name of the first file in the tar archive of an SQL backup. That file records the backup's folder
-// in the WAL archive, and the backup's starting WAL position.
+// Name of the first file in an SQL backup. The file says where the backup's WAL begins: a folder of
+// the WAL archive, and a WAL position.
 inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 
 // Returns one file of a tar archive, in the ustar format. `name` must be shorter than 100 bytes.

@@ -55,8 +55,8 @@ class Acceptors {
   Acceptors(const Acceptors&) = delete;
   Acceptors& operator=(const Acceptors&) = delete;
 
-  // Listens on all addresses of `host` that this machine has; "::" includes IPv4. Returns the port,
-  // which the system chooses if `port` is 0. An error has only the system's message, no context.
+  // Listens on every local address of `host`, and returns the port. The host "::" includes IPv4. If
+  // `port` is 0, the system chooses a port. An error contains only the system's message.
   [[nodiscard]] Result<std::uint16_t> listen_tcp(const std::string& host, const std::string& port,
                                                  const OnAccept& on_accept);
   // Listens on a Unix socket at `path`, replacing any existing file.
@@ -118,8 +118,8 @@ class Acceptors {
 // Bodies
 // =================================================================================================
 
-// Resolves `host` and listens on each of its addresses. Fails if any of them is in use, because
-// some clients would then reach another program.
+// Resolves `host` and listens on each of its addresses. Fails if even one address is already in
+// use. Otherwise, clients that pick this address would reach another program.
 inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
                                                    const OnAccept& on_accept) {
   asio::error_code error = asio::error::host_not_found;

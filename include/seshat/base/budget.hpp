@@ -35,7 +35,7 @@ inline constexpr std::uint64_t kWorkPerLookup = 256;
 [[nodiscard]] constexpr std::uint64_t unchanged_row_read_cost(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
-// Fixed cost charged when a log entry writes a row for the first time, or erases a row.
+// Fixed cost of writing or erasing a row. Writing the same row again in one log entry costs less.
 inline constexpr std::uint64_t kWorkPerChangedRow = 1000;
 // Cost of one simple Lua instruction, called a step. Limits for scripts are given in steps.
 inline constexpr std::uint64_t kWorkPerLuaInstruction = 4;
@@ -52,8 +52,8 @@ struct Budget {
   // Whether the calling thread may spend only about a millisecond. A command that would take longer
   // fails, and is retried on another thread.
   bool must_finish_quickly = false;
-  // Memory charged for each changed row, in addition to its key and value. If this is 0, keys are
-  // not charged either, only values.
+  // Memory charged for each changed row, in addition to its key and value. 0 means that only the
+  // value is charged.
   std::uint64_t changed_row_overhead_bytes = 0;
 };
 
@@ -138,7 +138,7 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
   explicit BudgetedBatch(Batch& batch, const Budget& budget = {Budget::kUnlimited})
       : BudgetedRows(batch, budget) {}
 
-  // Charges memory that is needed besides the changed rows. Returns false if the budget is
+  // Charges memory other than the values of changed rows. Returns false if the budget is
   // exceeded.
   bool charge_memory(std::uint64_t bytes) {
     extra_memory_bytes_ += bytes;
@@ -188,9 +188,9 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
                                                 Lookup lookup) const override {
     return changed_row_sizes_.contains(hash_row_key(key)) ? 0 : unchanged_row_read_cost(lookup);
   }
-  // Returns the hash that identifies a row in `changed_row_sizes_`. Rows with the same hash count
-  // as one. The SipHash key is fixed, so all replicas see the same collisions. FNV-1a would be too
-  // weak: a client could make thousands of rows collide.
+  // Returns the hash that identifies a row in `changed_row_sizes_`. Rows with the same hash are
+  // charged as one row. SipHash keeps a client from evading the budget with thousands of colliding
+  // rows. The seed is fixed, so that all replicas charge the same amount.
   [[nodiscard]] static std::uint64_t hash_row_key(std::string_view key) {
     return sip_hash(key, {});
   }

@@ -34,7 +34,7 @@ namespace seshat {
   return to_little_endian(__builtin_bswap64(number));
 }
 
-// Appends the lowest `size_bytes` (at most 8) bytes of `number`, least significant first.
+// Appends the lowest bytes of `number`, least significant first. `size_bytes` must be at most 8.
 inline void append_little_endian(std::string& out, std::uint64_t number, std::size_t size_bytes) {
   out.append(to_little_endian(number).data(), size_bytes);
 }
@@ -66,7 +66,8 @@ template <class Number>
   return number;
 }
 
-// Appends the lowest `digits` hexadecimal digits of `number`, at most 16, in lower case.
+// Appends `number` in lower-case hexadecimal. `digits` is the width, at most 16. A longer number
+// loses its leading digits.
 inline void append_hex(std::string& out, std::uint64_t number, int digits) {
   while (digits > 0) out += "0123456789abcdef"[number >> (4 * --digits) & 15];
 }
@@ -77,7 +78,7 @@ inline void append_hex(std::string& out, std::uint64_t number, int digits) {
   return digits;
 }
 
-// Appends `text` in double quotes, with C escapes such as \n, and \xHH for other unprintable bytes.
+// Appends `text` in double quotes. Special bytes are escaped as in C, for example as \n or \x1f.
 inline void append_quoted_string(std::string& out, std::string_view text) {
   constexpr std::string_view kCharsToEscape = "\\\"\n\r\t\a\b";
   constexpr std::string_view kEscapeLetters = "\\\"nrtab";

@@ -42,8 +42,8 @@ template <std::size_t kWords>
   return digest_to_hex(sha256(bytes));
 }
 
-// Returns whether `given` equals `wanted`. Every byte of `given` is compared, even after a
-// mismatch. So the running time depends only on the length of `given`.
+// Returns whether `given` equals `wanted`. The running time depends only on the length of `given`,
+// so it reveals nothing about the secret.
 [[nodiscard]] inline bool constant_time_equals(std::string_view given, std::string_view wanted) {
   std::size_t difference = given.size() ^ wanted.size();
   const std::string_view against = wanted.empty() ? std::string_view("\0", 1) : wanted;
@@ -63,8 +63,8 @@ namespace crypto_detail {
 
 inline constexpr std::size_t kBlockBytes = 64;
 
-// Returns the SHA message schedule with its first 16 words read from `block`. The caller computes
-// the remaining words.
+// Reads `block` into the first 16 words of a new SHA message schedule. The caller computes the
+// remaining words.
 template <std::size_t kRounds>
 std::array<std::uint32_t, kRounds> initial_message_schedule(std::string_view block) {
   std::array<std::uint32_t, kRounds> words{};

@@ -34,9 +34,8 @@ class Decimal {
   [[nodiscard]] static std::optional<Decimal> parse(std::string_view text);
   // Returns `left` + `right`, or nullopt if the sum is not finite.
   friend std::optional<Decimal> checked_sum(const Decimal& left, const Decimal& right);
-  // Returns whether a huge exponent, as in 1e-9999999999, made parse() compute a wrong value.
-  // parse() still returns that value, so that log entries of release 1.0 replay with the same
-  // result.
+  // Returns whether the parsed value is wrong because of a huge exponent, as in 1e-9999999999.
+  // parse() accepts such input only so that log entries of release 1.0 replay with the same result.
   [[nodiscard]] bool has_exponent_overflow() const { return has_exponent_overflow_; }
   // Formats the number without an exponent and without trailing zeros.
   [[nodiscard]] std::string to_string() const;
@@ -62,8 +61,8 @@ class Decimal {
 // Bodies
 // =================================================================================================
 
-// Returns `digits` times 10^exponent in units of 10^-17, rounded, or nullopt on overflow. `digits`
-// may contain a decimal point.
+// Returns `digits` times 10^exponent in units of 10^-17, or nullopt on overflow. The result is
+// rounded. `digits` may contain a decimal point.
 inline std::optional<Decimal::FixedPoint> Decimal::to_fixed_point(std::string_view digits,
                                                                   int exponent) {
   FixedPoint units = 0;

@@ -23,8 +23,8 @@
 
 namespace seshat {
 
-// Implements read_double() with strtod(). Unlike std::from_chars, strtod() accepts leading spaces,
-// a plus sign and "0x". So this function checks the characters before it calls strtod().
+// Implements read_double() with strtod(). The characters are checked first, because strtod()
+// accepts more than std::from_chars: leading spaces, a plus sign and "0x".
 [[nodiscard]] inline std::from_chars_result read_double_by_strtod(std::string_view text,
                                                                   double& number, bool is_hex) {
   static const locale_t kLocale = ::newlocale(LC_ALL_MASK, "C", nullptr);

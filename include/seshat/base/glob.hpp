@@ -35,7 +35,7 @@ class GlobMatcher {
   // Returns whether `text` matches `pattern`. Always returns false once the work limit is exceeded.
   [[nodiscard]] constexpr bool matches(std::string_view pattern, std::string_view text,
                                        CaseSensitivity letter_case = CaseSensitivity::kSensitive);
-  // Raises the work limit by `steps` matching steps, unless the limit is already exceeded.
+  // Adds `steps` to the work limit, unless the limit is already exceeded.
   constexpr void raise_step_limit(std::uint64_t steps) {
     max_steps_ += is_over_step_limit() ? 0 : steps;
   }
@@ -59,8 +59,8 @@ inline constexpr std::string_view kPatternTooSlowError =
   return GlobMatcher().matches(pattern, text, letter_case);
 }
 
-// is_cheap_to_match() accepts a pattern with at most this many bytes after its first '*'.
-// Backtracking repeats only those bytes, so the limit bounds the comparisons per byte of text.
+// A pattern counts as cheap if at most this many bytes follow its first '*'. Backtracking may
+// compare those bytes again for every byte of the text.
 inline constexpr std::size_t kMaxPatternBytesAfterStar = 256;
 [[nodiscard]] constexpr bool is_cheap_to_match(std::string_view pattern) {
   const std::size_t star = pattern.find('*');
@@ -77,8 +77,8 @@ constexpr char fold_case(char c, CaseSensitivity letter_case) {
   return letter_case == CaseSensitivity::kInsensitive ? to_lower(c) : c;
 }
 
-// Returns whether `c` is in the character set that begins at `at`, just after '['. Moves `at` past
-// the closing ']', or to the end of the pattern if there is none.
+// Returns whether `c` is in a character set such as [a-z]. `at` must point just after the '[', and
+// is moved past the ']'. A set without ']' extends to the end of the pattern.
 constexpr bool char_class_matches(std::string_view pattern, std::size_t& at, char c,
                                   CaseSensitivity letter_case) {
   const bool negated = at < pattern.size() && pattern[at] == '^';

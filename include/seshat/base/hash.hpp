@@ -30,7 +30,7 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
   const auto add = [&hash](char c) {
     hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
   };
-  // Every read and write hashes its key, so this loop is hot. Unrolling halves its instructions.
+  // The loop is unrolled for speed, because every read and write hashes its key.
   for (; bytes.size() >= 4; bytes.remove_prefix(4)) {
     add(bytes[0]);
     add(bytes[1]);
@@ -57,7 +57,7 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
   const auto word_at = [](const char* at) { return load_little_endian<std::uint64_t>(at); };
   const char* at = bytes.data();
   std::size_t left = bytes.size();
-  // Mix in the size, because the two loads of the final bytes may overlap.
+  // Mix in the size. Otherwise, inputs such as "aaaa" and "aaaaa" would have the same hash.
   hash = (hash ^ kMixingConstant2) + bytes.size() * kMixingConstant1;
   if (left > 16) {
     using Words = std::uint64_t __attribute__((vector_size(16)));  // a SIMD pair of words

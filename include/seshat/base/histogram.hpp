@@ -42,9 +42,8 @@ class Histogram {
     for (std::size_t i = 0; i < kBucketCount; ++i) buckets_[i] += other.buckets_[i];
     sum_us_ += other.sum_us_;
   }
-  // Returns a histogram of the durations added since `earlier`, an older copy of this histogram. If
-  // this histogram has fewer samples than `earlier`, a reset has happened in between. The result is
-  // then a copy of this histogram.
+  // Returns the durations added since the copy `earlier` was made. If the count has dropped since
+  // then, this histogram was reset, and all its durations are returned.
   [[nodiscard]] Histogram delta_since(const Histogram& earlier) const {
     Histogram newer = *this;
     if (count() < earlier.count()) return newer;

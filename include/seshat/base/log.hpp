@@ -113,8 +113,8 @@ class Logger {
     return logger;
   }
 
-  // Sets the log level of all components. Like set_levels(), this function affects every copy of
-  // this logger, including those made by with_fields() and for_component().
+  // Sets the log level of all components. This affects every copy of this logger, including those
+  // made by with_fields() and for_component().
   void set_level(LogLevel level) const {
     LogLevels levels;
     levels.fill(level);
@@ -126,8 +126,8 @@ class Logger {
     }
   }
 
-  // Turns on rate limiting: at most kMaxRepeatsPerSecond lines with the same message are written
-  // per second, even if their fields differ. This affects every copy of this logger.
+  // Limits each message to kMaxRepeatsPerSecond lines per second. Lines count as repeats even if
+  // their fields differ. This affects every copy of this logger.
   void enable_rate_limit() const { shared_state_->is_rate_limited = true; }
   // Logs how many repeated lines were suppressed before the current second. Logging any line also
   // triggers this report. Call this function periodically, so that the report appears even if
@@ -205,7 +205,7 @@ class Logger {
 // Control characters, including U+0080 to U+009F, become \u00XX.
 void append_json_string(std::string& out, std::string_view text);
 
-// Appends `time` in UTC, such as 2026-11-21T17:04:26.123Z, truncated to milliseconds.
+// Appends `time` in UTC, such as 2026-11-21T17:04:26.123Z.
 void append_timestamp(std::string& out, std::chrono::system_clock::time_point time);
 
 // ---------------------------------------------------------------------------------------------

@@ -77,7 +77,7 @@ class LogQueue {
     return [state = shared_state_](std::string_view line) { push(*state, line); };
   }
 
-  // Waits until all lines are written, at most kFlushTimeoutMs. Returns false after a timeout.
+  // Waits until all lines are written. Returns false if that takes longer than kFlushTimeoutMs.
   bool flush() const { return wait_until_idle(*shared_state_); }
 
   // Installs signal handlers that flush this queue if the process crashes. Only one queue per
@@ -100,8 +100,8 @@ class LogQueue {
 
   static void push(SharedState& state, std::string_view line);
   static void run_writer_thread(SharedState& state);
-  // Waits until all lines are written, and returns false after kFlushTimeoutMs. This function
-  // polls, because the crash handler may not use a condition variable.
+  // Waits until all lines are written. Returns false if that takes longer than kFlushTimeoutMs.
+  // This function polls, because the crash handler may not use a condition variable.
   static bool wait_until_idle(const SharedState& state) {
     for (int waited_ms = 0; !state.is_idle; ++waited_ms) {
       if (waited_ms == kFlushTimeoutMs) return false;
@@ -114,9 +114,9 @@ class LogQueue {
   std::shared_ptr<SharedState> shared_state_;
 };
 
-// Makes stderr non-blocking for code that writes to it directly, such as a library or a failed
-// assertion. Output is lost while the pipe or terminal is full. Other processes that share stderr
-// are not affected. Does nothing if stderr is a socket or another user's terminal.
+// Makes stderr non-blocking. This matters for libraries and failed assertions, which write to
+// stderr directly. Output is lost while the pipe or terminal is full. Other processes that share
+// stderr are not affected. Does nothing if stderr is a socket or another user's terminal.
 void make_stderr_nonblocking();
 
 // Opens /dev/null in place of a closed stdin, stdout or stderr. Otherwise a database file could
@@ -175,9 +175,9 @@ inline LogQueue::LogQueue(LogFormat format)
 inline void LogQueue::push(SharedState& state, std::string_view line) {
   const std::lock_guard lock(state.mutex);
   if (state.is_closing) return;
-  // Drop the line if the queue is full. After one drop, keep dropping until the queue is empty. The
-  // report of lost lines then appears exactly at the gap. An empty queue accepts a line of any
-  // length.
+  // Drop the line if the queue is full. Later lines are dropped too until the queue is empty, so
+  // that the warning about lost lines appears exactly where they are missing. An empty queue
+  // accepts a line of any length.
   const bool has_room = state.queued_lines.size() + line.size() <= kMaxQueuedBytes;
   if (!state.queued_lines.empty() && (state.dropped_lines != 0 || !has_room)) {
     ++state.dropped_lines;
@@ -228,10 +228,9 @@ inline void LogQueue::install_crash_flush_handler() const {
   }
 }
 
-// Handles a crash signal. Waits until the log thread has flushed the queue, and then restores the
-// previous signal handlers. Those handlers must see the signal too. A hardware fault recurs by
-// itself when this function returns. A signal sent by a process does not, so it is raised again
-// here.
+// Waits until the queue is flushed, and then passes the crash signal on to its previous handler. A
+// signal that was sent by a process must be raised again. A hardware fault recurs by itself when
+// this function returns.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
   (void)wait_until_idle(*static_cast<const SharedState*>(handling.queue.get()));
@@ -255,8 +254,7 @@ inline void make_stderr_nonblocking() {
 
 inline void reserve_standard_fds() {
   for (const int file : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
-    // open() returns the lowest free descriptor. So if `file` is closed, /dev/null takes its
-    // number.
+    // If `file` is closed, /dev/null takes its number: open() uses the lowest free descriptor.
     if (::fcntl(file, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);
   }
 }

@@ -64,8 +64,8 @@ class Mailbox {
     const std::lock_guard lock(mutex_);
     items_.push_back(std::move(item));
   }
-  // Adds an item that may be lost, without waking the consumer thread. Drops the item and returns
-  // false if `max_droppable_items_` droppable items are already queued.
+  // Adds an item that may be lost. Does not wake the consumer thread. If too many such items are
+  // queued, drops the item and returns false.
   [[nodiscard]] bool push_droppable_without_wake(Item item) {
     const std::lock_guard lock(mutex_);
     if (droppable_count_ >= max_droppable_items_) return false;
@@ -91,8 +91,7 @@ class Mailbox {
   }
 
  private:
-  // Returns true if the caller must wake the consumer: items are queued, and no other caller has
-  // taken on the wake-up yet. The caller must hold the mutex.
+  // Like try_claim_wake_up(), but the caller must hold the mutex.
   [[nodiscard]] bool try_claim_wake_up_locked() {
     return !items_.empty() && !std::exchange(is_wake_up_claimed_, true);
   }
@@ -103,7 +102,7 @@ class Mailbox {
   std::vector<Item> items_;
   // The number of queued items that count towards `max_droppable_items_`.
   std::size_t droppable_count_ = 0;
-  // Whether a thread has woken the consumer, or is about to, since the last take_all().
+  // Whether a thread has woken the consumer or is about to. take_all() resets this flag.
   bool is_wake_up_claimed_ = false;
 };
 
@@ -138,8 +137,9 @@ class CombiningLock {
   // run that work.
   template <class Work>
   [[nodiscard]] bool run_or_delegate_to_holder(const Work& work) {
-    // Set the flag before try_lock(). The lock's holder checks the flag after unlocking. So either
-    // the holder sees the flag, or the holder has already unlocked when try_lock() runs.
+    // Set the flag before trying the lock. The holder checks the flag right after unlocking. If the
+    // flag were set after a failed try_lock(), the holder could miss it, and nobody would do the
+    // work.
     has_pending_work_.exchange(true);
     if (is_owner_waiting_ || !mutex_.try_lock()) return false;
     has_pending_work_.exchange(false);

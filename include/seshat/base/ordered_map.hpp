@@ -55,9 +55,9 @@ class OrderedMap {
                                                const VisitOrSkip& /*visit*/) const {
     return Lookup::kNotInMemory;
   }
-  // A callback that a scan calls after about a thousand consecutive tombstones (deleted rows that
-  // are not compacted yet). All rows before `key` have been visited. The callback returns false to
-  // stop the scan.
+  // A callback for long runs of tombstones, which are deleted rows that await compaction. It runs
+  // after a scan has skipped about a thousand tombstones in a row. All rows before `key` have been
+  // visited. The callback returns false to stop the scan.
   using OnTombstoneRun = std::function<bool(std::string_view key)>;
   // Scans like scan_with_skips(), but lets `on_tombstone_run` stop the scan within a long run of
   // deleted rows.
@@ -74,9 +74,9 @@ class OrderedMap {
                              return visit(key, value);
                            });
   }
-  // Charges CPU work, such as searching within a row, to the request's budget. The amount is given
-  // as the number of bytes that could be read in the same time. Returns false if the budget
-  // (base/budget.hpp) is exceeded and the request must stop.
+  // Charges CPU work to the request's budget, for example for a search within a row. The unit is
+  // the time to read one byte. Returns false if the budget (base/budget.hpp) is exceeded and the
+  // request must stop.
   [[nodiscard]] virtual bool try_charge_work(std::uint64_t /*bytes*/) const { return true; }
 };
 
@@ -121,7 +121,7 @@ struct ChangedRow {
 
 // A function that returns a batch's first changed row at or after `key`, or nullopt.
 using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
-// Scans the map `below` as if a batch's changes were already applied to it. Batches use this
+// Scans the underlying map as if a batch's changes were already applied. Batches use this
 // function to implement scan_with_skips().
 [[nodiscard]] inline Lookup scan_with_changes_applied(const OrderedMap& below,
                                                       const FindFirstChange& first_change,

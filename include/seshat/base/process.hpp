@@ -267,8 +267,7 @@ class CpuContentionDetector {
 
   // The wait ratio is waiting time / (waiting time + running time). Contention begins when the
   // ratio rises above the high watermark, and ends when the ratio falls below the low watermark.
-  // Some waiting is normal: even on a free core, a woken thread waits a few microseconds and then
-  // runs for tens of microseconds.
+  // The watermarks are well above 0, because a woken thread waits briefly even for a free core.
   static constexpr double kWaitRatioHighWatermark = 0.33;
   static constexpr double kWaitRatioLowWatermark = 0.25;
   // A thread that is runnable for less than this share of the time is too idle to show contention.

@@ -34,12 +34,12 @@
 
 namespace seshat::systemd {
 
-// Timeout for sending a notification to systemd. Sending blocks the event loop, so this must be
-// shorter than Raft's election timeout.
+// Timeout for sending a notification to systemd. It must be shorter than Raft's election timeout.
+// Sending blocks the event loop, so a longer wait could trigger an election.
 inline constexpr int kSendTimeoutMs = 200;
 
-// Sends `state` to the socket that NOTIFY_SOCKET names. That variable holds a path, or an abstract
-// socket name with '@' in place of the first null byte. Returns false if `state` was not sent.
+// Sends `state` to the socket that NOTIFY_SOCKET names. That variable holds a path, or "@name" for
+// an abstract socket. Returns false if `state` was not sent.
 inline bool notify(std::string_view state) {
 #if __has_include(<sys/un.h>)
   const char* variable = std::getenv("NOTIFY_SOCKET");

@@ -32,8 +32,8 @@ class ThreadPool {
   ThreadPool& operator=(const ThreadPool&) = delete;
   ~ThreadPool() { stop(); }
 
-  // Starts the threads, which also run any work that was posted earlier. `name` is the thread name,
-  // of at most 15 characters.
+  // Starts the threads. They also run any work that was posted earlier. `name` may have at most 15
+  // characters.
   void start(std::size_t threads, const char* name) {
     thread_count_ = threads;
     for (std::size_t i = 0; i < threads; ++i) {

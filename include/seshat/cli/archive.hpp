@@ -28,8 +28,8 @@ struct ArchiveReport {
 
 namespace detail {
 
-// Reads the archived WAL of one PostgreSQL cluster, and adds the WAL's time ranges, gaps and
-// damaged files to `report`. `history` is the directory of that WAL.
+// Checks the archived WAL of one PostgreSQL cluster, in the directory `history`. Adds the
+// restorable time ranges, gaps and damaged files to `report`.
 inline void check_wal_history(const std::string& history, postgres::WalArchiveReader& wal,
                               ArchiveReport& report) {
   for (auto first = wal.find_record_after(0); first;) {
@@ -56,8 +56,8 @@ inline void check_wal_history(const std::string& history, postgres::WalArchiveRe
 
 }  // namespace detail
 
-// Reads every WAL record in `directory` (an sql.archive_dir), and reports the time ranges that can
-// be restored, any gaps, and damaged files.
+// Reads every WAL record in `directory` (an sql.archive_dir). Reports the restorable time ranges,
+// gaps and damaged files.
 [[nodiscard]] inline Result<ArchiveReport> check_archive(const std::string& directory) {
   const auto names = backup::list_folder(directory);
   if (!names) return names.error();

@@ -26,8 +26,8 @@ namespace detail {
 
 using WallClock = std::chrono::system_clock;
 
-// Returns the file name of a scheduled backup that begins at the time `at`. The names sort by time.
-// `series` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
+// Returns the file name for a scheduled backup. `at` is the backup's start time. The names sort by
+// time. `series` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
 inline std::string backup_file_name(WallClock::time_point at, const std::string& series = {}) {
   const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
   std::string time =
@@ -66,9 +66,9 @@ inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::
       names, [&](const std::string& name) { return name > earliest && name <= latest; });
 }
 
-// Sorts backup names into the order of deletion, oldest first. Backups dated in the future (by a
-// wrong clock) count as the oldest. Otherwise they would stay, and newly made backups would be
-// deleted instead.
+// Sorts backup names into the order of deletion, oldest first. A backup dated in the future comes
+// from a wrong clock, and counts as the oldest. Otherwise it would be kept while newer backups are
+// deleted.
 inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
                                                     WallClock::time_point now) {
   std::sort(names.begin(), names.end());
@@ -150,8 +150,8 @@ class BackupScheduler {
     node_addresses_.insert(node_addresses_.begin(), options_.address);
   }
 
-  // Makes backups on schedule until the process is stopped. Returns an exit code only with --once,
-  // after a usage error, or if the folder can't be used at the start.
+  // Makes backups on schedule until the process is stopped. With --once, returns the exit code
+  // after one round. Also returns after a usage error, or if the folder is unusable at startup.
   [[nodiscard]] int run() {
     std::error_code ignored;
     if (!backup::is_url(folder_)) std::filesystem::create_directories(folder_, ignored);
@@ -178,8 +178,8 @@ class BackupScheduler {
     return detail::report_failure(options_, detail::make_refusal_outcome(why), out_, err_);
   }
 
-  // Makes a backup if one is due, trying each known node until one succeeds, and then deletes old
-  // backups. The node that succeeded last is tried first. Returns an exit code.
+  // Makes a backup if one is due, and then deletes old backups. Tries the known nodes in turn,
+  // starting with the one that worked last time. Returns an exit code.
   [[nodiscard]] int back_up_from_any_node() {
     int code = kNotReachable;
     for (std::size_t i = 0; i < node_addresses_.size() && code != kDone && code != kBadUsage; ++i) {
@@ -192,9 +192,8 @@ class BackupScheduler {
     return rotated ? kDone : report_failure(rotated.error().text);
   }
 
-  // Asks the node at `options_.address` for the cluster's nodes and id, and derives
-  // `cluster_suffix_` from the id. If the ACL user is not allowed to run INFO, the id is taken from
-  // the reply to SESHAT.BACKUP BEGIN.
+  // Fetches the cluster's id and node addresses, and sets `cluster_suffix_`. If the ACL user is not
+  // allowed to run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::CommandOutcome discover_cluster() {
     std::unique_ptr<Client> client;
     detail::CommandOutcome answer = detail::connect(options_, client);

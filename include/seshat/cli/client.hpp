@@ -188,7 +188,7 @@ class Client {
     return Error{problem + "; " + std::string(login.auth_failure_hint)};
   }
 
-  // Returns whether the server has answered in the Redis protocol, even if connect() failed.
+  // Returns whether the server has answered in the Redis protocol. A refused login counts too.
   [[nodiscard]] bool has_server_replied() const { return has_server_replied_; }
 
   // Sends a request and returns the reply, which may be an error reply.
@@ -202,7 +202,8 @@ class Client {
   }
 
   // Sends RESP-encoded requests as one pipeline, and returns the next `count` replies. The replies
-  // must be small in total, because they are read only after everything was sent.
+  // must be small in total. They are read only after all requests are sent, so large replies could
+  // fill the buffers and stall the connection.
   [[nodiscard]] Result<std::vector<resp::Value>> send_pipeline(std::string requests,
                                                                std::size_t count,
                                                                Deadline deadline) {
@@ -218,8 +219,8 @@ class Client {
     return replies;
   }
 
-  // Waits up to `wait_ms` for raw bytes, such as a replication stream, and appends them to `into`.
-  // Receiving nothing is not an error.
+  // Appends incoming bytes to a string without parsing them. Waits up to `wait_ms` for bytes to
+  // arrive. Receiving nothing is not an error.
   [[nodiscard]] Result<void> receive_raw_bytes(std::string& into, int wait_ms) {
     pollfd ready{socket_.native_handle(), POLLIN, 0};
     if (parsed_bytes_ == input_buffer_.size() && ::poll(&ready, 1, wait_ms) > 0) {
@@ -418,8 +419,8 @@ inline std::string_view error_code_of(const resp::Value& error) {
   return std::string_view(error.text).substr(0, error.text.find(' '));
 }
 
-// Returns whether `reply` is an empty list. Every cluster has a member, so this means that the node
-// does not know the members yet.
+// Returns whether `reply` is an empty list. A node sends such a reply until it knows the cluster's
+// members.
 inline bool is_empty_member_list(const resp::Value& reply) {
   return reply.kind == resp::Kind::kArray && reply.elements.empty();
 }
@@ -460,15 +461,15 @@ inline Deadline deadline_after_ms(std::uint64_t ms) {
   return SteadyClock::now() + std::chrono::milliseconds(ms);
 }
 
-// Returns `address` with a wildcard host, such as 0.0.0.0, replaced by the loopback address.
+// Turns 0.0.0.0 into 127.0.0.1, and :: into ::1. Other addresses are returned unchanged.
 inline HostPort replace_wildcard_with_loopback(HostPort address) {
   if (!is_wildcard_host(address.host)) return address;
   address.host = address.host.find(':') == std::string::npos ? "127.0.0.1" : "::1";
   return address;
 }
 
-// Returns the TLS files for connecting to a node whose [client] settings are `client`. If the
-// settings name no CA file, the node's own certificate is trusted instead.
+// Returns the TLS files for connecting to a node. They are taken from the node's [client] settings.
+// If the settings name no CA file, the node's own certificate is trusted instead.
 inline tls::PemFiles tls_files_from_config(const Config::Client& client) {
   const std::string& authority =
       client.tls_ca_file.empty() ? client.tls_cert_file : client.tls_ca_file;
@@ -493,8 +494,8 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
     if (!ready) return {kBadUsage, ready.error().text};
   }
   LoginOptions login{options.password, options.user};
-  // Give the connection the name of an admin tool. The admin web page omits such connections from
-  // its list of clients. `seshat trace` stays unnamed, because it runs the user's own command.
+  // Name the connection, so that the admin web page can hide it from its list of clients. `seshat
+  // trace` is not hidden, because it runs the user's own command.
   if (options.subcommand != nullptr && !options.subcommand->takes_trailing_command) {
     login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
@@ -598,7 +599,7 @@ inline std::string field_as_text(const resp::Value& map, std::string_view name) 
   return value->text;
 }
 
-// Returns the field `name` of a RESP map, or nullopt unless the field is a non-negative integer.
+// Returns an integer field of a RESP map, or nullopt if it is missing, negative or not an integer.
 inline std::optional<std::uint64_t> field_as_number(const resp::Value& map, std::string_view name) {
   const resp::Value* value = find_field(map, name);
   if (value == nullptr || value->kind != resp::Kind::kInteger || value->integer < 0) {

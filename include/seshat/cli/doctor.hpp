@@ -130,7 +130,7 @@ namespace seshat::cli {
   return disk;
 }
 
-// Tries to listen on `addr`, the value of the setting `key`, and returns the outcome.
+// Tries to listen on `addr`, and returns the outcome. `key` names the address's setting.
 [[nodiscard]] inline PortProbeResult probe_listen_address(std::string_view key,
                                                           const std::string& addr) {
   using Tcp = asio::ip::tcp;
@@ -266,8 +266,9 @@ class Doctor {
     if (!settings_error->empty()) add_findings({{Severity::kProblem, *settings_error}});
   }
 
-  // Checks the WAL archive for gaps and damage. Reading from a hung file system would hang this
-  // command too. So the archive is not read if the running node already reports an archive problem.
+  // Checks the WAL archive for gaps and damage. If the running node already reports an archive
+  // problem, the files are not read. The problem may be a hung file system, which would hang this
+  // command too.
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
     completed_checks_.push_back("the archive in " + config_.sql.archive_dir);
@@ -396,8 +397,8 @@ class Doctor {
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
-    // Depending on client.mode, a node refuses CLUSTER INFO until the client has sent CLUSTER
-    // SLOTS.
+    // Send CLUSTER SLOTS first. Depending on client.mode, the node would otherwise refuse CLUSTER
+    // INFO.
     if (words[0] == "CLUSTER") (void)client.call({"CLUSTER", "SLOTS"}, deadline);
     Result<resp::Value> reply = client.call(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};
@@ -422,8 +423,8 @@ class Doctor {
     }
   }
 
-  // Connects to a peer's client port, reads the peer's clock, and looks this node up in the peer's
-  // member list. Failures are ignored, because a node need not accept clients from other machines.
+  // Reads a peer's clock, and looks this node up in the peer's member list. Both requests use the
+  // peer's client port. Failures are ignored, because that port may be closed to other machines.
   void probe_clock_and_membership(PeerProbeResult& peer, const std::string& client_addr) {
     const auto now_ms = [] { return static_cast<std::int64_t>(LeaderClock::system_time_ms()); };
     const std::int64_t began_ms = now_ms();

@@ -46,8 +46,8 @@ struct Finding {
 };
 using Findings = std::vector<Finding>;
 
-// Formats the report of `seshat doctor`: the findings with their advice, worst first, then the list
-// of checks, then a summary line.
+// Formats the report of `seshat doctor`. It lists the findings, the completed checks and a summary.
+// The most severe findings come first.
 [[nodiscard]] inline std::string format_doctor_report(
     Findings findings, const std::vector<std::string>& completed_checks = {}) {
   std::ranges::stable_sort(findings, {}, &Finding::severity);

@@ -6,8 +6,8 @@
 //   --follow, --finish: cli/import/follow.hpp       --verify: cli/import/verify.hpp
 //
 // A first pass checks the type and size of every key. If a key has a type that Seshat does not
-// support, nothing is written. No Redis command reports the size of a collection's longest element.
-// So collections are read twice: once to measure them, and once to copy them.
+// support, nothing is written. This pass reads each collection in full, because no Redis command
+// reports the size of the longest element. A second pass copies the keys.
 //
 // An import into a running cluster saves a checkpoint file in the current directory, about every
 // 10,000 keys. After an interruption, running the same command resumes from the checkpoint. A
@@ -238,7 +238,7 @@ inline CommandOutcome verify_import(const Options& options, std::ostream& err,
 
 inline CommandOutcome dispatch_import_mode(const Options& options, std::ostream& out,
                                            std::ostream& err, std::uint64_t& key_count) {
-  // Test the connections first, because retrying would not fix a wrong address or password.
+  // Test the connections first, so that a wrong address or password fails at once.
   if (!options.should_finish_import || !options.force) {
     if (const auto reached = ImportSource(options).connect(options.source.address); !reached)
       return reached.error();

@@ -184,8 +184,9 @@ class NewClusterWriter final : public backup::RecordSink {
     node_thread_.join();
     server_.reset();
   }
-  // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last.
-  // Until then a node refuses to start in `data_dir_`. So no node ever runs on incomplete data.
+  // Moves the files from the staging directory into `data_dir_`. RocksDB's directory is moved last,
+  // so that no node can run on a partial restore. A node refuses to start if it finds a staging
+  // directory but no RocksDB directory.
   [[nodiscard]] Result<void> move_staged_files_into_place() {
     if (Result<void> chowned = backup::chown_to_directory_owner(data_dir_); !chowned)
       return chowned;
@@ -231,9 +232,9 @@ inline Result<std::unique_ptr<NewClusterWriter>> NewClusterWriter::create(
   return cluster;
 }
 
-// Starts the in-process node and waits until it is ready. Then reshards if the settings alone can't
-// produce the shard map that the backup needs. An example is a single shard with databases above
-// 15. Resharding is quick, because the shards are still empty.
+// Starts the in-process node and waits until it is ready. Then reshards the empty cluster if
+// necessary. Some shard maps can only be created that way, such as a single shard with more than 16
+// databases.
 inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOptions& options) {
   Result<void> done = start_node(options);
   if (done)
@@ -300,9 +301,9 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Adds a record to the current batch, and sends the batch when it is full. A large collection spans
-// several records, and batches may run concurrently. To keep the elements in order, a batch that
-// continues a collection waits until all earlier batches are done.
+// Adds a record to the current batch, and sends the batch when it is full. If a new batch continues
+// a collection, first waits for all earlier batches. Batches run concurrently, so the collection's
+// elements could otherwise be written out of order.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.command_line.config.cluster.shards;
   if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;

@@ -112,7 +112,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& members
   return text;
 }
 
-// Polls the members until the resharding plan with the id `plan` has ended, and returns the last
+// Polls the members until a resharding has ended. `plan` is its id. Returns the last
 // reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
 // copy another set of keys.
 inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, std::uint64_t plan,
@@ -142,7 +142,7 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
     if (!is_new && SteadyClock::now() < next_report_at) continue;
     next_report_at = deadline_after_ms(5'000);
     err << format_reshard_progress(status.reply) << "\n" << std::flush;
-    // A member that reports a problem may just be cut off from the others, so poll the next one.
+    // After a reported problem, poll the next member. This one may just be cut off from the rest.
     if (!field_as_text(status.reply, "problem").empty()) ++member_index;
   }
 }

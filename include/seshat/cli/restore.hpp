@@ -99,7 +99,7 @@ inline CommandOutcome restore_into_running_cluster(const Options& options, backu
   const auto source = contents ? open_backup_source(options, file) : contents.error();
   if (!source)
     return make_refusal_outcome(file.name() + ": " + source.error().text + "; nothing was written");
-  // Test the connection first, because retrying would not fix a wrong address or password.
+  // Test the connection first, so that a wrong address or password fails at once.
   std::unique_ptr<Client> client;
   if (CommandOutcome reached = connect(options, client); reached.exit_code != kDone) return reached;
   ClusterWriter cluster(options, err);
@@ -128,8 +128,8 @@ inline Result<void> read_legacy_sql_file(const std::string& location,
   return begun ? backup::read_sql_file(*file, keys, on_sql) : begun;
 }
 
-// Returns whether the backup was made after the --until time. Users see a backup's time rounded
-// down to seconds, so an --until equal to that rounded time is accepted.
+// Returns whether the backup was made after the --until time. A backup made at 13:05:00.7 does not
+// count as later than 13:05:00, because users see its time in whole seconds.
 inline bool is_backup_after_target_time(const backup::BackupInfo& info, const Options& options) {
   return options.sql_restore_until_us && *options.sql_restore_until_us / 1000 < info.taken_at_ms &&
          *options.sql_restore_until_us != info.taken_at_ms / 1000 * 1'000'000;
@@ -199,9 +199,9 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
                 : make_refusal_outcome(file->name() + ": " + filled.error().text + result);
 }
 
-// Chooses a backup and restores it. A file name shows only when its backup began, so the chosen
-// backup may turn out to contain data from after --until. In that case the next older backup is
-// tried.
+// Chooses a backup and restores it. If that backup has data from after --until, tries the next
+// older one. This can happen because the choice is made by file name, which shows only when a
+// backup began.
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
   for (std::optional<std::uint64_t> begun_by_us = options.sql_restore_until_us;;) {

@@ -58,9 +58,8 @@ using Words = std::vector<std::string_view>;
 // whether more elements may remain.
 inline bool emit_element_commands(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
-  // In the worst case, each element touches a different storage page. This limit keeps even such a
-  // write far below limits.max_steps_per_write. Lists need no limit, because their elements are all
-  // appended at the end.
+  // Keeps a write far below limits.max_steps_per_write, even if each element touches a different
+  // storage page. Lists need no limit, because their elements are all appended at the end.
   constexpr std::size_t kMaxElementsPerBatch = 500;
   constexpr std::array kAddCommandByType = {
       "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",
@@ -85,9 +84,9 @@ inline bool emit_element_commands(const backup::Record& record, backup::ElementR
   return count == kMaxElementsPerBatch;
 }
 
-// Calls `add` with each Redis command that is needed to restore `record`. Every transaction that
-// writes part of a collection also sets the key's expiry time, if any. So an expired key never
-// becomes visible.
+// Calls `add` with each Redis command that is needed to restore `record`. A large collection takes
+// several transactions. Each one sets the key's expiry time, if any. Otherwise an expired key would
+// be visible between the transactions.
 inline void emit_record_commands(const backup::Record& record,
                                  const std::function<void(const Words&)>& add) {
   if (record.type == backup::RecordType::kUser) {
@@ -195,8 +194,8 @@ class ClusterWriter final : public backup::RecordSink {
   // apply to all nodes.
   ClusterWriter(Options options, std::ostream& err) : options_(std::move(options)), err_(err) {}
 
-  // Checks that the cluster is empty (unless options.force is set), and that it accepts the
-  // databases and sizes in `contents`. Call it before add().
+  // Checks that the cluster is empty and accepts the databases and sizes in `contents`. With
+  // options.force, the cluster need not be empty. Call this before add().
   [[nodiscard]] Result<void> check_can_restore(const backup::RecordStats& contents) {
     return retry_at_leader([&] {
       detail::CommandOutcome answer =
@@ -229,8 +228,9 @@ class ClusterWriter final : public backup::RecordSink {
   [[nodiscard]] Result<void> finish() override { return send_batch(); }
   [[nodiscard]] bool may_have_written_keys() const { return may_have_written_keys_; }
 
-  // Sends `count` pipelined requests to the leader, and returns the replies, including permanent
-  // errors. A temporary failure resends all requests, so they must be idempotent.
+  // Sends `count` pipelined requests to the leader, and returns the replies. A permanent error is
+  // returned as a reply. After a temporary failure all requests are sent again, so they must be
+  // idempotent.
   [[nodiscard]] Result<std::vector<resp::Value>> call_pipelined(const std::string& requests,
                                                                 std::size_t count) {
     Result<std::vector<resp::Value>> replies = Error{};

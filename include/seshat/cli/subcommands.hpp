@@ -41,7 +41,7 @@ struct Subcommand {
   bool takes_until_flag = false;  // accepts --until, --archive and --without-sql
   bool is_backup = false;
   bool is_restore = false;
-  // As in `seshat trace SET key value`.
+  // True if a Redis command follows, as in `seshat trace SET key value`.
   bool takes_trailing_command = false;
   // True for `seshat import`. That subcommand also sets `is_restore`, so that it accepts the flags
   // of `seshat restore`.
@@ -65,7 +65,7 @@ struct SubcommandFlag {
   // Placeholder for the value, such as "FILE"; empty if the flag takes no value.
   std::string_view argument;
   std::string_view help_text;
-  // Points to the member of Subcommand that must be true for a subcommand to accept this flag. If
+  // A subcommand accepts the flag if this member is true, such as &Subcommand::is_move. If
   // null, every subcommand that sends a RESP command accepts the flag.
   bool Subcommand::* required_subcommand_trait = nullptr;
 };

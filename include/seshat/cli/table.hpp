@@ -39,7 +39,7 @@ enum class Align : std::uint8_t { kLeft, kRight };
 // The value of a field in format_json_line(). A resp::Value is formatted by append_json().
 using JsonValue = std::variant<bool, std::uint64_t, std::string, const resp::Value*>;
 
-// Appends a reply as JSON. Maps become objects. Errors and other texts become strings. Bytes that
+// Appends a reply as JSON. Maps become objects. Error replies become strings. Bytes that
 // are not valid UTF-8 become U+FFFD.
 void append_json(std::string& out, const resp::Value& value);
 

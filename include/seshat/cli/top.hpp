@@ -436,8 +436,8 @@ class ScreenBuilder {
     return "\n" + format_sql_status_table(*nodes);
   }
 
-  // Returns the client address of the node in a row of SESHAT.STATUS. Only CLUSTER NODES reports
-  // the TLS port, so with TLS the port is parsed from that reply ("...ID HOST:PORT@").
+  // Returns the client address of the node in a row of SESHAT.STATUS. With TLS, the port comes from
+  // CLUSTER NODES ("...ID HOST:PORT@"), because the row lacks the TLS port.
   [[nodiscard]] HostPort resolve_client_address(const resp::Value& row) {
     HostPort address =
         split_host_port(detail::field_as_text(row, "address")).value_or(options_.address);
@@ -507,8 +507,8 @@ class ScreenBuilder {
 // ---- The terminal -------------------------------------------------------------------------------
 
 // Puts the terminal in raw mode for the lifetime of this object: key presses arrive at once,
-// without echo. Ctrl-C is read as a key, and SIGTERM is blocked. Otherwise they would end the
-// process before the destructor restores the terminal.
+// without echo. Ctrl-C is read as a key, and SIGTERM is blocked. Otherwise Ctrl-C or SIGTERM would
+// end the process before the destructor restores the terminal.
 class RawTerminal {
  public:
   RawTerminal() : is_stdin_terminal_(::tcgetattr(STDIN_FILENO, &saved_settings_) == 0) {

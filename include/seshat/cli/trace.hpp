@@ -35,8 +35,8 @@ struct TracedReply {
   resp::Value trace;  // kNull if the node has no trace of the command
 };
 
-// Runs the command `words` with tracing on, and returns its reply and its trace. Polls for the
-// trace, because the server first waits up to a second for all nodes to answer.
+// Runs the command `words` with tracing on, and returns its reply and its trace. Polls until the
+// trace is complete. The server may wait up to a second for the timings of other nodes.
 [[nodiscard]] inline Result<TracedReply> run_command_with_trace(
     Client& client, const std::vector<std::string>& words, Client::Deadline deadline) {
   constexpr std::chrono::milliseconds kPollInterval{5};

@@ -89,8 +89,8 @@ class FoundingDecider {
   using Incarnations = std::map<NodeId, std::uint64_t>;
 
   // The delay before a new cluster is created. During the delay, all initial members must keep
-  // reporting that they have no cluster. An existing cluster would be noticed in this time, because
-  // it dials its missing nodes every second.
+  // reporting that they have no cluster. The delay gives an existing cluster time to connect: a
+  // cluster dials its missing nodes every second.
   static constexpr std::uint64_t kFoundingDelayMs = 2'000;
 
   [[nodiscard]] NodeId lowest_founder_id() const {
@@ -110,7 +110,7 @@ class FoundingDecider {
   bool has_reported_no_cluster_ = false;
   // The nodes that answered "I have no cluster" in the current round of join requests.
   Incarnations nodes_without_cluster_;
-  // Its initial members or shard count differ from ours.
+  // A node that reported different initial members or a different shard count.
   NodeId node_with_different_settings_;
   // The initial members that have answered "I have no cluster" in every round since
   // `candidates_unchanged_since_ms_`.
@@ -119,10 +119,9 @@ class FoundingDecider {
   std::optional<NodeOrigin> node_origin_;
 };
 
-// Evaluates a round of join requests, and may create the cluster. Creating a cluster requires a
-// moment at which no founder had a cluster (invariant 1 at the top of this file). Replies arrive at
-// different times, so one round can't prove that there was such a moment. Two rounds with equal
-// results can.
+// Evaluates a round of join requests, and may create the cluster. That takes at least two rounds
+// with equal results. They prove that no founder had a cluster between the rounds (invariant 1 at
+// the top of this file). One round is not enough, because its replies describe different moments.
 inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   nodes_without_cluster_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
@@ -148,9 +147,9 @@ inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   return "a cluster, or all founders" + missing;
 }
 
-// Returns why the member `node` can't be replaced by a node without data now, or nullopt if it can.
-// Call it on the leader. `is_connected` says whether a peer is connected to the leader. The checks
-// of `seshat leave` run later, when the old member is removed.
+// Checks whether a node without data may now replace the member `node`. Returns the reason for
+// refusing, or nullopt. Call it on the leader. `is_connected` says whether a peer is connected to
+// the leader. The checks of `seshat leave` run later, when the old member is removed.
 [[nodiscard]] inline std::optional<std::string> why_cannot_replace_member(
     NodeId node, const std::function<bool(NodeId)>& is_connected, const Placement& placement) {
   const std::string node_name = "node " + std::to_string(node.value);
@@ -164,8 +163,8 @@ inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   for (const GroupId shard : placement.shards_on_node(node)) {
     const NodeId leader = placement.leader(shard);
     const GroupInfo& plan = *placement.shard_map_entry(shard);
-    // A leader needs an election timeout to notice that it has lost its majority. So having a
-    // leader is not enough: count the running replicas too.
+    // Require both a leader and a running majority. A leader alone proves nothing: it steps down
+    // only an election timeout after it has lost its majority.
     const bool has_majority =
         leader != NodeId{} && leader != node &&
         2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);

@@ -206,8 +206,8 @@ class ClusterChangeCoordinator {
     return node_name + " can't be reached from node " +
            std::to_string(membership_.self().node_id.value);
   }
-  // Returns the voters as they will be after all requested changes. If two nodes leave at the same
-  // time, neither may count as a remaining voter for the other.
+  // Returns the voters as they will be after all requested changes. Requested changes must count,
+  // or the last two voters could both be allowed to leave.
   [[nodiscard]] std::vector<NodeId> voters_after_pending_changes() const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     for (const auto& [node, wanted] : requested_member_states_) {
@@ -232,8 +232,8 @@ class ClusterChangeCoordinator {
   // Handles a request to record `at_ms` as the time of the cluster's last backup.
   void record_backup_time(std::uint64_t at_ms, ReplyCallback answer);
   void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback answer);
-  // Transfers leadership to `request.node`: in all groups if `everywhere` is set, and otherwise in
-  // the groups that this node leads.
+  // Makes `request.node` the leader of the groups that this node leads. With `everywhere`, other
+  // leaders are asked to do the same.
   void transfer_leadership(const AdminRequest& request, bool everywhere, ReplyCallback answer);
   // Advances the transfer of one group's leadership to node `to`. If another node leads the group,
   // that node is asked to transfer only if `everywhere` is set.
@@ -303,8 +303,8 @@ class ClusterChangeCoordinator {
   template <class IndexOf>
   [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
-  // Until then `node` must not become a voter, because an earlier member may have had the same id.
-  // An old log entry may name that id as the only voter, and `node` would then elect itself.
+  // Only then may `node` become a voter. An earlier member with the same id may once have been the
+  // only voter. While replaying that part of the log, `node` would elect itself.
   [[nodiscard]] bool has_applied_latest_raft_configs(NodeId node) const {
     return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
@@ -323,8 +323,8 @@ class ClusterChangeCoordinator {
                  return history->second.front().index;
                });
   }
-  // Returns whether `node` is a voter in all groups of `cluster_wide_replicas_`, with no membership
-  // change in progress.
+  // Returns whether `node` is a voter in all groups of `cluster_wide_replicas_`. Returns false
+  // while any of these groups is changing its members.
   [[nodiscard]] bool is_cluster_wide_voter(NodeId node) const {
     return std::all_of(cluster_wide_replicas_.begin(), cluster_wide_replicas_.end(),
                        [&](const auto& group) {
@@ -335,18 +335,19 @@ class ClusterChangeCoordinator {
                                 std::find(voters.begin(), voters.end(), node) != voters.end();
                        });
   }
-  // Returns whether every group would still have a voter without `node`. That is true if `node` is
-  // not a voter, or if another node votes in all groups. A sole voter can't be removed: it leads
-  // its group, and a leaving leader makes no membership changes.
+  // Returns whether every group would still have a voter without `node`. The only voter of a group
+  // must not start to leave. It leads that group, and a leaving leader makes no membership changes,
+  // so the group would be stuck.
   [[nodiscard]] bool would_voter_remain_without(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_cluster_wide_voter(voter); });
   }
-  // Returns whether the voters other than `node` could elect a leader. A majority of them must be
-  // allowed to vote. A founding member may vote only after it has applied the membership record
-  // (Membership::may_vote). Without a leader, that member would never receive the record.
+  // Returns whether the voters other than `node` could elect a leader. That requires a majority of
+  // them to have applied the membership record, because a founder may not vote earlier
+  // (Membership::may_vote). If `node` left too soon, there might be no leader to send them the
+  // record.
   [[nodiscard]] bool can_elect_leader_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -388,9 +389,8 @@ class ClusterChangeCoordinator {
     return "its replicas are being moved away, which waits for shards" + shards +
            " (if most of their nodes are lost, see seshat recover --help)";
   }
-  // Adds each group's commit index to `commit_index_samples_`, once per tick. Old samples are
-  // dropped: each list begins with the newest sample that is at least kMaxLearnerLagMs old, if
-  // there is one.
+  // Adds each group's commit index to `commit_index_samples_`, once per tick. Keeps the samples of
+  // the last kMaxLearnerLagMs, plus one older sample.
   void sample_commit_indexes() {
     const std::uint64_t now_ms = clock_.now_ms();
     for (const auto& [id, replica] : cluster_wide_replicas_) {
@@ -641,9 +641,9 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
 // group's leader once per term, and waits for groups without a leader. If `everywhere` is false,
 // only the groups that this node leads are transferred.
 //
-// Two requests with different targets could move the leadership back and forth until they time out.
-// So a request leaves a group alone once the target has led that group. A request also gives up
-// after kMaxLeaderTransferAttempts attempts in one group.
+// Once the target has led a group, the request leaves that group alone. The request also gives up
+// after kMaxLeaderTransferAttempts attempts in one group. Without these rules, two requests with
+// different targets would move the leadership back and forth.
 inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& request,
                                                           bool everywhere, ReplyCallback answer) {
   const NodeId to = request.node;
@@ -784,8 +784,8 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
     (void)replica.change_members(founders.voters, founders.learners);
     return;
   }
-  // A leaving node first transfers its leadership, because it will not receive later changes of the
-  // system group.
+  // If this node is leaving, let another leader make the change. This node will stop receiving the
+  // system group's log, so its membership record will become stale.
   const bool is_leaving =
       membership_.member_state(membership_.self().node_id) == MemberState::kLeaving;
   if (is_leaving) return transfer_leadership_away(replica);

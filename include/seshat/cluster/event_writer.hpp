@@ -42,8 +42,8 @@
 
 namespace seshat {
 
-// Returns why a node will refuse its vote, in plain English, or nullopt if the vote will be
-// granted. Checks the rules of raft::Raft in the same order as the core does. Call this function
+// Explains in plain English why a node will refuse its vote. Returns nullopt if the node will grant
+// the vote. Checks the rules of raft::Raft in the same order as the core does. Call this function
 // before `raft` handles `message`, whose body is `request`.
 [[nodiscard]] inline std::optional<std::string> why_vote_is_refused(
     const raft::Raft& raft, std::uint64_t now_ms, const raft::Message& message,
@@ -172,7 +172,7 @@ class EventWriter final : public RaftListener {
     bool has_unreported_timer_restart = false;
     bool is_installing_snapshot = false;
     bool has_lost_leader_connection = false;
-    // As of the last on_step().
+    // The followers' progress at the last on_step(), even if it was not reported.
     std::vector<PeerProgress> latest_peer_progress;
     // The message that Raft is about to handle and, for a RequestVote, this node's decision
     const raft::Message* message = nullptr;
@@ -255,8 +255,8 @@ class EventWriter final : public RaftListener {
         std::ranges::find(reported.latest_peer_progress, peer.id, &PeerProgress::id);
     const bool needed = before != reported.latest_peer_progress.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
-    // A successful transfer moves next_index past the snapshot. So the transfer has failed if
-    // next_index has not advanced.
+    // The transfer has failed if it ended without advancing next_index. A successful transfer moves
+    // next_index past the snapshot.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
     if (needed && !has_failed) return;  // the peer reports a successful installation itself
     EventLine line = this->begin_line(EventKind::kSnapshot, reported);
@@ -516,9 +516,8 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroupState& re
   report_election_timer(reported, raft);
 }
 
-// Copies the state of `raft` into `reported`. A "state" event does not include the lease and the
-// election timeout. These two fields are reset instead, so that they look changed and are reported
-// in separate events.
+// Copies the state of `raft` into `reported`. Resets the lease and the election timeout, which a
+// "state" event does not include. Both then look changed, so each gets its own event.
 inline void EventWriter::copy_raft_state(ReportedGroupState& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
   reported.election_timeout_ms = 0;
@@ -632,8 +631,9 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
 
 // ---- The log
 
-// Writes events for compacted, truncated and appended entries. A truncation is found by comparing
-// terms. Logs that agree on the term of an entry agree on all entries before it (§5.3).
+// Writes events for compacted, truncated and appended entries. To detect a truncation, searches
+// backwards for the last entry whose term is unchanged. All earlier entries are then unchanged too
+// (§5.3).
 inline void EventWriter::report_log_changes(ReportedGroupState& reported, const raft::Raft& raft) {
   const raft::Log& log = raft.log();
   if (raft.first_index() > reported.first_index_on_disk) {

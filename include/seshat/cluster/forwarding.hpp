@@ -79,7 +79,7 @@ class RequestForwarder {
                                           Waiter& waiter) = 0;
     // Returns whether this node accepts forwarded requests. Returns false during shutdown.
     [[nodiscard]] virtual bool accepts_forwarded_requests() const = 0;
-    // Returns the timestamp that this node, as the group's leader, would put into a new log entry.
+    // Returns the timestamp that a new log entry would get now. Called on the group's leader.
     [[nodiscard]] virtual std::uint64_t leader_clock_ms(GroupId group) const = 0;
     // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
     [[nodiscard]] virtual std::optional<Leadership> leader_if_no_local_replica(
@@ -124,15 +124,16 @@ class RequestForwarder {
   std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
                               OperationType type = OperationType::kCommand);
   // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable
-  // read. `after_id` is the id from forward_write() of a write that the read must see, or 0.
+  // read. If the read must see an earlier write, pass the result of forward_write() as `after_id`.
+  // Otherwise pass 0.
   void request_read_index(GroupId group, std::uint64_t after_id, Waiter& waiter) {
     const bool follows_write = has_write_in_flight(after_id);
     ReadBatch& batch = unsent_read_batches_[{group, follows_write}];
     if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
-  // Sends a read to the leader for execution. Remote reads and
-  // writes use different queues, so the read is held back until the write `after_id` is answered.
+  // Sends a read to the leader for execution, once the write `after_id` has been answered. If sent
+  // earlier, the read could overtake the write, because they use different send queues.
   void forward_read_to_leader(GroupId group, std::uint64_t after_id, std::string body,
                               Waiter& waiter) {
     if (in_flight_write_ids_.contains(after_id)) {
@@ -170,9 +171,9 @@ class RequestForwarder {
     const auto answered = last_answered_write_index_.find(group);
     return answered == last_answered_write_index_.end() ? Index{} : answered->second;
   }
-  // Returns whether further writes should wait because too many requests are in flight. If the
-  // leader is lost, all these requests fail in one event loop iteration. The limit is low to keep
-  // that iteration short.
+  // Returns whether further writes should wait because too many requests are in flight. The limit
+  // is low on purpose. Losing the leader fails all these requests at once, and a large number would
+  // stall the event loop.
   [[nodiscard]] bool should_delay_writes(GroupId group) const {
     const auto load = in_flight_totals_.find(group);
     return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
@@ -369,7 +370,8 @@ class RequestForwarder {
   void run_remote_reads();
   void complete_sent_request(SentRequest& request, ForwardedReply& reply);
   // Fails the waiters of `request`: a write with `write_refusal`, reads with `read_refusal`. An RPC
-  // counts as a read, unless `write_refusal` is kReplyTooLarge or kRetry.
+  // counts as a read. As an exception, an RPC also gets the write refusals kReplyTooLarge and
+  // kRetry.
   static void fail_waiters(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
     if (request.is_rpc && write_refusal != Refusal::kReplyTooLarge &&
         write_refusal != Refusal::kRetry)
@@ -726,8 +728,9 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   replica.start_linearizable_read(after, incoming);
 }
 
-// Executes queued remote reads, a few at a time and only while their replies can be sent. A reply
-// may be a million times as large as its request, so unsent replies could otherwise exhaust memory.
+// Executes queued remote reads, a few at a time. Pauses while the send queue to the requesting node
+// is full. Otherwise unsent replies could exhaust memory: a reply may be a million times as large
+// as its request.
 inline void RequestForwarder::run_remote_reads() {
   constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
   for (auto& [key, reads] : remote_read_queues_) {

@@ -74,8 +74,9 @@ struct ReconciledOrigin {
   std::string warning;  // which settings are ignored, and why; empty: none
 };
 
-// Returns a hash of the founding settings. Nodes compare their hashes until their cluster has an
-// id. The hash is FNV-1a over "id=addr," for each founder, then over `shards` if that exceeds 1.
+// Returns a hash of the founding settings. Until their cluster has an id, founders recognize each
+// other by this hash. The hash is FNV-1a over "id=addr," for each founder, then over `shards` if
+// that exceeds 1.
 [[nodiscard]] inline std::uint64_t hash_founding_settings(
     const std::map<NodeId, std::string>& founders, std::uint32_t shards) {
   std::uint64_t hash = kFnv1aOffsetBasis;
@@ -92,9 +93,9 @@ struct ReconciledOrigin {
   if (!settings.initial_members.empty()) return {settings.initial_members, {}};
   return {{{settings.id, settings.addr}}, {}};
 }
-// Returns the stored NodeOrigin of a restarted node, with the addresses updated from `settings`.
-// Settings that contradict the first start cause an error. If the node already belongs to a
-// cluster, they cause only a warning.
+// Checks a restarted node's settings against its stored NodeOrigin, and returns the origin to use.
+// New addresses are taken from `settings`. Settings that contradict the first start cause an error.
+// If the node already belongs to a cluster, they cause only a warning.
 [[nodiscard]] Result<ReconciledOrigin> reconcile_origin_with_settings(
     const StoredFoundingState& stored, const FoundingSettings& settings);
 

@@ -51,7 +51,7 @@ class ClusterJoiner {
     try_next_address();
   }
 
-  // Adds a member's address to the addresses that join requests are sent to.
+  // Adds another address to send join requests to.
   void add_member_address(const std::string& addr) {
     if (addr.empty() ||
         std::find(member_addrs_.begin(), member_addrs_.end(), addr) != member_addrs_.end())

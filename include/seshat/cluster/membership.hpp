@@ -95,8 +95,8 @@ class Membership {
     self_.shards = initial_shard_count(map);
     set_initial_members(initial_members_);
   }
-  // Returns whether `peer` has joined so recently that this node does not list it yet. Such a peer
-  // knows the cluster id, and can only have learned that id from a member.
+  // Returns whether `peer` has joined so recently that this node does not list it yet. The peer's
+  // cluster id proves the join: only a member could have given it that id.
   [[nodiscard]] bool is_from_unlisted_new_member(const Hello& peer) const {
     return is_from_this_cluster(peer) && !is_from_removed_member(peer) &&
            !member_addrs().contains(peer.node_id);
@@ -145,9 +145,9 @@ class Membership {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return record_ ? record_->cluster_version() : ClusterVersion::k1_0;
   }
-  // Returns a copy of the membership record with a higher cluster version, if all members accept
-  // that version and are connected. Otherwise returns nullopt. All members must be connected
-  // because one that is down may restart with an older release.
+  // Returns a copy of the membership record with a higher cluster version. Returns nullopt if any
+  // member does not accept that version. Also returns nullopt while a member is down, because it
+  // may restart with an older release.
   [[nodiscard]] std::optional<ClusterMembership> record_with_upgraded_version(
       const std::function<bool(NodeId)>& is_connected) const;
 
@@ -188,7 +188,7 @@ class Membership {
 
   // ---- voting
   // Returns whether this node may vote in `group`. `has_voted` says whether this process has
-  // already cast a vote while it was allowed to.
+  // already cast a vote.
   [[nodiscard]] bool may_vote(GroupId group, bool has_voted) const;
   // Returns a peer that keeps this new node from voting. Such a peer has data, or knows that this
   // node once had data. Returns nullopt if there is no such peer, or once a membership record
@@ -295,9 +295,9 @@ class Membership {
   [[nodiscard]] bool is_from_replaced_cluster(const Hello& hello) const {
     return record_ && !hello.cluster_id.empty() && hello.cluster_id == record_->recovered_from;
   }
-  // Returns whether the peer has a newer membership record of this cluster. The membership checks
-  // are skipped for such a peer. A leader has already accepted the peer, and this node may need to
-  // get the newer record from it.
+  // Returns whether the peer has a newer membership record of this cluster. Such a peer is accepted
+  // without the membership checks, because a leader has already admitted it. Refusing the peer
+  // could keep this node from ever receiving the newer record.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !describe_cluster_mismatch(hello);
@@ -321,7 +321,7 @@ class Membership {
   // The ids of the founders' data directories, as agreed through cluster.auto_join.
   std::map<NodeId, std::uint64_t> founder_incarnations_;
   std::map<NodeId, Hello> peer_hellos_;  // the last accepted handshake of each peer
-  // A peer is erased when it accepts this node.
+  // A peer stays in this set until it accepts this node or is forgotten.
   std::set<NodeId> peers_that_refused_us_;
   // How long each peer has been silent. forget_silent_peers() ignores peers that are not listed.
   std::map<NodeId, std::uint64_t> peer_silence_secs_;
@@ -399,8 +399,8 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
-  // The member lists can differ if this node is a founder that started late, after new members had
-  // joined. So accept the peer if an already accepted peer has the same cluster id.
+  // Accept the sender despite its different member list if an accepted peer has the same cluster
+  // id. The lists can differ if this node is a founder that started after new members had joined.
   const bool is_cluster_of_founders =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
@@ -621,10 +621,10 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
 // Returns whether this node may vote in `group`, by the following rules.
 //
 // With a membership record:
-// - A node that is listed with its current data directory may vote in the system group. In a data
-//   group, the node may vote only after its promotion. An earlier member may have had the same id,
-//   so old log entries may name that id as the only voter
-//   (ClusterChangeCoordinator::has_applied_latest_raft_configs).
+// - A node that is listed with its current data directory may vote in the system group.
+// - In a data group, that node may vote only after its promotion. An earlier member with the same
+//   id may once have been the only voter. While replaying that part of the log, the node would
+//   otherwise elect itself.
 // - A node that is not listed may not vote. A leader exists and will add the node.
 //
 // Without a membership record:

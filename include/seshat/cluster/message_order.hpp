@@ -71,8 +71,9 @@ class MessageReorderBuffer {
     may_have_ready_messages_ = queued_bytes_ != 0;
   }
 
-  // Returns whether deliver_ready_messages() may have messages to deliver now. Timeouts are not
-  // considered, so deliver_ready_messages() must also be called periodically.
+  // Returns whether deliver_ready_messages() may have messages to deliver now. The result ignores
+  // messages that have timed out. To deliver those, also call deliver_ready_messages()
+  // periodically.
   [[nodiscard]] bool may_have_ready_messages() const { return may_have_ready_messages_; }
   // Delivers the messages that need not wait any more.
   void deliver_ready_messages() {

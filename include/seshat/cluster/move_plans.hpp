@@ -39,14 +39,14 @@ inline constexpr std::string_view kSeparatesDatabasesErrorPrefix =
 }
 
 // Assigns exactly `keys` to group `id`. Group 1 is a special case, because it is on every node.
-// While group 1 has keys, it is listed in `map.shards`, and otherwise in `map.other_groups`.
+// It is listed in `map.shards` while it has keys, and in `map.other_groups` while it has none.
 inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::uint64_t epoch) {
   if (std::erase_if(map.other_groups, [&](const auto& group) { return group.id == id; }) != 0)
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
-  // A recovery may assign keys to an abandoned shard, if no other shard has their data. The shard
-  // is then in use again.
+  // An abandoned shard is in use again once it gets keys. A recovery may assign it keys whose data
+  // no other shard has.
   shard->is_abandoned = false;
 
   shard->slots = keys.slots;
@@ -101,7 +101,8 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
 }
 
 // Returns the keys that each shard must receive in a reshard. Databases other than 0 are assigned
-// round-robin instead of in ranges, because few programs use the high-numbered ones.
+// round-robin. Most programs use only the low-numbered databases, so ranges would put all the load
+// on one shard.
 [[nodiscard]] inline std::map<GroupId, KeySet> incoming_keys_for_reshard(
     const ShardMap& map, const AdminRequest& request) {
   const RoutingTable routing(map);
@@ -161,8 +162,8 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
                                      : " to shard " + std::to_string(request.shard.value));
 }
 
-// Returns `map` with a plan of the key moves that `request` needs. The caller must set the map's
-// epoch and the plan's number.
+// Plans the key moves that `request` needs, and returns a copy of `map` that contains the plan. The
+// caller must set the map's epoch and the plan's number.
 [[nodiscard]] inline Result<ShardMap> map_with_move_plan(ShardMap map,
                                                          const AdminRequest& request) {
   map.founding_shards = initial_shard_count(map);
@@ -180,8 +181,8 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   return map;
 }
 
-// Returns whether the cluster has given up on shard `id`, because the shard had neither keys nor a
-// leader.
+// Returns whether the cluster has given up on shard `id`. That happens to a shard with neither keys
+// nor a leader.
 [[nodiscard]] inline bool is_shard_abandoned(const ShardMap& map, GroupId id) {
   const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
   return found != map.shards.end() && found->is_abandoned;
@@ -255,8 +256,8 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
       change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
 }
 
-// Returns the next key move of `map.plan`, with `number` and `sender` unset. The plan must have
-// keys left to move.
+// Returns the next key move of `map.plan`. Leaves the move's `number` and `sender` unset. The plan
+// must have keys left to move.
 [[nodiscard]] inline Move next_move(const ShardMap& map) {
   const auto& [to, wanted] = map.plan->targets.front();
   const KeyUnitBitset candidate_units =
@@ -309,9 +310,9 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& view) {
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
-    // If the sender's disk stalls, the sender stops leading and may never learn of this move. So
-    // being reachable is not enough: the sender must have reported on this move, or still lead the
-    // source shard.
+    // The sender must be reachable. It must also have reported on this move, or still lead the
+    // source shard. A sender with a stalled disk stays reachable, but stops leading and may never
+    // learn of the move. The move would then wait forever.
     const bool has_sender =
         view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)

@@ -7,8 +7,9 @@
 // the next pause is. The goal is that clients keep 80% of their normal speed. Without clients,
 // there are no pauses. An operator can set a fixed rate instead.
 //
-// A short pause does not show the normal speed, because followers and RocksDB are still busy with
-// the copied rows. So that speed is measured only in long pauses, the baselines.
+// The clients' normal speed is measured in long pauses, the baselines. During a short pause,
+// followers and RocksDB are still busy with the copied rows, so the measured speed would be too
+// low.
 //
 // Threads: one owner. No I/O, no clock.
 #ifndef SESHAT_CLUSTER_MOVE_THROTTLE_HPP
@@ -23,7 +24,8 @@ namespace seshat {
 
 // Cumulative counters of the client traffic on a node.
 struct ClientActivity {
-  // The number of local reads, plus the applied log entries from clients of any node.
+  // The number of local reads plus applied log entries. The entries include the writes of other
+  // nodes' clients.
   std::uint64_t requests = 0;
   std::uint64_t replies = 0;     // replies sent to this node's clients
   std::uint64_t latency_us = 0;  // the total latency of `replies`
@@ -110,12 +112,12 @@ class MoveThrottle {
     period_ends_at_ms_ = pause_ends_at_ms_ + (pause_ms == kBaselinePauseMs ? 0 : kWorkPeriodMs);
   }
 
-  // Returns the clients' speed in `period`, as a fraction of their normal speed. The measured
-  // latency covers neither the clients of other nodes nor the time that requests wait in a socket.
-  // So request rates are compared too.
+  // Returns the clients' speed in `period`, as a fraction of their normal speed. Compares both
+  // latencies and request rates. Latency alone would miss the clients of other nodes, and the time
+  // that requests wait in a socket.
   [[nodiscard]] double relative_client_speed(const PeriodTraffic& period) const {
-    // The periods are too short to measure request rates below this value. Adding the value to both
-    // rates damps the measurement noise.
+    // This value is added to both request rates to damp noise. A period is too short to measure
+    // lower rates reliably.
     constexpr double kNoiseRequestsPerSec = 50;
     return std::min(baseline_traffic_.round_trip_us() / period.round_trip_us(),
                     (period.requests_per_second() + kNoiseRequestsPerSec) /
@@ -135,8 +137,8 @@ class MoveThrottle {
 
   // Returns whether the key move must pause to stay below `mb_per_sec`.
   [[nodiscard]] bool must_pause_for_rate_limit(std::uint64_t now_us, std::uint64_t mb_per_sec) {
-    // A pause can end one tick too late. The sender may then exceed the rate to make up for at most
-    // this much lost time.
+    // The most lost time that the sender may make up for by exceeding the rate. Time is lost
+    // because a pause can end one tick too late.
     constexpr std::uint64_t kMaxCatchUpUs = 100'000;
     // The limit for one pause. After a longer pause, MoveSender would be considered stuck.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;

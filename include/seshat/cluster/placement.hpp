@@ -72,7 +72,7 @@ class Placement {
     std::map<GroupId, NodeId> leaders = {};  // the requested leader of each shard
     std::vector<NodeId> leaving = {};        // nodes that were asked to leave the cluster
     bool wants_sql = false;
-    // Reshard, move or cancel.
+    // A request to reshard, to move keys, or to cancel the moves.
     std::optional<AdminRequest> key_move_request = {};
   };
 
@@ -92,7 +92,8 @@ class Placement {
   // ---- the map
   void set_shard_map(std::optional<ShardMap> map) { shard_map_ = std::move(map); }
   [[nodiscard]] const std::optional<ShardMap>& shard_map() const { return shard_map_; }
-  // Returns the desired shard map, which the system group's leader proposes if shard_map() differs.
+  // Returns the desired shard map. If it differs from shard_map(), the system group's leader
+  // proposes it.
   [[nodiscard]] ShardMap desired_shard_map(const OperatorOverrides& overrides) const;
   // Returns the entry for `shard` in the shard map, or null if no map is recorded yet.
   [[nodiscard]] const GroupInfo* shard_map_entry(GroupId shard) const {
@@ -119,9 +120,9 @@ class Placement {
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
-  // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer. The leaders
-  // of all groups must reach each other. So if this node is cut off from some peers, it picks a
-  // fully connected voter instead, if there is one.
+  // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer. If this node
+  // is cut off from some peers, it looks for a fully connected voter instead. Otherwise the leaders
+  // of different groups might be unable to reach each other.
   void transfer_to_preferred_leader(Replica& replica, bool is_unused) {
     if (!shard_map_) return;
     const GroupInfo* info =
@@ -149,8 +150,8 @@ class Placement {
         !replica.is_transferring_leadership())
       transfer_to_preferred_leader(replica, false);
   }
-  // Returns the node that should lead the group: `preferred`, unless an eligible node has a higher
-  // node.leader_priority.
+  // Returns the node that should lead the group. That is `preferred`, unless an eligible node has a
+  // higher node.leader_priority.
   [[nodiscard]] NodeId choose_leader_by_priority(const Replica& replica, NodeId preferred) const;
   // Tries to make this node the only voter of a shard that has lost its majority for good. Returns
   // true on success. Call this function every tick while the shard has no leader.
@@ -174,9 +175,9 @@ class Placement {
   // last call. If so, the caller should broadcast this node's status now, because peers wait for
   // these changes.
   [[nodiscard]] bool poll_own_status_changed();
-  // Recomputes this node's view of each shard. Returns the shards whose local_replica_generation()
-  // or leader_if_no_local_replica() has changed. Call it on every tick, after passing a peer's
-  // status to on_peer_status(), and when a connection ends.
+  // Recomputes this node's view of each shard. Returns the shards for which this node has gained or
+  // lost a replica, or has learned of a remote leadership change. Call it on every tick. Also call
+  // it after on_peer_status(), and when a connection ends.
   [[nodiscard]] std::vector<GroupId> refresh_shard_states();
 
   // ---- what this node knows, for any group
@@ -201,8 +202,8 @@ class Placement {
   // Returns whether `node` has enough disk space. Returns true unless `node` has reported
   // otherwise.
   [[nodiscard]] bool has_disk_space(NodeId node) const { return !low_disk_nodes_.contains(node); }
-  // Returns a number that changes each time this node gains a replica of `group`, or 0 while this
-  // node has no replica.
+  // Returns a number that changes each time this node gains a replica of `group`. Returns 0 while
+  // this node has no replica.
   [[nodiscard]] std::uint64_t local_replica_generation(GroupId group) const {
     if (!is_on_selected_nodes(group)) return 1;
     return shard_state(group).has_replica ? shard_state(group).replicas_created : 0;
@@ -282,8 +283,8 @@ class Placement {
   [[nodiscard]] static bool contains_node(const std::vector<NodeId>& nodes, NodeId node) {
     return std::ranges::count(nodes, node) != 0;
   }
-  // Returns whether this node leads, its commit index is up to date, and its latest configuration
-  // is committed and not joint.
+  // Returns whether this node leads and has an up-to-date commit index. Returns false during a
+  // membership change.
   [[nodiscard]] static bool is_leader_with_committed_config(const raft::Raft& raft) {
     return raft.is_leader() && raft.is_current() && raft.configuration_index() != Index{} &&
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
@@ -304,8 +305,8 @@ class Placement {
     return shard.leader_system_index != Index{} &&
            shard.leader_system_index >= system_group_applied_index();
   }
-  // Returns whether an up-to-date report shows that the shard's Raft members are exactly the
-  // replicas in the shard map.
+  // Returns whether the shard's Raft members are exactly the replicas in the shard map. Returns
+  // false if the last report of the members is outdated.
   [[nodiscard]] bool members_match_shard_map(const ShardState& shard) const {
     return is_member_report_current(shard) &&
            shard.members == raft::Configuration{shard_map_entry(shard.id())->replicas, {}, {}};
@@ -476,9 +477,9 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   copy_back(used);
 }
 
-// Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`. Removes no
-// host if a shard with keys has no leader, or if fewer than `needed` hosts are usable. A dead node
-// stays a cluster member, and gets new replicas when it returns.
+// Filters out the hosts that have been unreachable for `replace_after_ms`. They stay cluster
+// members, and get new replicas when they return. Keeps all hosts while any shard with keys lacks a
+// leader, or while fewer than `needed` hosts are usable.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t needed) const {
   const auto is_led = [this](const ShardState& shard) {
@@ -566,8 +567,8 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
 }
 
 // Makes this node the shard's only voter after the shard has lost its majority. The shard map must
-// first name this node as the survivor and ban the lost nodes. The local Raft configuration may be
-// stale, so members that have left the cluster or no longer have a replica are ignored.
+// first name this node as the survivor and ban the lost nodes. Ignores nodes that have left the
+// cluster or no longer have a replica. A stale local Raft configuration may still list them.
 inline bool Placement::try_recover_as_sole_voter(GroupId id) {
   ShardState& shard = *shard_states_by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
@@ -621,7 +622,7 @@ inline void Placement::reconcile_members(Replica& replica) {
 }
 
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
-// shards are distributed among them. The groups that are on every node all choose the first of the
+// shards are distributed among them. A group that is on every node always gets the first of the
 // tied nodes.
 inline NodeId Placement::choose_leader_by_priority(const Replica& replica, NodeId preferred) const {
   std::vector<NodeId> nodes = replica.is_on_selected_nodes()
@@ -641,7 +642,7 @@ inline NodeId Placement::choose_leader_by_priority(const Replica& replica, NodeI
 }
 
 // Returns a voter that is not partially partitioned, or this node if there is none. The choice
-// rotates every second, because a voter may lag too much to take over. A voter whose disk has
+// rotates every second, so that one lagging voter can't block the transfer. A voter whose disk has
 // recently stalled is chosen only as a last resort.
 inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) const {
   std::vector<NodeId> healthy_voters;
@@ -744,7 +745,8 @@ inline bool Placement::poll_own_status_changed() {
 }
 
 // Detects whether a peer reaches a node that this node does not. A connected node counts as reached
-// only once it has sent a status, because one direction of the link may have failed.
+// only once its status has arrived. A connection alone does not prove that the link works in both
+// directions.
 inline void Placement::detect_partial_partition() {
   const auto is_reporting = [this](NodeId node) {
     return dependencies_.can_reach(node) && reachable_nodes_by_peer_.contains(node);
@@ -778,8 +780,9 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
     const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
     const bool has_replica = is_member && !shard.is_self_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
-    // Peer connections may still be opening, and clients do not retry after a NOQUORUM error. So
-    // report a lost quorum only after an election timeout, as a replica does.
+    // Report a lost quorum only after an election timeout, as a replica does. A quorum can appear
+    // lost while connections are still opening. Clients would then get a NOQUORUM error, which they
+    // do not retry.
     if (!remote_leadership.lacks_quorum) shard.had_quorum_at_ms = now_ms;
     remote_leadership.lacks_quorum =
         now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
@@ -798,8 +801,8 @@ inline Leadership Placement::reported_leadership(const ShardState& shard) const 
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
       static_cast<std::size_t>(std::ranges::count_if(voters, dependencies_.can_reach));
-  // Only a voter that stays in the cluster reports a lost quorum. A leaving node can't tell,
-  // because its peers disconnect from it.
+  // Only a voter that stays in the cluster reports a lost quorum. Peers disconnect from a leaving
+  // node, so that node would mistake them for being down.
   const bool is_remaining_voter =
       !is_node_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
   return {{},

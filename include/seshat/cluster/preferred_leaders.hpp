@@ -43,9 +43,9 @@ inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shar
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
 
-// Makes the node `path.back()` the preferred leader of one shard fewer. A node that is preferred
-// for at most `max_count` shards gains one. If the two nodes share no shard, each node in a chain
-// passes one shard to the next (an augmenting path). Returns true on success.
+// Moves one preferred leadership from the node `path.back()` to a node that has at most `max_count`
+// of them. This may take a chain: A passes one shard to B, and B passes another to C (an augmenting
+// path). Returns true on success.
 inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                                           std::ptrdiff_t max_count) {
   const NodeId from = path.back();
@@ -191,7 +191,8 @@ class PreferredLeaderEnforcer {
 
  private:
   static constexpr std::uint64_t kCheckIntervalMs = 100;
-  // How far the preferred node may lag. Nodes report their applied index only once a second.
+  // How far the preferred node may lag. The value must exceed one second, the interval at which
+  // nodes report their applied index.
   static constexpr std::uint64_t kMaxLagMs = 2'000;
 
   // The progress of moving one group's leadership to its preferred node.

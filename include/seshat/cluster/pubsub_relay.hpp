@@ -72,9 +72,9 @@ class PubSubRelay {
   // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
   static constexpr std::uint64_t kLingerAfterLastSubscriberMs = 10'000;
-  // The message rate above which a node without subscribers asks its peers to stop sending. Below
-  // this rate, pausing is not worth its risk. Programs often send SUBSCRIBE to one node and at once
-  // publish on another. If the publishing node were paused, the subscriber would miss that message.
+  // Above this message rate, a node without subscribers asks its peers to pause. A lower rate is
+  // tolerated, because a pause has a risk. A program may send SUBSCRIBE here and at once publish on
+  // a paused peer. The subscriber would miss that message.
   static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
   static constexpr std::uint64_t kQueryTimeoutMs = 1'000;
   // The maximum number of messages that wait for deliver_received_messages(). A longer queue is
@@ -103,8 +103,8 @@ class PubSubRelay {
 
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Delivers a Pub/Sub message, published by the log entry `entry`, to this node's subscribers.
-  // `after` identifies a message that must be delivered first; see last_sent_message_id().
+  // Delivers a Pub/Sub message from the log entry `entry` to this node's subscribers. `after` is
+  // the id of its predecessor, which must be delivered first.
   void deliver_message_from_log(GroupId group, Index entry, PubSubMessageId after, bool is_sharded,
                                 std::string_view channel, std::string_view text) {
     const PubSubMessageId id{script_publisher_id(group), entry.value};
@@ -115,30 +115,31 @@ class PubSubRelay {
     }
   }
 
-  // Sends a Pub/Sub message to all peers, except those that have asked this node to stop sending.
-  // Returns true if the caller must deliver the message to the local subscribers now. Returns false
-  // if the message is queued for later delivery. The message is ordered after those that scripts
-  // have published in `shard`. `shard` defaults to the shard in which a script published most
-  // recently.
+  // Sends a Pub/Sub message to all peers that have not requested a pause. Returns true if the
+  // caller must deliver it to the local subscribers now, or false if it was queued for them.
+  //
+  // The message does not overtake what scripts have published in `shard`. The default is the shard
+  // in which a script last published.
   bool publish_to_peers(bool is_sharded, std::string_view channel, std::string_view text,
                         GroupId shard = {});
 
-  // Returns the id of the last Pub/Sub message that this node has published, or an empty id if
-  // there is no recent one. The messages of a newly proposed script must be delivered after that
-  // message.
+  // Returns the id of the last Pub/Sub message that this node has published. The id is empty if
+  // that message is not recent. A newly proposed script carries the id, so that whatever it
+  // publishes is delivered later.
   [[nodiscard]] PubSubMessageId last_sent_message_id() const {
     return message_id_if_recent(last_sent_message_);
   }
-  // Records that the script in log entry `entry` has published messages, which later messages must
-  // not overtake. Call it when a client of this node gets the script's reply.
+  // Records that the script in log entry `entry` has published. Later messages from this node will
+  // then not overtake the script's messages. Call it when a client of this node gets the script's
+  // reply.
   void on_script_published(GroupId group, Index entry) {
     SentMessage& last = last_script_messages_[group];
     last = {{script_publisher_id(group), std::max(entry.value, last.id.number)}, clock_.now_ms()};
     last_script_message_group_ = group;
   }
 
-  // Sends `request` to all connected nodes. Calls `done`, perhaps before returning, with the
-  // answers that arrive within kQueryTimeoutMs.
+  // Sends `request` to all connected nodes. Calls `done` with the answers that arrive within
+  // kQueryTimeoutMs. `done` may run before this function returns.
   void query_peer_subscriber_counts(const std::string& request,
                                     std::function<void(const Answers&)> done);
 
@@ -204,8 +205,8 @@ class PubSubRelay {
   [[nodiscard]] bool has_subscribers() const {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
   }
-  // Returns the id of `sent` if it was sent recently, or else an empty id. An older message has
-  // already arrived or is lost. A node that has just started would wait for such a message in vain.
+  // Returns the id of `sent` if it was sent recently, or else an empty id. An old message must not
+  // be named as a predecessor. A node that started after it was sent would wait for it in vain.
   [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
                                                                            : PubSubMessageId{};
@@ -391,7 +392,7 @@ inline bool PubSubRelay::try_resume_all_peers() {
   return !is_waiting;
 }
 
-// Handles timeouts, and repeats unanswered resume requests, because messages may be lost.
+// Handles timeouts. Also repeats unanswered resume requests, which may have been lost.
 inline void PubSubRelay::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   finish_answered_or_late_queries();

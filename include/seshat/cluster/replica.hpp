@@ -64,12 +64,12 @@ class Replica {
           std::uint64_t request_timeout_ms, Dependencies environment);
 
   // ---- clients
-  // Appends `data` to the log and returns the entry's index, which later reads pass as `after`. If
-  // the proposal is refused, calls waiter.on_failed() and returns 0.
+  // Appends `data` to the log and returns the entry's index. To see this write, a read must pass
+  // that index as `after`. If the proposal is refused, calls waiter.on_failed() and returns 0.
   Index propose(std::string data, Waiter& waiter);
   // Returns whether a linearizable read may access the state machine now. `after` is the index of
-  // the caller's last write, which the read must see. The clock is read after the request has
-  // arrived, so a pause of the process can't make an expired lease look valid.
+  // the caller's last write, which the read must see. Reads the clock on every call. After a pause
+  // of the process, a cached time could make an expired lease look valid.
   [[nodiscard]] bool can_read_now(Index after) {
     if (has_disk_failed_) return false;
     const auto index = raft_.lease_read(dependencies_.clock.now_ms());
@@ -94,7 +94,6 @@ class Replica {
     raft_.step(dependencies_.clock.now_ms(), message);
     report_raft_state();
   }
-  // Tells Raft that `peer` can't be reached.
   void on_peer_unreachable(NodeId peer) {
     raft_.unreachable(dependencies_.clock.now_ms(), peer);
     report_raft_state();
@@ -189,7 +188,6 @@ class Replica {
   }
   // Fails all waiting requests. Call it when this node is stopping or was removed from the group.
   void refuse_waiting_requests() { fail_all_waiting_requests(Refusal::kNotLeader); }
-  // Tells Raft that the snapshot has been installed.
   void on_snapshot_installed() {
     raft_.installed(dependencies_.clock.now_ms());
     report_raft_state();
@@ -317,8 +315,8 @@ class Replica {
     }
     return awaited;
   }
-  // Handles Raft's result for a linearizable read: lets the read wait until its index is applied,
-  // or fails the read.
+  // Handles the leadership check of a linearizable read. If leadership is confirmed, the read waits
+  // until its index is applied. Otherwise the read fails.
   void on_read_index_result(const raft::ReadResult& result);
   // Lets each confirmed read proceed if the state machine has applied its read index.
   void release_unblocked_reads() {
@@ -459,8 +457,8 @@ inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes
   while (!pending_proposals_.empty() && pending_proposals_.front().index <= last) {
     const Proposal proposal = pending_proposals_.front();
     pending_proposals_.pop_front();
-    // The proposal belongs to the current term, because older proposals were failed when this node
-    // lost leadership.
+    // No other leader can have replaced this entry. If this node had lost leadership, the proposal
+    // would already have failed.
     raft::require(proposal.index >= first, "an entry that somebody waits for was never applied");
     if (proposal.waiter != nullptr) proposal.waiter->on_done(outcomes[proposal.index - first]);
   }

@@ -25,7 +25,7 @@ namespace seshat {
 class LogStore {
  public:
   virtual ~LogStore() = default;
-  // Starts to write `write` to disk. Replica::on_log_write_synced(write.id) is called once the
+  // Starts a disk write. Replica::on_log_write_synced(write.id) is called once the
   // write is durable. The writes of one group complete in order.
   virtual void append(GroupId group, raft::Write write) = 0;
   // Starts to read log entries from disk. The entries are passed to Replica::on_entries_fetched().
@@ -87,8 +87,8 @@ struct Outcome {
   // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
   // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortCutoffTimestamp : std::uint64_t {};
-  // After a key move, a shard may still store rows for keys that it does not own. This says whether
-  // those rows are deleted, being deleted, or kept. The outcome's `kind` is kReply.
+  // The state of the rows that a key move has left in a shard that does not own their keys. The
+  // outcome's `kind` is kReply.
   enum class UnownedRowsState : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
   // Extra information about an outcome. It holds the entry's own log index (Index) if the operation
   // must be retried, or if a script has published a Pub/Sub message.
@@ -155,11 +155,12 @@ struct AwaitedEntries {
 class Applier {
  public:
   virtual ~Applier() = default;
-  // Starts to apply `entries`, or a prefix of them, in order. Replica::on_applied() then receives
-  // an Outcome for each applied entry. The replica passes the remaining entries in a later call.
+  // Starts to apply `entries` in order. May stop before the last one. Replica::on_applied() then
+  // receives an Outcome for each applied entry. The replica passes the remaining entries in a later
+  // call.
   virtual void apply(GroupId group, std::vector<raft::Entry> entries, AwaitedEntries awaited) = 0;
-  // Applies all `entries` synchronously and returns their outcomes, if that takes little time and
-  // no disk access. Otherwise does nothing and returns nullopt.
+  // Applies all `entries` synchronously and returns their outcomes. If that would be slow or need
+  // the disk, does nothing and returns nullopt.
   [[nodiscard]] virtual std::optional<std::vector<Outcome>> apply_now(
       GroupId /*group*/, const std::vector<raft::Entry>& /*entries*/,
       const AwaitedEntries& /*awaited*/) {
@@ -189,8 +190,8 @@ enum class Refusal : std::uint8_t {
 }
 
 // Receives the result of one request. Exactly one of on_done(), on_read_allowed() and on_failed()
-// is called, once, perhaps before propose() or start_linearizable_read() returns. The Waiter must
-// live until that call. The callback may start new proposals and reads.
+// is called, once. The Waiter must live until that call. The call may come before propose() or
+// start_linearizable_read() returns. The callback may start new proposals and reads.
 class Waiter {
  public:
   // Called when the proposal has been committed and applied.
@@ -201,8 +202,8 @@ class Waiter {
   virtual void on_failed(Refusal refusal) = 0;
   // Returns whether on_done() needs Outcome::reply. Returns false if the client has disconnected.
   [[nodiscard]] virtual bool wants_reply() const { return true; }
-  // Returns whether the client is assumed to follow MOVED redirects, because it has queried the
-  // cluster topology. The result matters only with client.on_follower = "auto".
+  // Returns whether the client is assumed to follow MOVED redirects. That is the case once it has
+  // queried the cluster topology. The result matters only with client.on_follower = "auto".
   [[nodiscard]] virtual bool client_follows_redirects() const { return false; }
   // Returns whether a follower must forward this request, whatever client.on_follower says.
   [[nodiscard]] virtual bool must_be_forwarded() const { return false; }

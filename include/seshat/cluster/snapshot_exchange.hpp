@@ -89,8 +89,8 @@ class SnapshotExchange final : public SnapshotSender {
   void tick();
   // Returns whether some log is due for compaction, so that tick() should be called soon.
   [[nodiscard]] bool is_log_compaction_due() const;
-  // Builds a snapshot of every group that has applied an entry, and pins these snapshots so that
-  // they are not removed when unused. `done` receives their total size, or the first error.
+  // Builds a snapshot of every group that has applied an entry. These snapshots are pinned: they
+  // are kept even if unused. `done` receives their total size, or the first error.
   void snapshot_all_groups(const std::function<void(CallReply)>& done);
   // Removes all snapshots that no member needs, to free the disk space of deleted data.
   void release_unused_snapshots() {
@@ -128,9 +128,9 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
  private:
-  // Applied changes must be flushed to disk before their log entries can be compacted. A flush is
-  // forced once more than kSnapshotIntervalsBeforeFlush * snapshot_interval_entries entries wait
-  // for compaction. Flushing late is cheaper, because newer changes overwrite older ones in memory.
+  // Forces a flush once the entries that wait for compaction exceed this many snapshot intervals.
+  // An entry can be compacted only after its changes are flushed to disk. Flushing late is cheaper,
+  // because newer changes overwrite older ones in memory.
   static constexpr std::uint64_t kSnapshotIntervalsBeforeFlush = 8;
   static constexpr std::uint64_t kRetryDelayMs = 1'000;
   static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
@@ -146,8 +146,8 @@ class SnapshotExchange final : public SnapshotSender {
     std::shared_ptr<SnapshotTransfer> transfer;
     std::optional<std::uint64_t> retry_at_ms;  // when to retry a failed transfer
   };
-  // A member that was sent a snapshot also needs the entries after that snapshot. A LogRetention
-  // lets the log exceed its size limit to keep those entries.
+  // Lets the log exceed its size limit for a member that was sent a snapshot. That member also
+  // needs all entries after the snapshot.
   struct LogRetention {
     std::uint64_t size_bytes = 0;  // size of the snapshot
     std::uint64_t last_reachable_at_ms = 0;
@@ -158,9 +158,9 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
     std::function<void(SnapshotReply)> done;
 
-    // Returns whether the transfer is interrupted, so that no connection uses `writer`. The loss of
-    // an old connection may be reported after a new connection has taken over `writer`, so the
-    // reference count is checked too.
+    // Returns whether the transfer is interrupted and no connection uses `writer`. `idle_since_ms`
+    // alone is not enough: a broken connection may be reported after a new one has taken over
+    // `writer`.
     [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
@@ -241,9 +241,9 @@ class SnapshotExchange final : public SnapshotSender {
                                                                 : log_retentions_.erase(at);
     }
   }
-  // Updates `hold`, and returns whether extra log entries must still be kept for a peer that was
-  // sent a snapshot. AppendEntries needs the term of the peer's last entry. So the extra entries
-  // are kept for as long as a compaction to max_log_size_bytes would delete that entry.
+  // Returns whether the log must still keep extra entries for a peer that was sent a snapshot. It
+  // must while a compaction to max_log_size_bytes would delete the peer's last entry. AppendEntries
+  // needs that entry's term. Also updates `hold`.
   [[nodiscard]] bool renew_log_retention_if_needed(GroupAndPeer route, LogRetention& hold) const {
     const raft::Raft& raft = find_replica(route.first)->raft();
     const auto peer = peer_status(route);
@@ -366,7 +366,7 @@ class SnapshotExchange final : public SnapshotSender {
   Dependencies dependencies_;
   Logger logger_;
   std::map<GroupId, Replica*> replicas_;
-  // Each log was last asked to be compacted up to this index.
+  // For each group, the index up to which compaction was last requested.
   std::map<GroupId, Index> requested_compaction_indexes_;
   std::map<GroupId, std::uint64_t> last_compaction_at_ms_;
 
@@ -453,9 +453,9 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-// Sends the newest snapshot to `peer`. Replication continues after the snapshot's last entry, so a
-// new snapshot is built first if the log no longer has that entry. No snapshot is built for an
-// unreachable member, because the snapshot would take disk space until the member returns.
+// Sends the newest snapshot to `peer`. Builds a new one first if the log no longer reaches back to
+// that snapshot. Otherwise replication could not continue after it. Builds nothing for an
+// unreachable peer, because the snapshot would take disk space until the peer returns.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (dependencies_.transport == nullptr) return;
   const GroupAndPeer route{group, peer};
@@ -528,8 +528,8 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
   if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
   const auto [group, peer] = route;
   // Give up if this node has lost leadership, because the offer would carry another leader's term.
-  // Forget the transfer now, so that a new one can start if this node leads again before the next
-  // tick.
+  // Erase the transfer at once. Otherwise it would block a new transfer if this node were reelected
+  // before the next tick.
   if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
     remove_damaged_snapshot(group, found->second.index);
@@ -565,8 +565,8 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer route, std::uint64_
   if (!outcome) {
     if (progress.is_snapshot_unreadable) remove_damaged_snapshot(group, found->second.index);
     warn_and_retry_transfer_later(route, outcome.error().text);
-    // Repeated failures suggest a lasting cause, such as a full disk. So wait longer before the
-    // next attempt, and remove the snapshot to free its disk space.
+    // After many failures, wait longer and remove the snapshot to free its disk space. Repeated
+    // failures suggest a lasting cause, such as a full disk.
     if (++transfer_failure_counts_[route] % kRetriesBeforeBackoff != 0) return;
     found->second.retry_at_ms = dependencies_.clock.now_ms() + kIdleSnapshotTimeoutMs;
     return remove_snapshot_unless_pinned(group);

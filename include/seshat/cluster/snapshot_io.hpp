@@ -32,7 +32,7 @@ struct LogStats {
 
 // The storage for the logs and snapshots of a node's groups. Only the event loop calls its
 // functions, and no call waits for the disk. `done` callbacks run on any thread. Use and destroy
-// snapshot readers and writers on a thread that may block, and before the store is destroyed.
+// snapshot readers and writers only on a thread that may block. They must not outlive the store.
 class SnapshotStore {
  public:
   virtual ~SnapshotStore() = default;
@@ -68,10 +68,11 @@ class SnapshotStore {
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
   // Replaces the group's state and log with the snapshot, once all earlier appends and applies have
   // finished. Then calls on_snapshot_installed(). The writer must come from receive_snapshot(), and
-  // its finish() must have succeeded. Until on_snapshot_installed(), the caller may append only
-  // hard state to the group, and must not apply entries or install another snapshot.
+  // its finish() must have succeeded. During the installation, the caller may still write the
+  // group's term and vote. It must not append entries, apply entries or install another snapshot.
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) = 0;
-  // Destroys a snapshot writer and deletes the rows it has received, on a thread that may block.
+  // Destroys a snapshot writer and deletes the rows it has received. The work runs on a thread that
+  // may block.
   virtual void discard_snapshot(std::shared_ptr<SnapshotWriter> snapshot) = 0;
 };
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/topology.hpp - the cluster as one node sees it: nodes, shards, members.
 //
-// node.hpp fills in these structs; CLUSTER, HELLO and SESHAT.STATUS show them to clients.
+// node.hpp builds these structs; CLUSTER, HELLO and SESHAT.STATUS show them to clients.
 //
 // Threads: none inside. Time is given in milliseconds of the loop's clock.
 #ifndef SESHAT_CLUSTER_TOPOLOGY_HPP
@@ -40,9 +40,9 @@ struct ClusterNode {
 
 struct ClusterShard {
   std::vector<SlotRange> slots;
-  // The shard's leader, or its last known leader during an election; 0 if none was ever known.
-  // Redis also keeps listing a failed master. If a slot had no node, clients would discard their
-  // map of the cluster.
+  // The shard's last known leader; 0 if none was ever known. It stays listed during an election, as
+  // a failed master does in Redis. Otherwise clients would see a slot without a node, and discard
+  // their map of the cluster.
   NodeId leader;
   bool has_leader = false;  // whether the shard has a leader now
   std::vector<NodeId> replicas;
@@ -100,8 +100,9 @@ struct Topology {
 //   any node can serve all slots   one master; all other nodes are its replicas
 //   shards are placed              every node is the master of the shards it leads; no replicas
 //
-// Many clients give up if a slot has no master that they can reach. So another master stands in for
-// the dead leader of a shard, and refuses or redirects that shard's requests.
+// If a shard's leader is down, another master is listed in its place. That master refuses or
+// redirects the shard's requests. Without it, many clients would give up, because a slot would have
+// no reachable master.
 [[nodiscard]] inline Topology redis_cluster_view(Topology topology) {
   if (topology.gateway) topology.shards = {*topology.gateway};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
@@ -227,7 +228,8 @@ class PeerStatuses {
   }
 
  private:
-  // How long a status stays valid. Peers report every second, so a few reports may be late.
+  // How long a status stays valid. Peers report every second, so this allows for a few missed
+  // reports.
   static constexpr std::uint64_t kMaxStatusAgeMs = 5'000;
 
   struct PeerState {

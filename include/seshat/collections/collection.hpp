@@ -75,12 +75,12 @@ inline constexpr std::size_t kHashPrefixBytes = 6;
 // collection. A linear search is also charged for each element that it compares.
 inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
 
-// Decodes the header of a collection. Returns nullopt if `data` is damaged, or if the collection is
-// packed into one row and so has no header.
+// Decodes the header of a collection. Returns nullopt if `data` is damaged or packed. A packed
+// collection has no header.
 [[nodiscard]] std::optional<TreeHeader> decode_tree_header(std::string_view data);
 // Encodes `header` in the format that decode_tree_header() reads.
 [[nodiscard]] std::string encode_tree_header(const TreeHeader& header, ElementOrder order);
-// Returns the stored collection `data` with the database number in its header replaced by `number`.
+// Copies the stored collection `data`, and sets the database number in the copy's header.
 // A packed collection has no header and is returned unchanged. `data` must not begin with metadata
 // (Collection::metadata()).
 [[nodiscard]] inline std::string replace_header_database_number(std::string_view data,
@@ -94,8 +94,8 @@ inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
 }
 // Returns the number of elements of a collection, given the data stored with its key.
 [[nodiscard]] std::uint64_t decode_element_count(std::string_view data);
-// Returns the hash that orders fields and members, and serves as a scan cursor. The algorithm must
-// never change.
+// Returns the hash by which fields and members are ordered. The hash also serves as a scan cursor.
+// The algorithm must never change.
 [[nodiscard]] inline std::uint64_t element_hash(std::string_view field) {
   constexpr std::uint64_t kMultiplier = 0x9e3779b97f4a7c15;  // from the golden ratio
   const std::uint64_t hash = fnv1a(field);
@@ -160,8 +160,9 @@ class Collection {
   [[nodiscard]] std::string_view last_found_value() {
     return tree_ ? tree_->last_found_value() : last_found_value_;
   }
-  // Calls visit(element) for `count` elements from rank `first` on, until the callback returns
-  // false. An element is valid only during its callback. Returns false if a row can't be read.
+  // Calls visit(element) for `count` elements from rank `first` on. Stops early if the callback
+  // returns false. An element is valid only during its callback. Returns false if a row can't be
+  // read.
   template <class Visit>
   bool visit(std::uint64_t first, std::uint64_t count, Direction direction, Visit visit);
   // Visits about `count` elements from `cursor` on, in hash order. Visits fewer if the elements are
@@ -229,7 +230,7 @@ class Collection {
   bool is_over_work_budget_ = false;
   // Whether a change may have made the tree small enough to be packed into one row.
   bool may_have_shrunk_ = false;
-  // Whether this object created the tree, so that no stored value refers to the tree's pages yet.
+  // Whether this object created the tree. If so, no stored value refers to the tree's pages yet.
   bool is_tree_new_ = false;
   // The next four fields are used while the collection is packed into one row.
   Page packed_page_;
@@ -253,8 +254,8 @@ class Collection {
 
 namespace collection_detail {
 
-// Removes the metadata (Collection::metadata()) from the front of a stored collection, `data`, and
-// returns the metadata. If the metadata is damaged, `data` becomes empty.
+// Removes and returns the metadata at the front of the stored collection `data`. If the metadata is
+// damaged, `data` becomes empty.
 inline std::string_view consume_metadata_prefix(std::string_view& data) {
   if (data.empty() || data.front() != kMetadataTag) return {};
   ByteReader in(data.substr(1));

@@ -45,7 +45,6 @@ struct Consumer {
   std::uint64_t seen_at_ms = 0;    // when the consumer was last seen, as in XINFO CONSUMERS
   std::uint64_t active_at_ms = 0;  // when the consumer last received an entry; 0: never
 
-  // Decodes a consumer from its stored value.
   [[nodiscard]] static Consumer decode(std::string_view value) {
     ByteReader in(value);
     return {in.read_varint32(), in.read_varint(), in.at_end() ? 0 : in.read_varint()};
@@ -198,8 +197,8 @@ class ConsumerGroup {
   EntriesRead entries_read_;
 };
 
-// Calls visit(name) for each consumer group of a stream, sorted by name, until the callback returns
-// false.
+// Calls visit(name) for each consumer group of a stream, in order of name. Stops early if the
+// callback returns false.
 template <class Visit>
 void visit_consumer_group_names(Stream& stream, Visit visit) {
   const Stream::Range groups = stream.range_with_prefix({Stream::kConsumerGroupKeyPrefix});

@@ -161,8 +161,8 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Erases fields and returns how many were erased. Callers store the hash only if the result is
-  // above 0. So expired fields, which do not count, are left in place.
+  // Erases fields and returns how many were erased. Expired fields are neither erased nor counted.
+  // A result of 0 must mean that nothing changed, because callers then do not store the hash.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
@@ -266,10 +266,10 @@ class Hash {
     std::ranges::sort(live_field_ranks_);
     return true;
   }
-  // Uses bisection to find the fields that never expire, and adds their ranks to live_field_ranks_.
-  // fields_ and the member tree of expiry_times_ have the same order. [from, to) is a range of
-  // fields_, and [members_from, members_to) is the matching range of the member tree. If the first
-  // range is longer, one of its fields has no expiry time.
+  // Adds the ranks of the fields that never expire to live_field_ranks_, by bisection. [from, to)
+  // is a range of fields_. [members_from, members_to) covers the same names in expiry_times_, whose
+  // member tree has the same order. If both ranges are equally long, every field has an expiry
+  // time, and the range is skipped.
   void collect_ranks_without_expiry(std::uint64_t from, std::uint64_t to,
                                     std::uint64_t members_from, std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;
@@ -292,7 +292,7 @@ class Hash {
   Batch* const batch_ = nullptr;
   const Collection::IdAllocator allocate_id_;
   std::unique_ptr<SortedSet> expiry_times_;
-  // These fields are still stored.
+  // The number of fields that have expired but are still stored.
   std::uint64_t expired_field_count_ = 0;
   // For each expired field, the number of unexpired fields before it in fields_.
   std::vector<std::uint64_t> live_count_before_each_expired_;
@@ -302,8 +302,8 @@ class Hash {
   std::vector<std::uint64_t> live_field_ranks_;
 };
 
-// Copies the pages that hold the expiry times of a hash's fields, and makes the stored hash,
-// `data`, refer to the new pages. Returns kFound, or why a page could not be read.
+// Copies the pages that hold the expiry times of a hash's fields. Updates the stored hash `data` to
+// refer to the copies. Returns kFound, or why a page could not be read.
 [[nodiscard]] inline Lookup copy_field_expiry_pages(Batch& batch, std::string& data,
                                                     const Collection::IdAllocator& new_id) {
   const auto times = FieldExpiryTimes::from_stored_hash(data);

@@ -41,7 +41,8 @@ inline constexpr std::size_t kMaxPackedCollectionBytes = 4096;  // a larger one 
 inline constexpr std::size_t kMinTreeCollectionBytes = 1024;    // a smaller one is packed again
 
 // An entry of a B+ tree page: an element in a leaf, or a child pointer in an inner page. The string
-// views point into the page's bytes or, for new and changed entries, into buffers of the caller.
+// views point into the page's bytes. In a new or changed entry, they point into the caller's
+// buffers instead.
 struct Entry {
   // An element's key (only a prefix if the key is long), or a child's separator.
   std::string_view key = {};
@@ -50,8 +51,9 @@ struct Entry {
   std::uint64_t count = 1;      // number of elements in a child's subtree; 1 for an element
   std::size_t key_bytes = 0;    // size of the full key, even if `key` is only a prefix
   std::size_t value_bytes = 0;
-  // The bytes from which an element was decoded; empty for children and new elements. encode()
-  // copies these bytes and ignores the other fields, so to change an element, replace its Entry.
+  // The bytes from which an element was decoded; empty for children and new elements. To change an
+  // element, replace its whole Entry. Otherwise encode() would copy these old bytes and ignore the
+  // change.
   std::string_view encoded = {};
 };
 
@@ -75,8 +77,9 @@ struct Page {
 void encode(const Page& page, std::string& out);
 // Decodes `bytes` into `page`. Returns false if the bytes are damaged.
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
-// Overwrites the element count of `child` in `bytes`, the encoded page from which `child` was
-// decoded. Returns false and changes nothing if the new count needs a varint of a different length.
+// Overwrites the element count of `child` in the encoded page `bytes`. `child` must have been
+// decoded from that page. Returns false and changes nothing if the new count needs a varint of a
+// different length.
 [[nodiscard]] bool try_patch_subtree_element_count(const Entry& child, std::uint64_t count,
                                                    std::string& bytes);
 

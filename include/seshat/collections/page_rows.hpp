@@ -60,8 +60,8 @@ inline void mark_pages_as_garbage(Batch& batch, const CollectionId& id) {
 }
 
 // The state of a collection's page number allocator, stored in the collection's header. Page
-// numbers have 64 bits because most are never reused; for example, the numbers in a deleted subtree
-// are lost. A stream that is constantly trimmed may use a billion numbers each week.
+// numbers have 64 bits, because 32 would run out. The numbers of a deleted subtree are never
+// reused, so a constantly trimmed stream may use a billion each week.
 struct PageAllocator {
   // The maximum length of the free list. A short list is enough for a queue of constant length,
   // which frees one page for each page that it allocates.

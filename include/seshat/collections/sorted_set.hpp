@@ -203,8 +203,8 @@ inline void SortedSet::put(std::string_view member, double score,
   if (before) elements_.erase(encode_score_and_member(*before, member));
   const bool has_member_tree = elements_.member_to_score_tree() != nullptr;
   elements_.put(encode_score_and_member(score, member), {});
-  // A packed set has no member tree. If put() has just converted the set to trees, the new member
-  // tree already contains the member.
+  // Update the member tree only if it existed before. If the insertion above has created that tree,
+  // the member is already in it.
   if (!has_member_tree) return;
   elements_.member_to_score_tree()->put(Collection::hash_prefixed_key(member),
                                         encode_score_and_member(score, {}));

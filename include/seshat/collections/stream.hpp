@@ -84,8 +84,8 @@ class StreamEntryFields {
 
 class Stream {
  public:
-  // Approximate trimming (~) removes entries in blocks of this size. Redis removes whole nodes of
-  // its tree, which have 100 entries by default.
+  // Approximate trimming (~) removes entries in blocks of this size. Redis does the same with its
+  // default stream-node-max-entries.
   static constexpr std::uint64_t kEntriesPerTrimBlock = 100;
 
   // The metadata of a stream, which is stored in the row of its Redis key.
@@ -122,8 +122,8 @@ class Stream {
   // Both functions return 0-0 if the stream is empty.
   [[nodiscard]] StreamId first_entry_id() { return id_at(0); }
   [[nodiscard]] StreamId last_entry_id() { return id_at(metadata_.length - 1); }
-  // Returns the position of the first entry with this id or a higher one. The common cases, reading
-  // from the beginning and reading only new entries, need no search.
+  // Returns the position of the first entry with this id or a higher one. Needs no search in the
+  // two common cases: `id` is 0-0, or is above the last id.
   [[nodiscard]] std::uint64_t lower_bound_position(const StreamId& id) {
     if (id == StreamId{} || metadata_.length == 0) return 0;
     if (id > metadata_.last_id) return metadata_.length;
@@ -301,8 +301,7 @@ inline StreamId Stream::id_at(std::uint64_t position) {
 }
 
 // Returns how many entries were ever added up to `id`, or nullopt if that is unknown. The results
-// match those of Redis. Unlike Redis, Seshat does not store the stream's first id, so this function
-// looks that id up.
+// match those of Redis.
 inline std::optional<std::uint64_t> Stream::entries_added_up_to(const StreamId& id) {
   if (metadata_.entries_added == 0) return 0;
   if (metadata_.length == 0 && id <= metadata_.last_id) return metadata_.entries_added;

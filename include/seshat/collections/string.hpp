@@ -128,9 +128,9 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
   stored_size_bytes_ = size();
 }
 
-// Reads a page into `bytes`, which is left empty for an all-zero page that has no row. Zeros that
-// are not stored still count against the request's work budget. Otherwise a small request could
-// read megabytes of zeros for free.
+// Reads a page into `bytes`. A page of zeros may have no row; `bytes` is then empty. The request's
+// work budget is always charged for a full page. Otherwise a small request could read megabytes of
+// zeros for free.
 inline void String::read_page(std::uint64_t page, std::string& bytes) {
   Lookup lookup = read_status_;
   if (lookup == Lookup::kFound) {

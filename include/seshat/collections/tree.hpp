@@ -105,8 +105,8 @@ class Tree {
     bool is_encoding_current = false;
   };
 
-  // Buffers that a destroyed Tree leaves for the next Tree on the same thread. Each command creates
-  // its own trees, so reuse saves allocations and the decoding of unchanged pages.
+  // Buffers that pass from a destroyed Tree to the next Tree on the same thread. Without them,
+  // every command would allocate new buffers and decode the same pages again.
   struct ReusableBuffers {
     std::vector<PathNode> path;
     std::string encoded;
@@ -155,7 +155,8 @@ class Tree {
   void erase_at_search_position();
   // Returns the key at which the next leaf begins, or nullopt if the path leads to the last leaf.
   [[nodiscard]] std::optional<std::string_view> next_leaf_start_key() const;
-  // Returns whether the entry is known to have this value, without reading its overflow row.
+  // Returns whether the entry has this value. A value in an overflow row is not read, and counts as
+  // different.
   [[nodiscard]] static bool has_same_inline_value(const Entry& entry, std::string_view value) {
     return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
   }
@@ -200,13 +201,14 @@ class Tree {
 
   PageRows& page_rows_;
   TreeRoot& root_;
-  // Root first; must not reallocate, as views point into it.
+  // The pages from the root to a leaf. The vector must not reallocate, because string views point
+  // into its nodes.
   std::vector<PathNode> search_path_;
   // The position in the tree, counted in elements, that search_path_ points at.
   std::uint64_t search_position_rank_ = 0;
   bool last_search_found_key_ = false;
   bool can_reuse_search_path_ = false;  // whether search_path_ is unchanged since the last find()
-  // Created by the current change.
+  // Owns the separator keys that the current change has created.
   std::forward_list<std::string> new_separator_keys_;
   std::string page_buffer_;
   std::string element_buffer_;   // holds an element that was read from its overflow row
@@ -253,8 +255,8 @@ inline bool Tree::decode_page(PathNode& node) {
 }
 
 // Reads page `number` into search_path_[level]. The page is read even if search_path_ still holds
-// it from the last search. Otherwise replicas could charge different reads to the same log entry's
-// work budget.
+// it from the last search. Each read is charged to the work budget, and all replicas must charge
+// the same amount for a log entry.
 inline bool Tree::load_page_into_path(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)page_rows_.fail();
   if (!page_rows_.read(number, page_buffer_)) return false;
@@ -658,9 +660,9 @@ inline void Tree::remove_empty_page(std::size_t level) {
                             static_cast<std::ptrdiff_t>(parent.entry_index));
 }
 
-// Returns the position at which to split a page. That is normally the middle. If an entry was added
-// at either end of the tree, the split is made at that end instead. So repeated LPUSH or RPUSH
-// commands produce full pages, not half-empty ones.
+// Returns the position at which to split a page. That is normally the middle. After an insertion at
+// either end of the tree, the page is split at that end instead. Otherwise repeated LPUSH or RPUSH
+// commands would produce half-empty pages.
 inline std::size_t Tree::choose_split_index(std::size_t level, std::size_t changed) const {
   const Page& page = search_path_[level].page;
   const std::size_t size = page.entries.size();

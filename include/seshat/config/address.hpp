@@ -29,7 +29,8 @@ struct HostPort {
 // Returns "host:port", with brackets around an IPv6 address.
 [[nodiscard]] std::string join_host_port(std::string_view host, std::uint16_t port);
 
-// Returns whether `host` is a wildcard, valid only for listening: 0.0.0.0, or any spelling of "::".
+// Returns whether `host` is 0.0.0.0 or any spelling of "::". Such a host is valid only for
+// listening.
 [[nodiscard]] bool is_wildcard_host(std::string_view host);
 
 // Returns whether `host` is localhost, ::1 or in 127.0.0.0/8.

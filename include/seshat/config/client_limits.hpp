@@ -44,8 +44,8 @@ struct OutputBufferLimits {
 [[nodiscard]] std::optional<std::uint64_t> parse_size_or_percent(std::string_view text,
                                                                  std::uint64_t total_bytes);
 
-// Parses a value of client-output-buffer-limit: one or more "CLASS HARD SOFT SECONDS". Client
-// classes that `text` does not name keep their limits from `before`.
+// Parses a value of client-output-buffer-limit: one or more "CLASS HARD SOFT SECONDS". If `text`
+// omits a client class, its limits are copied from `before`.
 [[nodiscard]] std::optional<OutputBufferLimits> parse_output_limits(std::string_view text,
                                                                     OutputBufferLimits before = {});
 

@@ -92,9 +92,10 @@ class CredentialsLoader {
   }
 
  private:
-  // Reports an error if other machines can reach the peer port without authentication. A node that
-  // already has data only warns, so that an upgrade does not stop its cluster. With SQL enabled, an
-  // open port is always an error, because a peer is a PostgreSQL superuser and can run programs.
+  // Reports an error if other machines can reach the peer port without authentication. If the node
+  // already has data, this is only a warning, so that an upgrade does not stop the cluster. With
+  // SQL enabled, it is always an error: anyone who connects could run programs as a PostgreSQL
+  // superuser.
   void check_peer_port_protection() {
     const auto port = split_host_port(config_.node.internal_addr);
     const bool is_protected =
@@ -108,8 +109,8 @@ class CredentialsLoader {
             "`openssl rand -hex 32`, and set it as cluster.secret on every node, or set "
             "[peer_tls]. If only nodes can reach this port, set cluster.private_network = true"));
   }
-  // Returns whether the data directory holds a database, or can't be inspected. store/data_dir.hpp
-  // describes the directory's layout.
+  // Returns true if the data directory holds a database. Also returns true if the check fails.
+  // store/data_dir.hpp describes the directory's layout.
   [[nodiscard]] bool may_have_existing_database() const {
     std::error_code error;
     return std::filesystem::exists(config_.node.data_dir + "/rocksdb/CURRENT", error) || error;
@@ -195,9 +196,9 @@ class CredentialsLoader {
     peers.server_name = tls.server_name;
   }
 
-  // Loads the cluster secrets from cluster.secret and from cluster.secret_file, which has one
-  // secret per line. Invalid lines after the first only cause a warning, because release 1.0
-  // ignores them.
+  // Loads cluster.secret and cluster.secret_file. The file has one secret per line. An invalid
+  // first line is an error. Other invalid lines only cause a warning, so that files that worked
+  // with release 1.0 still work.
   void load_cluster_secrets() {
     std::vector<std::string>& secrets = credentials_.peer_security.secrets;
     if (!config_.cluster.secret.empty()) secrets = {config_.cluster.secret};

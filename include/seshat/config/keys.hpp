@@ -48,8 +48,8 @@ namespace config {
 using Members = std::vector<Config::Member>;
 using DialOverrides = std::map<std::uint64_t, std::string>;
 
-// The value of a setting. An enum value is stored as its name. Integers are signed, so that -1 is
-// reported as out of range.
+// The value of a setting. A choice, such as a log level, is stored as text. Integers are signed, so
+// that the range check can report a negative input.
 using Value = std::variant<std::int64_t, bool, std::string, Members, DialOverrides>;
 
 enum class SettingType : std::uint8_t {
@@ -103,7 +103,7 @@ struct SettingDefinition {
 // Describes the valid values of a setting, for example "an integer from 1 to 600000 (ms)".
 [[nodiscard]] std::string describe_valid_values(const SettingDefinition& key);
 
-// Returns why `value` is invalid, as "must be ...", or nothing if it is valid. Ids and addresses in
+// Returns an error text ("must be ...") if `value` is invalid. Ids and addresses in
 // lists are checked elsewhere.
 [[nodiscard]] std::optional<std::string> validation_error(const SettingDefinition& key,
                                                           const Value& value);

@@ -84,9 +84,8 @@ struct ReloadResult {
 
 namespace live_settings_detail {
 
-// Returns `limit_bytes`, raised if needed to three times the largest request. A limit of 0
-// (unlimited) stays 0. The factor 3 allows for a growing buffer, which may be twice as large as its
-// contents.
+// Raises a limit to at least three times the maximum request size. The margin is needed because a
+// growing buffer may be twice as large as its contents. A limit of 0 (unlimited) stays 0.
 inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint64_t limit_bytes) {
   return limit_bytes == 0 ? 0 : std::max(limit_bytes, 3 * config.limits.max_request_size_bytes);
 }
@@ -257,8 +256,9 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
 
 }  // namespace live_settings_detail
 
-// Applies the reloaded configuration `updated` to the running configuration `live`, and lists the
-// changes. `before` is the result of the previous load, without the changes made by CONFIG SET.
+// Finds the settings that differ between the previous load (`before`) and this load (`updated`),
+// and applies them to the running configuration (`live`). Settings that need a restart are only
+// listed.
 [[nodiscard]] inline ReloadResult merge_reloaded_config(const Config& at_start,
                                                         const Config& before, const Config& updated,
                                                         Config live) {
@@ -303,7 +303,7 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
     auto value =
         live_settings_detail::parse_config_set_value(key, names_and_values[2 * i + 1], why);
     if (!value) return format_config_set_error(names_and_values[2 * i], why);
-    // Client classes that the new value does not name keep their output limits.
+    // If the new value omits a client class, keep the current limits of that class.
     if (key.type == config::SettingType::kOutputLimit) {
       const auto before = parse_output_limits(std::get<std::string>(key.get(config)));
       const auto updated =

@@ -44,7 +44,7 @@ struct MemoryBudget {
   std::uint64_t clients_mb = 0;
 };
 
-// Divides `memory_mb`, which must be at least kMinMemoryMb, among the parts of a node.
+// Divides the memory among the parts of a node. `memory_mb` must be at least kMinMemoryMb.
 [[nodiscard]] constexpr MemoryBudget memory_budget(std::uint64_t memory_mb) {
   MemoryBudget shares;
   shares.program_mb = 32;
@@ -59,16 +59,16 @@ struct MemoryBudget {
 }
 
 // Returns the memory that one write may use for its changes. This memory is not part of the
-// MemoryBudget. If the write runs a script, the script may use the same amount. `setting_mb` is
-// limits.max_memory_per_write_mb; 0 derives the limit from `memory_mb`.
+// MemoryBudget. The same limit applies to a script's own memory. `setting_mb` is
+// limits.max_memory_per_write_mb. If it is 0, the limit is derived from `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t max_memory_per_write_bytes(std::uint64_t memory_mb,
                                                                  std::uint64_t setting_mb) {
   if (setting_mb != 0) return std::max(setting_mb, kMinMemoryMb / 8) << 20;
   return std::min<std::uint64_t>(memory_mb / 8, 256) << 20;
 }
 
-// Returns how many threads serve short reads from disk. Each thread may hold one
-// megabyte plus a value of the largest size, and all threads share an eighth of `memory_mb`.
+// Returns how many threads serve short reads from disk. Together, the threads should fit in an
+// eighth of `memory_mb`. Each one needs up to 1 MB plus the maximum value size.
 [[nodiscard]] constexpr std::uint64_t reader_thread_count(std::uint64_t memory_mb,
                                                           std::uint64_t max_value_size_bytes) {
   return std::clamp<std::uint64_t>(memory_mb / 8 / (1 + (max_value_size_bytes >> 20)), 2, 16);

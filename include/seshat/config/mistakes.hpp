@@ -45,7 +45,8 @@ namespace seshat::config::detail {
 // Longer names get no "did you mean" suggestion, because edit_distance() takes quadratic time.
 inline constexpr std::size_t kMaxSuggestionLength = 64;
 
-// Returns the candidate that begins with `name`, or the most similar one if it is similar enough.
+// Returns the candidate that is most similar to `name`, or nullopt if none is close. A candidate
+// that begins with `name` is preferred.
 [[nodiscard]] inline std::optional<std::string> closest_match(
     std::string_view name, std::span<const std::string> candidates) {
   if (name.size() > kMaxSuggestionLength) return std::nullopt;
@@ -84,7 +85,7 @@ inline constexpr std::string_view kInlineWhitespace = " \t\r\v\f";
 inline constexpr std::string_view kBareKeyCharacters =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
 
-// Returns advice on what to use instead of a flag from Redis or other servers, such as --port.
+// Suggests a replacement if `flag` belongs to Redis or another server, for example --port.
 [[nodiscard]] inline std::optional<std::string> advice_for_unknown_flag(std::string_view flag) {
   constexpr std::array<std::string_view, 4> kAddressFlags = {"--port", "-p", "--bind", "--host"};
   if (std::ranges::find(kAddressFlags, flag) != kAddressFlags.end()) {
@@ -128,8 +129,8 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 [[nodiscard]] inline bool is_ascii(char c) { return static_cast<unsigned char>(c) < 0x80; }
 
 // Returns the position after the TOML string that begins at `start`. In a triple-quoted string,
-// toml++ can't read a non-ASCII character after a backslash. If there is such a character, returns
-// its position instead.
+// stops early at a non-ASCII character that follows a backslash. toml++ can't read that
+// combination, so the caller must report it.
 [[nodiscard]] inline std::size_t find_toml_string_end(std::string_view text, std::size_t start) {
   const char quote = text[start];
   const std::string triple_quote(3, quote);
@@ -158,7 +159,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
          has_only_characters(text.substr(0, 1), kBareKeyCharacters);
 }
 
-// Returns whether the text begins with a date, followed by a time without a two-digit hour.
+// Returns whether the text begins with a timestamp whose hour does not have two digits.
 [[nodiscard]] inline bool is_date_with_malformed_time(std::string_view text) {
   std::string shape = to_lower(text.substr(0, 13));
   std::ranges::replace_if(shape, [](char c) { return c >= '1' && c <= '9'; }, '0');

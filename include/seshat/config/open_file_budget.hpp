@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/config/open_file_budget.hpp - divides the limit of open files among the parts of a node.
 //
-// The node exits if its store can't open a file. So each part that accepts connections has a fixed
-// budget, and Redis clients get what is left:
+// Each part has a fixed budget. Otherwise connections could use up all file descriptors, and the
+// node would exit when its store can't open a file. Redis clients get what is left:
 //
 //   limit of the process    64    256   1,024   12,068 (the default, for 10,000 clients)
 //   program                 20     20      20       20
@@ -88,8 +88,8 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
   return shares;
 }
 
-// Raises the process's limit of open files to serve `clients` connections, as far as the system
-// allows. Returns how many of these connections the resulting limit permits.
+// Tries to raise the process's limit of open files to fit `clients` connections. The system may
+// grant less. Returns how many of these connections fit.
 [[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
                                                             std::size_t clients) {
   raise_open_file_limit(file_shares_detail::base_descriptor_count(config) +

@@ -21,16 +21,16 @@
 
 namespace seshat::config {
 
-// One setting of a profile. Its value is `choice` or, if `choice` is empty, `number`.
+// One setting of a profile. A text setting uses `choice`, and a numeric setting uses `number`.
 struct ProfileSetting {
   std::string_view path;
   std::uint64_t number = 0;
   std::string_view choice = {};
 };
 
-// The minimum for the request size limit in the "applications" profile. Such a request can hold two
-// values of the maximum size. A node with more memory gets a higher limit, because client libraries
-// send a whole batch of jobs as one command or transaction.
+// The "applications" profile allows requests of at least this size, which fits two values of the
+// maximum size. Nodes with more memory allow more, because job queues send whole batches in one
+// request.
 inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
 // Returns the default request size limit of the "applications" profile: 1/16 of the memory, but
 // between 32 and 256 MB.
@@ -39,9 +39,8 @@ inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
                                    256U << 20);
 }
 
-// The settings of the "applications" profile. They also determine the size limit for a
-// transaction's replies (make_request_limits()) and the minimum memory for clients
-// (max_total_client_memory_bytes()).
+// The settings of the "applications" profile. They indirectly raise two other limits: the size of a
+// transaction's replies, and the memory for all clients.
 inline constexpr auto kApplicationsProfile = std::to_array<ProfileSetting>({
     {"client.on_follower", 0, "auto"},
     {"client.on_unknown_outcome", 0, "disconnect"},

@@ -76,7 +76,7 @@ namespace detail {
 
 using Severity = RuleViolation::Severity;
 
-// Returns whether two addresses conflict, so that one machine can't listen on both.
+// Returns true if one machine can't listen on both addresses at once.
 inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
   return a.port == b.port &&
          (a.host == b.host || is_wildcard_host(a.host) || is_wildcard_host(b.host));
@@ -84,8 +84,8 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
 
 }  // namespace detail
 
-// Returns why `secret` is not acceptable as a cluster's shared secret, or nullopt if it is valid.
-// The error text never contains the secret.
+// Returns an error text if `secret` is not a valid cluster secret. The text never contains the
+// secret.
 [[nodiscard]] inline std::optional<std::string> secret_validation_error(std::string_view secret) {
   constexpr std::size_t kMinSizeBytes = 16;
   constexpr std::size_t kMaxSizeBytes = 512;
@@ -154,8 +154,8 @@ class ConfigValidator {
     add_violation(Severity::kWarning, std::string(key), std::string(related_key),
                   value_for_message(key), std::move(what));
   }
-  // Returns a setting's value for an error message. Returns "" for a secret or a member list,
-  // because a secret must stay hidden and a list is too long.
+  // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
+  // which are too long.
   [[nodiscard]] std::string value_for_message(std::string_view path) const {
     const SettingDefinition& key = *find_setting(path);
     return key.is_secret || key.type == SettingType::kMembers ? "" : format_value(key.get(config_));
@@ -190,8 +190,8 @@ class ConfigValidator {
   }
 
   // Warns if an explicit setting undoes node.profile, by lowering a limit or by restoring a
-  // default. This happens after upgrades, because the configuration files of earlier packages list
-  // all defaults explicitly.
+  // default. This is easy to miss after an upgrade: earlier packages shipped a configuration file
+  // that sets every default explicitly.
   void check_profile_overrides() {
     if (config_.node.profile != Config::Profile::kApplications) return;
     for (const ProfileSetting& setting : kApplicationsProfile) {
@@ -532,8 +532,8 @@ class ConfigValidator {
 
 }  // namespace detail
 
-// Applies the settings of node.profile, except those that were set explicitly. Returns the paths of
-// the settings that it changed.
+// Applies the settings of node.profile, and returns their paths. Skips settings that the user has
+// set explicitly.
 inline std::vector<std::string_view> apply_profile(Config& config, const ExplicitlySetKeys& given) {
   std::vector<std::string_view> changed;
   if (config.node.profile != Config::Profile::kApplications) return changed;
@@ -549,9 +549,9 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
   return changed;
 }
 
-// Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb, unless they
-// were set explicitly. If storage.memory_mb is not set, also lowers explicit sizes that do not fit.
-// This keeps old configurations working on small machines. Returns a warning for each lowered size.
+// Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb. Sizes that the
+// user has set are normally kept. If they do not fit in the default storage.memory_mb, they are
+// lowered so that the node can still start. Returns a warning for each lowered size.
 [[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
     Config& config, const ExplicitlySetKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
@@ -609,8 +609,8 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
 
 namespace detail {
 
-// Returns `address` with a wildcard host replaced by `host_name`, because nobody can connect to a
-// wildcard address.
+// Turns a listen address into one that others can connect to: "0.0.0.0:6379" becomes
+// "<host_name>:6379". An address without a wildcard host is returned unchanged.
 [[nodiscard]] inline std::string replace_wildcard_host(const std::string& address,
                                                        std::string_view host_name) {
   const std::optional<HostPort> parts = split_host_port(address);
@@ -620,7 +620,7 @@ namespace detail {
 
 }  // namespace detail
 
-// Fills in the settings that are derived from other settings:
+// Computes the settings that are derived from other settings:
 //   bootstrap              false for a node that joins a cluster
 //   advertise_addr         this node's address in initial_members, otherwise internal_addr
 //   advertise_client_addr  client_addr; with client.tls_only, its host and the TLS port

@@ -58,8 +58,8 @@ inline constexpr auto kReservedSqlSettings =
                                      "unix_socket_directories",
                                      "wal_sender_timeout"});
 
-// The name prefixes of PostgreSQL settings that would have no effect, each with advice for the
-// user.
+// PostgreSQL settings that would have no effect in Seshat. Each entry has a name prefix and advice
+// for the user.
 inline constexpr auto kUnsupportedSettingPrefixes =
     std::to_array<std::pair<std::string_view, std::string_view>>(
         {{"archive_", "use sql.archive_dir"},

@@ -23,9 +23,9 @@
 
 namespace seshat {
 
-// Returns the default of node.threads. One thread executes all commands, and it can rarely keep
-// more than three I/O threads busy. A machine with two cores gets one thread, because the storage
-// and network threads already use both cores (docs/concurrency.md).
+// Returns the default of node.threads: one per core, up to four. More rarely help, because a single
+// thread executes all commands. With two cores the default is 1, which leaves room for storage and
+// replication (docs/concurrency.md).
 [[nodiscard]] inline std::uint64_t default_thread_count() {
   const unsigned cores = std::thread::hardware_concurrency();
   return cores <= 2 ? 1 : std::min(cores, 4U);
@@ -233,7 +233,8 @@ struct Config {
     return std::max(config::kMinProfileRequestLimitBytes, limits.max_value_size_bytes);
   }
   [[nodiscard]] bool has_peer_tls() const { return !peer_tls.cert_file.empty(); }
-  // Returns whether the Redis or HTTP port uses TLS, so that client.tls_auth_clients applies.
+  // Returns whether the Redis or HTTP port uses TLS. client.tls_auth_clients applies only to these
+  // two ports.
   [[nodiscard]] bool has_redis_or_http_tls() const { return client.tls_port != 0 || admin.tls; }
   [[nodiscard]] bool has_sql_tls() const { return sql.enabled && sql.tls != SqlTlsMode::kNo; }
   [[nodiscard]] bool has_cluster_secret() const {

@@ -172,8 +172,9 @@ class EmbeddedNode final : public Database::Node {
   EmbeddedNode(Settings settings, std::function<void(const std::string&)> on_failure)
       : settings_(std::move(settings)), on_failure_(std::move(on_failure)) {}
 
-  // Runs the server until it stops, then destroys it. The lock is released first, because the
-  // server's destructor calls the callbacks of the remaining operations.
+  // Runs the server until it stops, then destroys it. The server must be destroyed without holding
+  // mutex_. Its destructor runs the remaining callbacks, and a callback that calls execute() would
+  // deadlock.
   void run_server() {
     name_this_thread("seshat");
     const Result<void> ended = server_->run();

@@ -30,8 +30,8 @@ enum class ClusterVersion : std::uint8_t {
 };
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
-// have the feature. Nodes of release 1.0 send their operation format version instead of this bit
-// set: 4 without Lua, and 5 with Lua. The bits are chosen so that 4 and 5 keep their meaning.
+// have the feature. The bit values are compatible with release 1.0, which sends 4 if it has no Lua
+// and 5 if it has.
 using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
 inline constexpr Capabilities kCanRunCommands = 4;  // set in every build

@@ -90,9 +90,8 @@ inline Error damaged_record_error(const char* record, const char* why) {
   return Error{std::string(record) + " is damaged: " + why};
 }
 
-// Returns the error for a record that is too new or damaged, or nullopt if it is valid. `ok` is
-// true if parsing succeeded. The version is the first field, so a newer version is recognized even
-// if the other fields cannot be read.
+// Returns an error if a record is too new or damaged. `ok` is true if parsing succeeded. The
+// version is checked first, so that a record in a newer format is not reported as damaged.
 inline std::optional<Error> check_decoded_record(const char* name, std::uint32_t version, bool ok,
                                                  std::uint32_t newest = kNewestRecordVersion) {
   if (version > newest) {
@@ -194,8 +193,8 @@ inline Result<raft::Entry> entry_from_fields(const DecodedEntryFields& fields,
 
 }  // namespace detail
 
-// Appends `entry` to `out` as a VersionedLogEntry. Releases that know only record versions below
-// `min_version` will refuse the entry.
+// Appends `entry` to `out` as a VersionedLogEntry. The record's version is at least `min_version`.
+// Raise it to make older releases refuse the entry.
 inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t min_version = 1) {
   append_record(out, LogEntryRow{entry, std::max(record_version_of(entry), min_version)},
                 entry.size_bytes());

@@ -35,9 +35,8 @@ struct DatabaseState {
   friend bool operator==(const DatabaseState&, const DatabaseState&) = default;
 };
 
-// The states of all Redis databases of a Raft group. This object is copied for each batch of log
-// entries, so it must be small. Databases 16 and above therefore take no memory until their first
-// use.
+// The states of all Redis databases of a Raft group. Databases 16 and above take no memory until
+// their first use. The size matters because this object is copied for each batch of log entries.
 class DatabaseStates {
  public:
   DatabaseStates() {

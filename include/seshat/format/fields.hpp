@@ -42,7 +42,6 @@ namespace seshat::codec {
 template <class T, class Record>
 concept Is = std::same_as<std::remove_const_t<T>, Record>;
 
-// The `max_size` of a field that may have any size.
 inline constexpr std::size_t kNoSizeLimit = std::numeric_limits<std::size_t>::max();
 
 // Appends the encoded `record` to `out`. `size_hint` estimates the total size of the record's
@@ -152,8 +151,8 @@ class FieldReader {
       advance_to_next_field();
     }
   }
-  // Passes the raw bytes of fields to take(field, bytes), as long as the next field number is
-  // between `first` and `last`. `take` returns whether the bytes are valid.
+  // Calls take(field, bytes) with the raw bytes of each following field. Stops at a field whose
+  // number is not between `first` and `last`. `take` returns whether the bytes are valid.
   void encoded(std::uint32_t first, std::uint32_t last, auto take) {
     for (std::string_view bytes; next_field_number_ >= first && next_field_number_ <= last;
          advance_to_next_field()) {

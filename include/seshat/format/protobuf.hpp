@@ -143,7 +143,7 @@ inline bool read_input_stream_bytes(pb_istream_t* in, pb_byte_t* out, std::size_
   return true;
 }
 
-// Decodes a protobuf message into a C++ struct. Strings and lists are read by callbacks, which are
+// Decodes a protobuf message into a C++ record. Strings and lists are read by callbacks, which are
 // installed before pb_decode() runs.
 struct MessageReader {
   // Decodes one protobuf message from `in` into `record`. Returns false if the input is invalid.
@@ -157,8 +157,8 @@ struct MessageReader {
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
-  // expected. For a number, nanopb passes a temporary stream with a different callback, so
-  // comparing the callback detects this case.
+  // expected. `in->callback` reveals this mismatch: nanopb delivers numbers in a temporary stream
+  // that does not use our callback.
   template <class Message, class T>
   static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {

@@ -122,7 +122,8 @@ struct MachineState {
   // Number of leftover rows deleted after moving keys between shards.
   std::uint64_t purged_rows = 0;
   ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry
-  // Since 1.1: 1 + the index of the database being imported; 0: all databases.
+  // The index of the database being imported, plus one. 0 means all databases. Added in release
+  // 1.1.
   std::uint32_t imported_database = 0;
 
   [[nodiscard]] bool is_importing_all_databases() const {
@@ -148,9 +149,8 @@ inline constexpr std::string_view kMachineStateRowKey{"\x00", 1};
   return changes != 0;
 }
 
-// Returns the state of one database. The counts of database 0 are computed as
-// the totals minus the counts of the other databases. A write to database 0 therefore updates only
-// the totals.
+// Returns the state of one database. The key counts of database 0 are not stored. They are the
+// totals minus the counts of all other databases.
 [[nodiscard]] inline DatabaseState database_state_of(const MachineState& state,
                                                      std::uint32_t database) {
   if (database != 0) return state.databases[database];
@@ -244,7 +244,8 @@ struct KeyScope {
     kDatabase = 1,  // the keys of the selected database
     kSlot = 2,      // the keys of `slot` in database 0
     kNone = 3,
-    // Each script may use the slot of its first key; outside database 0, same as kDatabase.
+    // In database 0, each script may use the slot of its first key. In other databases, this is the
+    // same as kDatabase.
     kEachSlot = 4,
   };
   Kind kind = Kind::kAll;
@@ -281,12 +282,11 @@ struct Operation {
   // The work limit in Lua instructions, taken from the leader's setting max_steps_per_write. 0
   // means kDefaultMaxSteps.
   std::uint64_t max_steps = 0;
-  // Keeps Pub/Sub messages in order: subscribers must receive the message with this id before any
-  // message that this entry's scripts publish.
+  // The id of an earlier Pub/Sub message. Subscribers must receive it before anything that this
+  // operation's scripts publish.
   PubSubMessageId after_message = {};
-  // The memory limit for each script; 0 means 256 MB. Since 1.1, the same limit applies to the
-  // memory for the entry's writes. The leader uses the smallest limits.max_memory_per_write_mb that
-  // any node has reported.
+  // The memory limit for each script; 0 means 256 MB. Since 1.1, it also limits the operation's
+  // writes. The leader sets it to the smallest limits.max_memory_per_write_mb of all nodes.
   std::uint64_t max_memory_bytes = 0;
   // The keys that the operation's scripts may use.
   KeyScope scope = {};
@@ -295,8 +295,8 @@ struct Operation {
   // (kv/shards/access_state.hpp).
   std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
   std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
-  // Keeps pipelined writes in order: this entry is refused if another entry of the same client was
-  // refused since this log index.
+  // Keeps pipelined writes in order. If any write of this client has been refused since this log
+  // index, this write is refused too.
   Index ordered_since = {};
   bool awaits_locks = false;            // the leader may wait for locked keys (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
@@ -370,11 +370,12 @@ struct GroupInfo {
   std::vector<std::uint32_t> databases = {};  // the databases other than 0 that the group owns
   std::uint64_t preferred_in = 0;  // ShardMap::epoch when an operator last chose the leader
   NodeId survivor = {};            // the node that may become sole voter after quorum loss; 0: none
-  // The first voters and their data directory ids, if the shard was added to a running cluster.
+  // The first voters and their data directory ids. Set only for a shard that was added to a running
+  // cluster.
   std::map<NodeId, std::uint64_t> founders = {};
   std::uint64_t changed_in = 0;  // since 1.1: ShardMap::epoch when the group last got or lost keys
-  // Whether the cluster has permanently stopped using the group, because the group had neither keys
-  // nor a leader. Added in release 1.1.
+  // Whether the cluster has permanently stopped using the group. This happens to a group that has
+  // neither keys nor a leader. Added in release 1.1.
   bool is_abandoned = false;
 
   [[nodiscard]] KeySet owned_keys() const { return {slots, databases}; }
@@ -428,7 +429,7 @@ struct ShardMap {
   std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
   // Data directory ids of nodes that were declared lost and may not return.
   std::vector<std::uint64_t> fenced = {};
-  // The last epoch in which keys moved to another shard or script_key_scope_of() changed.
+  // The last epoch that moved keys to another shard or updated `rules_since`.
   std::uint64_t routing_epoch = 0;
   // The last epoch that changed which keys a script may use together (script_key_scope_of()).
   std::uint64_t rules_since = 0;
@@ -461,8 +462,8 @@ struct SnapshotMetadata {
 struct NodeOrigin {
   std::map<NodeId, std::string> founders;  // the peer addresses of all initial members
   std::string join_addr;  // the address of the member that the node contacted to join
-  // The data directory ids of the initial members, if these members have agreed on the ids
-  // (cluster/auto_join.hpp). Added in release 1.1.
+  // The data directory ids of the initial members. Set only if the cluster was founded
+  // automatically (cluster/auto_join.hpp). Added in release 1.1.
   std::map<NodeId, std::uint64_t> incarnations = {};
 
   [[nodiscard]] bool has_founded_or_joined() const {
@@ -695,8 +696,8 @@ struct Published {
 
 // ---- Messages that their senders encode ---------------------------------------------------------
 
-// The kind of an EncodedMessage. Each value is also the protobuf field number of that kind in
-// Frame. Each kind has its own send queue.
+// The kind of an EncodedMessage. The values are the protobuf field numbers in Frame. Each kind has
+// its own send queue.
 enum class EncodedMessageKind : std::uint8_t {
   kRemoteRead = 11,
   kRemoteReply = 12,
@@ -742,8 +743,8 @@ struct Frame {
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
   bool heard = false;  // since sending its previous frame, the sender has heard from the receiver
-  // If not 0, this frame has a single message with a body of this size. The body is too large for
-  // one frame, and follows in the `piece` of later frames.
+  // The size of a message body that is too large for one frame, or 0. This frame then holds only
+  // that message, and later frames carry the body in `piece`.
   std::uint64_t body_size_bytes = 0;
   std::string piece;  // the next chunk of a large message body
   // Pub/Sub messages and their control messages.

@@ -48,9 +48,8 @@
 
 namespace seshat {
 
-// The first byte of a row key, which says what the row stores. Row keys with one of the two
-// kDatabase prefixes also contain the database's storage number. The other two prefixes imply
-// number 0.
+// The first byte of a row key, which says what the row stores. The kDatabase... variants mark row
+// keys that contain a database's storage number. The plain variants are for storage number 0.
 inline constexpr char kValueRowPrefix = '\x10';
 inline constexpr char kDatabaseValueRowPrefix = '\x11';
 inline constexpr char kExpiryRowPrefix = '\x20';
@@ -113,8 +112,8 @@ struct ValueRowKeyParts {
   return place;
 }
 
-// Returns the lowest row key at `position` (slot and hash) in the database with the storage number
-// `number`.
+// Returns the lowest row key for the slot and hash in `position`. `number` is the database's
+// storage number.
 [[nodiscard]] inline std::string value_row_key_lower_bound(std::uint32_t number,
                                                            std::uint64_t position) {
   std::string bytes;
@@ -147,9 +146,9 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
 }
 
-// Returns the key of the row that records when the value at `value_key` was last deleted. Values
-// whose hashes end in the same 16 bits share one row. The database's storage number is mixed into
-// the hash, so that equal keys in two databases rarely share a row.
+// Returns the row key under which the last deletion of `value_key` is recorded. It contains only 16
+// bits of hash, so many keys share one row. The hash includes the storage number, to separate equal
+// keys in different databases.
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t number,
                                                       std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio

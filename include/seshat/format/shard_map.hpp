@@ -52,9 +52,8 @@ namespace seshat {
   return map;
 }
 
-// Completes a shard map that was written before release 1.0, by adding the system group and the
-// databases. An old map lists only the slots and replicas of its one shard, and the upgrade to 1.0
-// did not rewrite the map. Newer maps are returned unchanged.
+// Adds the system group and the databases to a shard map from before release 1.0. Such maps still
+// exist, because the upgrade to 1.0 did not rewrite them. Newer maps are returned unchanged.
 [[nodiscard]] inline ShardMap upgrade_legacy_shard_map(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
   ShardMap complete = initial_shard_map(1);
@@ -109,10 +108,9 @@ namespace seshat {
   return owners;
 }
 
-// Returns which keys a script may use together with a key of database 0: all keys, those of the
-// database, or those of the same slot. During a resharding, the scope narrows before the first key
-// moves, and widens only after the last key has moved. Moving all of database 0 at once does not
-// narrow the scope to a slot.
+// Returns which keys a script in database 0 may use. In an unsharded cluster, it may use all keys.
+// If one shard holds all of database 0, it may use that database. Otherwise it may use one slot.
+// During a resharding, the narrower of the old and new scopes applies.
 [[nodiscard]] inline KeyScope::Kind script_key_scope_of(const ShardMap& map) {
   if (key_owning_groups(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
   const auto is_part = [](const auto& keys) {
@@ -154,9 +152,9 @@ class RoutingTable {
   [[nodiscard]] const ShardMap& shard_map() const { return shard_map_; }
   // Returns whether this node has the cluster's shard map. A joining node has none yet.
   [[nodiscard]] bool has_shard_map() const { return has_shard_map_; }
-  // Returns the last epoch in which keys moved to another shard or script_key_scope_of() changed.
+  // Returns the last epoch that changed where keys live, or which keys a script may use together.
   [[nodiscard]] std::uint64_t routing_epoch() const { return shard_map_.routing_epoch; }
-  // Returns whether kFirstDataGroup has all keys, so that the cluster acts like one Redis server.
+  // Returns whether kFirstDataGroup has all keys. Such a cluster acts like one Redis server.
   [[nodiscard]] bool is_unsharded_cluster() const {
     return database_0_key_scope_ == KeyScope::Kind::kAll;
   }

@@ -62,7 +62,7 @@ struct MoveStep {
   std::vector<KeyCount> counts = {};  // the target shard's key counts; set in the source's kFinish
 };
 
-// A shard's stored record of which keys it serves, and of the latest move that involved the shard.
+// Records which keys a shard serves, and the state of the shard's latest move.
 struct Ownership {
   enum class Role : std::uint8_t {
     kIdle = 0,
@@ -75,8 +75,8 @@ struct Ownership {
   };
 
   // The keys that have moved out of this shard, or are still moving in. Their rows are invisible.
-  // Keys that were never assigned to the shard are not listed, because no shard map has ever routed
-  // them here.
+  // Keys that never belonged to this shard need no entry, because requests for them are never
+  // routed here.
   KeySet absent;
   std::uint64_t changed_in = 0;  // ShardMap::epoch when the shard last gained or lost keys
   // The oldest ShardMap::epoch that this shard accepts. Requests that were routed with an older map
@@ -142,7 +142,7 @@ struct CommitStep {
   // The transaction's priority in lock conflicts (node/lock_queue.hpp). It is set in kPrepare and
   // kCommit steps since release 1.1.
   std::uint64_t rank = 0;
-  // Whether the transaction runs a single command, such as FLUSHALL, on all shards. If so, an error
+  // Whether the transaction runs one command on all shards, as FLUSHALL does. If so, an error
   // in any shard aborts the transaction. Added in release 1.1.
   bool is_broadcast = false;
 

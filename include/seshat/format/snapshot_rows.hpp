@@ -40,8 +40,8 @@ struct SnapshotRows {
 class SnapshotReader {
  public:
   virtual ~SnapshotReader() = default;
-  // Returns rows that follow `after_key` (empty: from the beginning) until `max_size_bytes` is
-  // reached, but at least one row if there is any.
+  // Returns about `max_size_bytes` of the rows that follow `after_key`. An empty `after_key` starts
+  // at the beginning. The first row is returned even if it exceeds the limit.
   [[nodiscard]] virtual Result<SnapshotRows> read(std::string_view after_key,
                                                   std::size_t max_size_bytes) = 0;
 };

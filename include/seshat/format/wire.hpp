@@ -102,7 +102,7 @@ class Writer {
   void number(std::uint32_t field, std::uint64_t value) {
     if (value != 0) write_tag_and_varint(make_tag(field, Type::kVarint), value);
   }
-  // Writes a varint field, even a 0, unless `value` is nullopt.
+  // Writes an optional varint field. A 0 is written too; only nullopt is omitted.
   void number(std::uint32_t field, std::optional<std::uint64_t> value) {
     if (value) write_tag_and_varint(make_tag(field, Type::kVarint), *value);
   }
@@ -110,7 +110,7 @@ class Writer {
   void bytes(std::uint32_t field, std::string_view value) {
     if (!value.empty()) element(field, value);
   }
-  // Writes a length-delimited field even if `value` is empty, as a list element requires.
+  // Writes one element of a repeated bytes field. An empty value is written too.
   void element(std::uint32_t field, std::string_view value) {
     head(field, value.size());
     flush();
@@ -243,8 +243,8 @@ class Reader {
 
 // ---- Writer -------------------------------------------------------------------------------------
 
-// Appends the buffered varints to the string. If this were inlined into write_tag_and_varint(),
-// each number would take a third more instructions.
+// Appends the buffered varints to the string. This function is not inlined, because inlining adds a
+// third to the instruction count of each number.
 [[gnu::noinline]] inline void Writer::flush() {
   out_.append(buffer_.data(), buffered_bytes_);
   buffered_bytes_ = 0;

@@ -73,8 +73,9 @@ class ApplyReportQueue {
   }
 
   // ---- Applying
-  // Starts the report of a new batch. try_enable_reporting() may run concurrently. Each function
-  // sets its own flag before reading the other's, so at least one of them notices the other.
+  // Starts the report of a new batch. try_enable_reporting() may run concurrently. Setting
+  // has_unreported_batch_ first makes that race safe: either this batch is reported, or
+  // try_enable_reporting() returns false.
   void begin_batch() {
     has_unreported_batch_ = true;
     should_report_batch_ = is_reporting_enabled_;
@@ -84,7 +85,7 @@ class ApplyReportQueue {
   [[nodiscard]] bool should_report_batch() const { return should_report_batch_; }
   // Returns the report of the batch that is being applied.
   [[nodiscard]] Report& batch_report() { return batch_report_; }
-  // Discards the current report, because the batch's changes so far were rolled back.
+  // Discards the current report. Call this function after rolling back the batch's changes.
   void discard_batch_report() { batch_report_ = {}; }
   // Passes the batch's report to the event loop. The batch's rows must already be visible. `last`
   // is the index of the batch's last entry.
@@ -119,7 +120,8 @@ class ApplyReportQueue {
 // The keys that applied log entries have changed, for invalidating client-side caches.
 class ChangedKeys {
  public:
-  // Maps each key to the index of the entry that changed it, or to 0 if several entries did.
+  // Maps each key to the log index of its change. The index is 0 if several entries changed the
+  // key.
   using Keys = std::map<std::string, Index, std::less<>>;
 
   [[nodiscard]] const Keys& keys() const { return keys_; }
@@ -198,8 +200,8 @@ struct ReadyKeys {
     return sorted;
   }
   // Merges `gain` into the report for `key`. A report that wakes all clients (kWakeAllWaiters) is
-  // never overwritten. Clients that are blocked on a deleted stream must wake up, whatever the key
-  // holds later.
+  // never overwritten. Otherwise, clients blocked on a stream could miss its deletion if the key is
+  // created again.
   void add(Key key, const KeyReadiness& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyReadiness& known = at->second;

@@ -45,13 +45,14 @@ namespace kv {
 [[nodiscard]] bool apply_command(const CommandToApply& command);
 // Returns the keys that a command names, or none if this node does not know the command.
 [[nodiscard]] std::vector<std::string_view> keys_of(std::span<const std::string_view> args);
-// Returns the error text if a script calls `command` with arguments that are too large, and
-// otherwise "". The text is part of the script's result, so it must be the same on every replica.
+// Checks the key and value sizes of a command that a script calls. Returns an error text, or "".
+// The text is part of the script's result, so it must be the same on every replica.
 [[nodiscard]] std::string_view size_error(const Command& command,
                                           std::span<const std::string_view> args,
                                           const CommandToApply& to_apply);
-// Rolls back the transaction or script if `reply` reports a limit that only Seshat has. Programs
-// written for Redis do not expect these errors, and would leave their work half done.
+// Rolls back the transaction or script if `reply` reports an exceeded limit. This applies only to
+// limits that Redis does not have. Programs written for Redis do not expect these errors, so
+// without a rollback their work would stay half done.
 void undo_if_limit_error(const CommandToApply& to_apply, std::string_view reply);
 
 }  // namespace kv

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/called_commands.hpp - the commands that scripts called, for MONITOR and commandstats.
 //
-// A script may run on another thread or node, and may be stopped and run again. Its calls are
-// therefore collected in a report, and only the last run's report is sent with the reply:
+// A script's calls are collected in a report, which travels with the reply. They can't be counted
+// at once, because the script may run on another thread or node, or be stopped and run again.
 //
 //   set 2 0               for each command: how often it was called, and how often it failed
 //   0 "set" "k" "v"       for each call, if MONITOR is on: the database and the arguments
@@ -90,7 +90,7 @@ class ScriptCallRecorder {
     return keys;
   }
 
-  // Markers are recorded like command names, and flag a script as unsafe for sharding.
+  // These markers flag a script as unsafe for sharding. The report lists them like commands.
   // kCrossSlotMarker means that the script would fail if database 0 were sharded.
   // kCrossDatabaseMarker means that the script would fail in any cluster with several shards.
   static constexpr std::string_view kCrossSlotMarker = "!slots";

@@ -83,7 +83,7 @@ struct ReadCall {
   std::vector<std::string>* retry_args = nullptr;
   bool has_waited = false;  // whether this is a retry of a blocking command that found nothing
   // This node's last access times of keys, for OBJECT IDLETIME. Null when the read runs in a log
-  // entry, because all replicas must then give the same reply.
+  // entry: the times differ between replicas, but the reply must not.
   KeyAccessTimes* key_access_times = nullptr;
   // Each database's storage number, for scripts that call SELECT. Null when the read runs in a log
   // entry.
@@ -95,8 +95,8 @@ struct ReadCall {
   ScriptCallRecorder* call_recorder = nullptr;  // may be null
   // The keys that the shard does not own. Scans skip them. May be null.
   const KeySet* unowned_keys = nullptr;
-  // The Seshat release whose behavior the command must follow. Only a read inside a log entry may
-  // follow a release older than the newest.
+  // The Seshat release whose behavior the command must follow. Outside of log entries, this is
+  // always the newest release.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
   // The work limit for a script, in Lua instructions. The limit does not apply on a thread that
   // must return quickly (`budget.must_finish_quickly`).
@@ -146,8 +146,9 @@ struct WriteCall {
                                                    std::uint64_t bytes) const {
     return entry == nullptr || entry->keys.try_charge_work_since_version(version, bytes);
   }
-  // Returns whether a blocked client must skip `key`, because the key now holds a type other than
-  // `type`. As in Redis, the client keeps waiting instead of getting WRONGTYPE.
+  // Returns true if a blocking command is being retried and `key` now has the wrong type. The
+  // command must then skip the key. As in Redis, the client keeps waiting instead of getting
+  // WRONGTYPE.
   [[nodiscard]] bool should_skip_wrong_type(std::string_view key, ValueType type) const {
     const StoredValue* const value = has_waited ? keys->get(key) : nullptr;
     return value != nullptr && value->type != type;
@@ -214,9 +215,9 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 
 // ---- The table ----------------------------------------------------------------------------------
 
-// The RESP2 encoding of a null array. Write commands produce RESP3 replies, and RESP3 has no null
-// array. Write commands therefore append this constant instead of calling null_array(), so that a
-// RESP2 client still gets a null array.
+// The RESP2 encoding of a null array. Write commands must append this constant instead of calling
+// null_array(). Their replies are built in RESP3, which has only one kind of null, so a RESP2
+// client would get a null string.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -262,9 +263,9 @@ void bound_write_handler(WriteCall& call) {
 }
 
 // Returns the timeout of a blocking request in ms: 0 for no timeout, nullopt if it does not block.
-// The command's own function never waits. It replies with null if it finds nothing. The server then
-// repeats the request when one of the requested keys gains an element (server/blocked_clients.hpp).
-// In MULTI and scripts, null is the final reply.
+// The server does the waiting (server/blocked_clients.hpp). If the command replies with null, the
+// server retries it once one of its keys gains an element. In MULTI and scripts, null is the final
+// reply.
 using BlockTimeoutFunction = std::optional<std::uint64_t> (*)(Args args);
 // Returns whether these arguments make a write command read-only.
 using IsReadOnlyFunction = bool (*)(Args args);
@@ -464,8 +465,7 @@ struct Command {
   [[nodiscard]] constexpr bool is_allowed_in_transaction(ClusterVersion version) const {
     return !has_flag(kNoMulti) && (kind != CommandKind::kScan || version >= ClusterVersion::k1_1);
   }
-  // Returns whether the command reads or writes keys, and so can run in a log entry. A read runs in
-  // a log entry when it is part of a transaction or script.
+  // Returns whether the command reads or writes keys. Such commands can run in a log entry.
   [[nodiscard]] constexpr bool accesses_keys() const { return is_read() || is_write(); }
 };
 
@@ -476,7 +476,7 @@ struct Command {
          ": upgrade all nodes, and check that none has cluster.auto_upgrade = false";
 }
 
-// Returns `commands` with `group` filled in for each command that has no group yet.
+// Assigns `group` to each command that has no group yet, and returns the table.
 template <std::size_t kCount>
 consteval std::array<Command, kCount> with_default_docs_group(
     std::string_view group, std::array<Command, kCount> commands) {
@@ -506,8 +506,8 @@ using CommandTable = std::span<const Command>;
   return find_command(command->subcommands, name.substr(bar + 1));
 }
 
-// Returns the subcommand that a request names, or `command` itself if the request has no
-// subcommand. Returns nullptr if the subcommand is unknown.
+// Returns the request's subcommand. If there is none, returns `command` itself. Returns nullptr if
+// the subcommand is unknown.
 [[nodiscard]] inline const Command* resolve_subcommand(const Command* command, Args args) {
   if (command == nullptr || command->subcommands.empty() || args.size() < 2) return command;
   return find_command(command->subcommands, args[1]);

@@ -102,8 +102,8 @@ inline void begin_key_spec(std::string_view access, int index, std::string_view 
   reply.map(3);
 }
 
-// Completes a key specification of the type "range". `last` is relative to the first key or, if
-// negative, to the end of the request.
+// Completes a key specification of the type "range". `last` counts from the first key. A negative
+// `last` counts from the end of the request.
 inline void end_range_key_spec(int last, int step, int limit, resp::Writer& reply) {
   reply.field("lastkey", last);
   reply.field("keystep", step);
@@ -202,8 +202,8 @@ inline void info(CommandTable commands, Args request, resp::Writer& reply) {
 
 namespace detail {
 
-// Returns whether `command` matches a FILTERBY option of COMMAND LIST. `kind` is MODULE (which no
-// command matches), ACLCAT (a category without the @) or PATTERN (a glob).
+// Returns whether `command` matches a FILTERBY option of COMMAND LIST. `kind` is MODULE, ACLCAT or
+// PATTERN. MODULE never matches, because Seshat has no modules.
 inline bool matches_filter(const Command& command, std::string_view kind, std::string_view value,
                            GlobMatcher& glob) {
   if (equals_ignoring_case(kind, "module")) return false;

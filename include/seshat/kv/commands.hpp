@@ -18,8 +18,8 @@
 
 namespace seshat::kv {
 
-// Returns the lookup table of all commands that access keys. The function is a template so that it
-// can be instantiated only once, in src/units/commands.cpp.
+// Returns the lookup table of all commands that access keys. It is a template to save build time:
+// only src/units/commands.cpp has to instantiate it.
 template <class = void>
 [[nodiscard]] const CommandIndex& index();
 

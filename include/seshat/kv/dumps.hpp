@@ -50,8 +50,8 @@ using collections::ConsumerGroup;
 using collections::Stream;
 using collections::StreamId;
 
-// Adds one part of a backed-up stream, such as an entry or a consumer group, to `stream`. Returns
-// false if the part is damaged or inconsistent with the earlier parts.
+// Restores one part of a backup into `stream`. A part is, for example, an entry or a consumer
+// group. Returns false if the part is damaged or inconsistent with the earlier parts.
 [[nodiscard]] bool restore_backup_part(Stream& stream, std::string_view part, std::uint64_t now_ms);
 
 using backup::StreamPart;
@@ -283,8 +283,8 @@ inline void append_footer(std::string& payload) {
   return value;
 }
 
-// A reader for a payload without its footer. One RDB string may pack many elements, such as 100
-// stream entries. The reader therefore accepts strings above the size limit for values.
+// Reads a payload whose footer has been removed. Accepts RDB strings above the size limit for
+// values, because one such string may pack many values.
 class PayloadReader {
  public:
   PayloadReader(std::string_view value, std::uint64_t max_value_size_bytes)
@@ -294,7 +294,7 @@ class PayloadReader {
   [[nodiscard]] backup::RdbInput* operator->() { return &input_; }
 
  private:
-  // Returns the size up to which a listpack or other packed string in `value` is always accepted.
+  // Returns how many bytes to allow for a packed string, such as a listpack.
   [[nodiscard]] static std::uint64_t max_listpack_bytes(std::string_view value) {
     constexpr std::uint64_t kDefaultLimitBytes = 1 << 20;
     const bool is_stream =
@@ -308,9 +308,8 @@ class PayloadReader {
 
 // Returns whether the payload holds one complete value whose elements have allowed sizes.
 //
-// Three compressed bytes may expand to 264 bytes. An 8 MB payload could therefore cost every node a
-// second of work and 700 MB of memory. To prevent that, the elements' total size is limited to
-// about the memory limit of a log entry (KeyValueStateMachine).
+// Also limits the total size after decompression, to about the memory limit of a log entry.
+// Otherwise an 8 MB payload could expand to 700 MB on every node.
 inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::uint64_t version,
                              std::uint64_t max_value_size_bytes) {
   constexpr std::uint64_t kBaseSizeLimitBytes = 64ULL << 20;
@@ -340,8 +339,9 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
 }
 
 // Returns the work limit for validating a RESTORE payload. A payload is validated twice: when the
-// arguments are checked, and when the command is applied. The first validation lets the payload
-// pass if the limit is reached. The second validation is charged to the log entry.
+// arguments are checked, and when the command is applied. If the first validation reaches its
+// limit, it leaves the decision to the second. The second counts towards the log entry's work
+// limit.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
   if (call.entry == nullptr)
@@ -542,10 +542,9 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
 }
 
 // SESHAT.XRESTORE key part ...
-// Adds backed-up parts of a stream, such as entries and consumer groups (backup/record.hpp), to the
-// stream at `key`. Parts that conflict with the stream are ignored, so a part can safely be sent
-// twice. Redis commands are not enough here: none can restore a deleted entry that is still pending
-// in a group.
+// Restores parts of a backup into the stream at `key`. A part is, for example, an entry or a
+// consumer group (backup/record.hpp). Conflicting parts are ignored, so it is safe to send a part
+// twice. This command exists because no Redis command can restore a deleted entry's pending state.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;

@@ -8,16 +8,16 @@
 // two parts: one for internal number 0, and one for all other databases (kv/keyspace.hpp). Each
 // part is sorted by time, so the next key to expire is in the first row of one of the parts.
 //
-// Removed index rows leave tombstones. To avoid reading them, each scan starts where the previous
-// scan ended. If a write adds a row before that position, a later scan starts further back.
+// Each scan starts where the previous one ended, to avoid the tombstones of removed rows. If a
+// write adds a row before that position, a later scan starts further back.
 //
 // A round is a series of back-to-back scans. It removes all keys that had expired when the round
-// began. Each round first writes the applied state to disk, so rounds start at least
-// kMinRoundIntervalMs apart. To keep up, scans take more keys when clients set more expiry times.
+// began. Rounds start at least kMinRoundIntervalMs apart, because each one forces a disk write.
+// When clients set many expiry times, the scans grow larger to keep up.
 //
 // Reads never return an expired key, even if its row still exists (kv/keyspace.hpp). A removal
-// entry lists pairs of a DatabaseState::number and a key. Each replica removes a listed
-// key only if the key has expired according to the state machine's clock.
+// entry lists keys and their databases. Each replica removes a listed key only if the key has
+// expired according to the state machine's clock.
 //
 // Threads: the event loop; find_expired_keys() runs on the thread pool.
 #ifndef SESHAT_KV_EXPIRY_HPP
@@ -39,8 +39,8 @@
 
 namespace seshat {
 
-// A position in the expiry index, which has two sorted parts: one for database number 0 and one for
-// all others. For each part, the cursor holds a row key without its prefix byte.
+// A position in each of the expiry index's two parts. A position is a row key without its prefix
+// byte.
 using ExpiryCursor = std::array<std::string, 2>;
 
 // The parameters of one scan of the expiry index.
@@ -160,9 +160,9 @@ class ExpiryScheduler final : public Waiter {
   // The phase of key expiry. kHasMore means that another scan should follow at once.
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  // Ends a scan of the expiry index, and decides whether the next scan starts at once. The removal
-  // of the expired keys may have failed, or stopped early because it was slow. A later scan then
-  // reads the same rows again.
+  // Ends a scan of the expiry index, and decides whether the next scan starts at once. If the
+  // removal failed or stopped early, the cursor does not advance. A later scan then finds the
+  // remaining keys again.
   void end_scan() {
     if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
@@ -177,8 +177,7 @@ class ExpiryScheduler final : public Waiter {
   std::uint64_t index_rows_added_since_scan_ = 0;
   std::uint64_t removed_key_count_ = 0;
 
-  // The members below describe the last scan for expired keys, and how far the removal of those
-  // keys has progressed.
+  // The result of the last scan, and the progress in removing its keys.
   std::uint64_t next_expiry_at_ms_ = 0;
   ExpiryCursor scan_end_cursor_;
   std::size_t removal_entries_in_flight_ = 0;
@@ -188,10 +187,9 @@ class ExpiryScheduler final : public Waiter {
 
 namespace expiry_detail {
 
-// The maximum number of obsolete index rows that one scan skips. Tombstones and the rows of flushed
-// databases stay in the index until a compaction. A scan that hits the limit reports the time of
-// its current row as the next expiry time. The next scan may therefore come too early, but never
-// too late.
+// The maximum number of obsolete index rows that one scan skips. Such rows, for example those of a
+// flushed database, remain until a compaction. At the limit, the scan stops and treats its current
+// row as the next key to expire. At worst, the next scan then runs too early.
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with

@@ -143,8 +143,8 @@ inline constexpr std::string_view kLibraryListKey{"\x61", 1};
   return map.get(function_store_detail::library_code_key(sha1), code);
 }
 
-// Looks up a function by name. Every FCALL does this, so the list of libraries is searched in its
-// encoded form, without the allocations of read_libraries().
+// Looks up a function by name. Searches the list of libraries without decoding it into objects,
+// which would slow down every FCALL.
 inline Lookup find_function(const OrderedMap& map, std::string_view name, FoundFunction& found) {
   std::string row;
   const Lookup lookup = map.get(function_store_detail::kLibraryListKey, row);

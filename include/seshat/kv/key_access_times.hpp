@@ -4,8 +4,9 @@
 //   reads, log entries ──> record_access(key) ──> stores the time in the key's hash bucket
 //   OBJECT IDLETIME    ──> idle_seconds(key)  ──> reads that bucket
 //
-// Most nodes never need this, so a node records nothing until its first OBJECT IDLETIME. Keys in
-// the same bucket share one time, so the reported idle time may be too short, but never too long.
+// A node starts recording at its first OBJECT IDLETIME, because most nodes never need the times.
+// Keys in the same bucket share one time, so the reported idle time may be too short, but never too
+// long.
 //
 // Memory:  4 MB, allocated by the first OBJECT IDLETIME.
 // Threads: any.
@@ -34,7 +35,7 @@ class KeyAccessTimes {
     now_s_.store(static_cast<std::uint32_t>(now_ms / 1000), std::memory_order_relaxed);
   }
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
-  // Records that `key` is used now, unless another thread has recorded a later time. `number` is
+  // Records that `key` is used now. `number` is
   // the internal number of the key's database. Requires is_recording().
   void record_access(std::uint32_t number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);

@@ -6,7 +6,8 @@
 //                                            __keyevent@0__:set  "k"
 //
 // Events have the same names as in Redis. Each node that applies a log entry notifies its own
-// subscribers. A script's message therefore reaches them all without being forwarded between nodes.
+// subscribers. Messages that scripts publish are delivered the same way, so nodes need not forward
+// them.
 //
 // Cost:    one comparison for each change while notify-keyspace-events is empty.
 // Threads: the thread that applies entries. Any thread may call set_enabled_event_classes().
@@ -42,7 +43,7 @@ struct KeyEvent {
   std::string key;
   std::uint32_t database = 0;  // the index that clients pass to SELECT
   Kind kind = Kind::kChange;
-  // Must be delivered before this event.
+  // The Pub/Sub message that subscribers must get before this event.
   PubSubMessageId preceding_message = {};
 
   friend bool operator==(const KeyEvent&, const KeyEvent&) = default;
@@ -221,8 +222,7 @@ class KeyEventCollector {
     event_names_.write_event = first;
     event_names_.second_write_event = second;
   }
-  // How a write affects a key's expiry time: afterwards the key has no expiry, the same time or a
-  // new time.
+  // How a write affects a key's expiry time.
   enum class ExpiryChange : std::uint8_t { kNoExpiry, kSameTime, kNewTime };
   // Records the events for a write to `key`. `is_new` means that the key did not exist before.
   void on_key_written(std::uint32_t database, std::string_view key, bool is_new,
@@ -322,7 +322,7 @@ inline std::string_view argument_after_keys(std::span<const std::string_view> ar
   return keys < args.size() - at - 1 ? args[at + 1 + keys] : std::string_view();
 }
 
-// Returns whether the options of ZADD, which end before the first score, include INCR.
+// Returns whether a ZADD command has the INCR option.
 inline bool has_incr_option(std::span<const std::string_view> args) {
   for (const std::string_view arg : args.subspan(2)) {
     if (equals_ignoring_case(arg, "incr")) return true;
@@ -334,8 +334,8 @@ inline bool has_incr_option(std::span<const std::string_view> args) {
   return false;
 }
 
-// Returns whether the command that causes `event` removes the old value before it writes the new
-// one. Redis then also sends the event "new".
+// Returns whether `event` stands for replacing a whole key. Redis then also sends the event "new",
+// even if the key existed.
 inline bool is_key_replacing_event(std::string_view event) {
   return event == "copy_to" || event == "rename_to" || event == "restore";
 }
@@ -409,8 +409,8 @@ inline void KeyEventCollector::on_key_written(std::uint32_t database, std::strin
     add_if_enabled(kGenericEvents, names.persist_event, database, key);
 }
 
-// Records the events for the removal of `key`. Our MOVE writes the new key first, but Redis reports
-// "move_from" before "move_to", so this function swaps the two events.
+// Records the events for the removal of `key`. For MOVE, also puts "move_from" before "move_to", as
+// in Redis. They arrive in the opposite order, because our MOVE writes the new key first.
 inline void KeyEventCollector::on_key_removed(std::uint32_t database, std::string_view key) {
   const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
   const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;

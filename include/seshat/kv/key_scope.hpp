@@ -4,8 +4,9 @@
 //   database 0       a command's keys must share one slot, except for MSET and similar commands
 //   other databases  any keys of the same database may be used together
 //
-// The rules do not depend on which shard owns a slot or a database. A script can catch one of the
-// errors below and store its text in a key, so the texts must be the same on every replica.
+// The rules do not depend on which shard owns a slot or a database. The error texts below must be
+// the same on every replica. A script can store an error text in a key, so different texts would
+// make the replicas diverge.
 //
 // Threads: any.
 #ifndef SESHAT_KV_KEY_SCOPE_HPP

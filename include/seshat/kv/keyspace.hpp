@@ -157,7 +157,8 @@ class Keyspace {
   [[nodiscard]] bool is_locked_by_import() const {
     return machine_state_.is_importing_database(selected_database_) && !is_import_batch_;
   }
-  // Returns read-only access to the stored rows. Lookups fail once the entry exceeds its budget.
+  // Returns read-only access to the stored rows. Lookups fail once the current log entry has done
+  // too much work.
   [[nodiscard]] const Batch& read_only_rows() const { return rows_; }
   // Returns the writable rows, such as pages of collections. Access counts against the budget.
   [[nodiscard]] BudgetedBatch& rows() { return rows_; }
@@ -178,7 +179,7 @@ class Keyspace {
   // ---- Databases
   // Selects the database on which get(), put() and the others work. The default is database 0.
   void select(std::uint32_t database);
-  // Selects a database by its storage number. That internal number is part of the database's row
+  // Selects a database by its storage number. That number is part of the database's row
   // keys, and changes with each flush. Returns false if no database has this number any more.
   [[nodiscard]] bool select_by_storage_number(std::uint32_t number);
   [[nodiscard]] std::uint32_t selected_database() const { return selected_database_; }
@@ -218,8 +219,8 @@ class Keyspace {
   bool rename(std::string_view from, std::string_view to);
   // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
-  // Removes some expired fields of a hash, unless is_locked_by_import(). Returns false if the hash
-  // has no expired fields.
+  // Removes some expired fields of a hash. Returns false if the hash has none. During an import,
+  // returns the same result but removes nothing.
   bool remove_expired_fields(std::string_view key);
   // Returns whether a watched key is unchanged since WATCH created `token`.
   [[nodiscard]] bool is_watched_key_unchanged(std::string_view key, const struct WatchToken& token);
@@ -255,7 +256,7 @@ class Keyspace {
   // ---- For collections
   // Returns a collection id that was never used before. It contains the index of this entry.
   [[nodiscard]] collections::CollectionId new_collection_id(std::string_view key);
-  // Sets where to report keys that gain elements, so that blocked clients can be woken.
+  // Attaches the reports that wake blocked clients when a key gains elements.
   void attach_observer(ReadyKeyReports& reports) {
     if (reports.should_report_batch()) ready_key_reports_ = &reports;
   }
@@ -268,9 +269,9 @@ class Keyspace {
   // Returns the writable rows. Unlike with rows(), access does not count against the budget.
   [[nodiscard]] Batch& unbudgeted_rows() { return unbudgeted_rows_; }
   void attach_observer(KeyAccessObserver& observer) { key_access_observer_ = &observer; }
-  // Sets the high bits of new collection ids. A collection keeps its id when it moves to another
-  // shard, where a new collection could get the same id. To avoid that, a shard that has received
-  // keys uses its group id as the prefix.
+  // Sets the high bits of new collection ids. A shard that has received keys from another shard
+  // passes its group id. Moved collections keep their ids, so without a prefix a new id could
+  // collide with one of them.
   void set_collection_id_prefix(std::uint64_t tag) { collection_id_prefix_ = tag; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
@@ -289,7 +290,7 @@ class Keyspace {
     if (ready_key_reports_ != nullptr) ready_key_reports_->mark_all_changed();
     if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
   }
-  // Gives the selected database a new internal number. Row keys contain that number, so the
+  // Gives the selected database a new storage number. Row keys contain that number, so the
   // database's existing rows become unreachable. The caller must have subtracted the database's
   // keys from the total counts.
   void assign_new_storage_number() {
@@ -298,7 +299,7 @@ class Keyspace {
     select(selected_database_);
   }
   // Adds `change` to the total key count and to the selected database's key count. Database 0
-  // stores no count; database_state_of() derives its count from the other counts.
+  // stores no count: its count is the total minus all other databases.
   void adjust_key_count(std::int64_t change) {
     machine_state_.key_count += static_cast<std::uint64_t>(change);
     if (selected_database_ == 0) return;
@@ -369,8 +370,8 @@ class Keyspace {
   [[nodiscard]] bool is_loaded_key_expired() const {
     return loaded_row_exists_ && has_expired(loaded_value_, expiry_cutoff_ms());
   }
-  // Updates the expiry index and the count of expiring keys when the loaded key (see load_key())
-  // changes. `next` is the key's new value, or null if the key is being removed.
+  // Updates the expiry index and the count of expiring keys for a change to the loaded key. `next`
+  // is the key's new value, or null if the key is being removed.
   void update_expiry_index(const StoredValue* next);
   // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
   void add_expiry_events();
@@ -379,14 +380,13 @@ class Keyspace {
   // Whether erase() also deletes the pages of the key's value. A rename keeps them.
   enum class PageHandling : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, PageHandling pages);
-  // Schedules the pages of the loaded key's old value for deletion, unless the new value `next`
-  // still uses them.
+  // Schedules the loaded key's old pages for deletion. Keeps them if the new value, `next`, still
+  // uses them.
   void mark_old_pages_as_garbage(const StoredValue& next);
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
-  // Subtracts the loaded value's size from written_bytes() if the current log entry wrote that
-  // value. If an entry writes a key several times, only the last value counts.
+  // Makes written_bytes() count only the last value if a log entry writes a key several times.
   void subtract_overwritten_bytes() {
     if (loaded_row_exists_ && loaded_value_.mod_index == entry_index_)
       written_value_bytes_ -= loaded_value_.data.size();
@@ -430,7 +430,7 @@ class Keyspace {
   // The high bits of new collection ids, which keep the ids unique across shards.
   std::uint64_t collection_id_prefix_ = 0;
   KeyAccessObserver* key_access_observer_ = nullptr;
-  // The selected database's index for SELECT, and its internal number for row keys.
+  // The selected database's index for SELECT, and its storage number for row keys.
   std::uint32_t selected_database_ = 0;
   std::uint32_t database_storage_number_;
   ReadyKeyReports* ready_key_reports_ = nullptr;  // null until a client blocks on a key
@@ -447,9 +447,8 @@ class Keyspace {
 struct WatchToken {
   Index mod_index;          // the log entry that last wrote the key; 0: the key was not stored
   bool is_present = false;  // the key existed and had not expired
-  // For an absent key, the applied index at the time of WATCH. EXEC uses the index to detect that
-  // the key was created and removed again. The index is 0 if the shard had not yet started to
-  // record key removals.
+  // The applied index at the time of WATCH. Set only for an absent key: EXEC uses it to detect that
+  // the key was created and removed again. It is 0 if the shard was not yet recording removals.
   Index watch_index;
   std::uint32_t database = 0;
   // The database's internal number, which changes when the database is flushed or swapped.
@@ -474,8 +473,8 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
   StoredValue value;
   token = {};
   token.database_number = number;
-  // Read the MachineState before the value. If a log entry creates the key between the two reads,
-  // this order ensures that the entry's index is above `token.watch_index`.
+  // Read the MachineState before the value. In the opposite order, a key created between the two
+  // reads would seem older than the WATCH, and EXEC could miss the change.
   MachineState state;
   Lookup lookup = read_machine_state(map, storage, state);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
@@ -627,8 +626,8 @@ inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
   (void)rows_.try_charge_work(kWorkPerChangedRow);
   subtract_overwritten_bytes();
   adjust_key_count(-1);
-  // Record the removal for WATCH. Clients can't see the removal of an expired key. In that case,
-  // record the index of the key's last write instead of the current index.
+  // Record the removal for WATCH. For an expired key, record the index of its last write. Clients
+  // already see that key as absent, so removing it must not count as a new change.
   record_key_removal(existed ? entry_index_ : loaded_value_.mod_index);
   is_key_loaded_ = false;
   return existed;
@@ -693,9 +692,8 @@ inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view
   }
 }
 
-// Returns a new collection id, built from collection_id_prefix_, the log entry's index and a 16-bit
-// counter. In cluster version 1.0, each id counts as 16 KB of written data. A transaction therefore
-// reaches its size limit (at most 544 MB) before the counter overflows.
+// Builds the id from collection_id_prefix_, the log entry's index and a 16-bit counter. An entry
+// that overflows the counter is over its budget and will be undone.
 inline collections::CollectionId Keyspace::new_collection_id(std::string_view key) {
   constexpr int kCounterBits = 16;
   constexpr int kIdPrefixShift = 58;
@@ -716,8 +714,8 @@ inline std::uint64_t Keyspace::next_random() {
   return splitmix64(state);
 }
 
-// Renames a key by moving only its main row. The pages of a large collection stay where they are,
-// so the slot in their row keys may differ from the slot of the new name.
+// Renames a key by moving only its main row. The pages of a large collection are not moved, even if
+// the new name hashes to another slot.
 inline bool Keyspace::rename(std::string_view from, std::string_view to) {
   const StoredValue* value = get(from);
   if (value == nullptr) return false;
@@ -745,7 +743,7 @@ inline bool Keyspace::select_by_storage_number(std::uint32_t number) {
   return database.has_value();
 }
 
-// Empties the selected database by giving it a new internal number. An empty database keeps its
+// Empties the selected database by giving it a new storage number. An empty database keeps its
 // number.
 inline void Keyspace::flush() {
   // Invalidate all client-side caches. Redis does so even if the database is empty.
@@ -771,7 +769,7 @@ inline void Keyspace::flush_all() {
 inline void Keyspace::swap_databases(std::uint32_t first, std::uint32_t second) {
   DatabaseState first_counts = database_state_of(machine_state_, first);
   DatabaseState second_counts = database_state_of(machine_state_, second);
-  // Database 0 stores no key counts, because database_state_of() derives them from the totals.
+  // Database 0 stores no key counts, because they are derived from the totals.
   if (first == 0) second_counts.key_count = second_counts.expiring_count = 0;
   if (second == 0) first_counts.key_count = first_counts.expiring_count = 0;
   report_all_keys_changed();
@@ -804,9 +802,9 @@ inline void Keyspace::record_key_removal(Index index) {
                        value_buffer_);
 }
 
-// Returns whether a watched key is unchanged since WATCH created `token`. The old rows of a flushed
-// database can't be read. So after a flush, an absent key counts as unchanged only if no key at all
-// was created between WATCH and the flush.
+// Returns whether a watched key is unchanged since WATCH created `token`. A flush erases the
+// evidence that an absent key existed in between. To be safe, such a key counts as changed if any
+// key was created between WATCH and the flush.
 inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_emptied = database_storage_number_ != token.database_number;

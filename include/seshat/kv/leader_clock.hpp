@@ -39,8 +39,8 @@ class LeaderClock {
     if (!new_term) last_timestamp_ms_ += monotonic_ms - last_monotonic_ms_;
     last_timestamp_term_ = term;
     last_monotonic_ms_ = monotonic_ms;
-    // Entries of an earlier leader may have been applied since the last timestamp was issued. The
-    // new timestamp must not be lower than the timestamps of those entries.
+    // Never go below the highest applied timestamp. It may come from an earlier leader whose clock
+    // was ahead.
     last_timestamp_ms_ = std::max(last_timestamp_ms_, applied_ms);
     return last_timestamp_ms_;
   }

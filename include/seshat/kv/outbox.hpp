@@ -6,10 +6,10 @@
 // command to the shard that owns its keys (sql/postgres/outbox_delivery.hpp). A command may arrive
 // twice: a new leader resends the batch after a crash, and an old leader's request may be delayed.
 //
-// Batch numbers increase, and so do the row ids within a batch. The last executed row is therefore
-// enough to detect duplicates. Each slot or database records that row for each outbox table, in a
-// DeliveryProgress. The record moves between shards with the keys. It also holds the errors of the
-// last batch, so that a resent batch returns the same errors.
+// Batch numbers increase, and so do the row ids within a batch. To detect duplicates, it is
+// therefore enough to remember the last executed row. A DeliveryProgress does that for one outbox
+// table in one slot or database. It moves between shards with the keys. It also holds the errors of
+// the last batch, so that a resent batch returns the same errors.
 //
 //   progress row, key:    78  slot or database (2 bytes)  source table
 //   progress row, value:  batch number (8 bytes)  row id (8 bytes)  "id error\n" ...
@@ -58,8 +58,8 @@ inline constexpr char kProgressKeyPrefix = '\x78';
   return key_unit_of(database, slot_of_command(args));
 }
 
-// Returns the key of a progress row. That row records which commands of the outbox table `source`
-// were already executed in `unit`, a slot or database.
+// Returns the row key of a DeliveryProgress. `unit` is the slot or database, and `source` is the
+// outbox table.
 [[nodiscard]] inline std::string delivery_progress_key(KeyUnit unit, std::string_view source) {
   std::string key(1, kProgressKeyPrefix);
   append_big_endian(key, unit, 2);
@@ -122,7 +122,7 @@ class DeliveryProgress {
     last_executed_row_id_ = id;
     return true;
   }
-  // If the RESP `reply` is an error, stores it for the row that try_mark_executed() last accepted.
+  // Stores `reply` if it is a RESP error. The reply must belong to the last executed row.
   void record_if_error(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;

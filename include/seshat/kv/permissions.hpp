@@ -37,8 +37,8 @@ namespace seshat {
 
 // ACL categories are derived from the command table, so a new command needs no extra listing.
 //
-// The ACL rules in a log entry can name a category, so all replicas must agree on which commands
-// are in each category. Changing a command's categories therefore needs a new cluster version.
+// Changing a command's categories needs a new cluster version. The ACL rules in a log entry can
+// name a category, so replicas with different categories would apply that entry differently.
 
 // All ACL categories, in the order in which ACL CAT lists them.
 inline constexpr auto kAclCategories = std::to_array<std::string_view>(
@@ -145,9 +145,9 @@ class Permissions {
     }
   }
 
-  // Checks whether a single selector allows the whole request: its command, keys and channels. If
-  // none does, returns the most specific denial, as Redis does. A request is
-  // also denied if its keys or channels take too long to match against the patterns.
+  // Checks a request against the user's ACL selectors. One selector must allow the command and all
+  // its keys and channels. If none does, returns the most specific denial, as Redis does. A request
+  // is also denied if its keys or channels take too long to match against the patterns.
   [[nodiscard]] AclCheckResult check(const Command& command, Args args) const {
     GlobMatcher glob(kMaxGlobSteps);
     return check(command, args, glob);
@@ -325,8 +325,8 @@ void for_each_key_access(const Command& command, Args args, Visit visit) {
 
 namespace permissions_detail {
 
-// Returns whether Redis 7.4 has this command, but our table does not. The ACL rules of restricted
-// users often name such commands.
+// Returns whether Redis 7.4 has this command, but our table does not. ACL rules may name such
+// commands, so that rules written for Redis are accepted.
 inline bool is_unsupported_redis_command(std::string_view name, CommandTable commands) {
   // clang-format off
   constexpr auto kUnsupportedRedisCommands = std::to_array<std::string_view>({
@@ -368,8 +368,8 @@ inline std::string_view validate_name_in_acl_rule(std::string_view name, bool al
 
 }  // namespace permissions_detail
 
-// Returns a validator for ACL rules that accepts the names of `commands` and of all categories. For
-// a command without subcommands, the validator also accepts a first argument, as in "+select|0".
+// Returns a function that validates the name in an ACL rule. It accepts commands and categories. It
+// also accepts a command with its first argument, as in "+select|0".
 [[nodiscard]] inline acl::CommandNameValidator make_command_name_validator(CommandTable commands) {
   return [commands](std::string_view name, bool allows) {
     return permissions_detail::validate_name_in_acl_rule(name, allows, commands);
@@ -498,8 +498,8 @@ class ScriptPermissions {
     return find_permission_error(*find_command(commands_, args[0]), args);
   }
 
-  // Returns the error text for `denial`, or "" if nothing was denied. The texts match those of
-  // Redis, but omit the user's name, which a log entry does not contain.
+  // Returns the error text for `denial`, or "" if nothing was denied. Unlike in Redis, the text
+  // omits the user's name, because the log entry does not contain that name.
   [[nodiscard]] static std::string_view denial_error_text(DenialReason denial) {
     switch (denial) {
       case DenialReason::kNone:

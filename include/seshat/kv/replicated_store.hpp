@@ -85,8 +85,8 @@ class KeyChangeTracker {
   // Starts collecting changed keys, for client-side caches. Returns false if the entries that are
   // being applied right now will be missed.
   [[nodiscard]] virtual bool start_tracking_changed_keys(GroupId group) = 0;
-  // Returns and clears the collected changed keys. While this node is partitioned or lags far
-  // behind, the result repeatedly says that any key may have changed.
+  // Returns and clears the collected changed keys. A node that is partitioned or lags far behind
+  // can't know them. It keeps reporting that all keys may have changed.
   [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId group) = 0;
   virtual void stop_tracking_changed_keys(GroupId group) = 0;
 };
@@ -118,8 +118,8 @@ class ReplicatedStore {
   [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
-  // Returns whether a Redis Cluster client may mistake this node for the shard's master while
-  // another node leads the shard. `ms` is the age of the client's slot map.
+  // Returns whether a Redis Cluster client may wrongly believe that this node leads the shard. `ms`
+  // is the age of the client's slot map.
   [[nodiscard]] virtual bool was_announced_master_within(GroupId group, std::uint64_t ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
   // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
@@ -132,8 +132,8 @@ class ReplicatedStore {
   // Returns whether requests wait for this group to elect a leader
   // (LocalNode::update_pending_elections).
   [[nodiscard]] virtual bool should_wait_for_election(GroupId group) const = 0;
-  // Proposes the operation with the leader's timestamp, or forwards it to the leader; see
-  // Replica::propose.
+  // Timestamps and proposes the operation (see Replica::propose). A follower forwards it to the
+  // leader instead.
   virtual WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) = 0;
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
@@ -152,7 +152,8 @@ class ReplicatedStore {
   // Returns whether this node may serve a read now (see Replica). `read_only` means that the client
   // sent READONLY, so a follower may serve the read.
   [[nodiscard]] virtual bool can_read_now(GroupId group, WriteTicket after, bool read_only) = 0;
-  // Notifies `waiter` as soon as this node may serve a read that follows the write `after`.
+  // Notifies `waiter` as soon as this node may serve a read. `after` identifies a write that the
+  // read must see.
   virtual void notify_when_readable(GroupId group, WriteTicket after, bool read_only,
                                     Waiter& waiter) = 0;
   // Returns whether this node forwards requests to the leader instead of redirecting the client.
@@ -160,7 +161,7 @@ class ReplicatedStore {
   [[nodiscard]] virtual bool should_forward_to_leader(bool follows_moved) const = 0;
   // Returns whether a client's write to `group` would be redirected to another node.
   [[nodiscard]] virtual bool would_redirect_write(GroupId group, bool follows_moved) const = 0;
-  // Returns the ACL users that applied entries have changed since the last call.
+  // Returns the ACL users that have changed since the last call.
   [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
   // caught up with the log for the first time.
@@ -177,7 +178,7 @@ class ReplicatedStore {
   // Runs `work` on the thread pool, where lookups may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskReadKind how,
                               std::function<void(const OrderedMap&)> work) = 0;
-  // Returns the times by which a read of this group decides whether a key has expired. `read_only`
+  // Returns the clock values that a read uses to decide whether a key has expired. `read_only`
   // means that the client sent READONLY.
   [[nodiscard]] virtual ExpiryCheckTimes expiry_check_times(GroupId group,
                                                             bool read_only) const = 0;

@@ -71,7 +71,7 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
   return kIndexes[static_cast<std::size_t>(version)];
 }
 
-// Returns the error text for a script's call of a command that is not in commands_for_scripts().
+// Returns the error text for a command that is unknown or not available to scripts.
 [[nodiscard]] inline std::string_view unknown_command_error(Args args) {
   if (equals_ignoring_case(args[0], "info") || equals_ignoring_case(args[0], "cluster")) {
     return "ERR This Redis command is not allowed from script: every node runs the script, and "
@@ -93,8 +93,8 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
   return user == nullptr || user->find_permission_error(*command, args).empty();
 }
 
-// Returns the extra cost of a script's call of COMMAND, in steps (Lua instructions). The cost grows
-// with the number of commands that COMMAND inspects. Returns 0 for any other command.
+// Returns the extra steps (Lua instructions) to charge when a script calls COMMAND. The charge
+// grows with the number of table entries inspected. Returns 0 for all other calls.
 [[nodiscard]] inline std::uint64_t introspection_cost_steps(const CommandIndex& known, Args args) {
   constexpr std::uint64_t kStepsPerInspectedCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
@@ -121,8 +121,8 @@ inline void run_keyless_command(const CommandIndex& known, const Command& comman
   if (name == "ping" || name == "echo") {
     return args.size() == 2 ? reply.bulk(args[1]) : reply.error(wrong_arity_error(name));
   }
-  // WAIT and WAITAOF reply 0. As in Redis, a script can't block, and its writes are not complete on
-  // any node yet.
+  // WAIT and WAITAOF report 0 replicas at once. A script can't block, and no replica has its writes
+  // until the script ends.
   if (name == "wait") return reply.integer(0);
   if (name == "waitaof") return reply.raw("*2\r\n:0\r\n:0\r\n");
   if (name == "keyslot") return reply.integer(slot_of(args[2]));

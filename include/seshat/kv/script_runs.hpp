@@ -56,7 +56,7 @@ inline constexpr std::string_view kUnknownScriptError =
 
 // The parsed shebang line of a script, such as "#!lua flags=no-writes".
 struct ParsedShebang {
-  std::string_view source;  // the script from the newline that ends the shebang
+  std::string_view source;  // the rest of the script, after the shebang
   std::uint32_t flags = 0;  // bits for the shebang's flags; see script::kFunctionFlagNames
   std::string error = {};   // error text if the script is invalid, else empty
 };
@@ -142,8 +142,7 @@ inline Lookup reply_with_error(resp::Writer& reply, std::string_view text) {
 
 #ifdef SESHAT_WITH_LUA
 
-// The limit in steps (Lua instructions) for a read-only run of a script on the event loop. It
-// amounts to about 2 ms.
+// How many Lua instructions a read-only script may run on the event loop. They take about 2 ms.
 inline constexpr std::int64_t kMaxEventLoopSteps = 500'000;
 
 // Returns this thread's interpreter, set to follow the rules of `version`.
@@ -187,10 +186,9 @@ inline std::string validate_without_compiling(std::string_view body) {
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
 
-// Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. All
-// replicas must agree, so this node's settings are ignored: any database below
-// kStandardDatabaseCount is accepted. In a cluster with many shards, only the `current` database is
-// accepted.
+// Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. The
+// upper bound is kStandardDatabaseCount and not a setting, because settings may differ between
+// replicas. In a cluster with several shards, a script cannot switch databases.
 [[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
                                                              const ScriptPermissions* user,
                                                              KeyScope scope, std::uint32_t current,
@@ -254,9 +252,8 @@ class BudgetedScriptHost : public script::ScriptHost {
     return static_cast<std::int64_t>(std::min(rows_.remaining_work_units() / kWorkPerLuaInstruction,
                                               max_steps_between_commands_));
   }
-  // Charges the work budget for the steps and ACL checks that the script has run since the last
-  // call. `left` is the number of granted steps that the script has not used. Returns how many
-  // steps it may still run.
+  // Charges the script's latest steps and ACL checks to the work budget. Returns a new allowance of
+  // steps. `left` is the unused part of the previous allowance.
   std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes =
         user_permissions_ != nullptr ? user_permissions_->take_spent_work_units() : 0;
@@ -331,9 +328,9 @@ class BudgetedScriptHost : public script::ScriptHost {
 
 // ---- Log entries --------------------------------------------------------------------------------
 
-// Returns how many steps (Lua instructions) a script may run without calling a command. The log
-// entry's work limit has to be high, because commands can be slow. The limit returned here can be
-// lower, so that an endless loop of pure Lua ends sooner.
+// Returns how many steps (Lua instructions) a script may run without calling a command. This limit
+// stops an endless Lua loop early. The log entry's work limit would stop it much later, because
+// that limit must allow for slow commands.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,
@@ -361,8 +358,7 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     kv::undo_if_limit_error(script_invocation_, reply);
     return may_continue && !script_invocation_.keys.has_exceeded_limit();
   }
-  // Returns what the command in `args` costs beyond a usual call, in steps (simple Lua
-  // instructions).
+  // Returns the extra steps (Lua instructions) to charge for an expensive command.
   [[nodiscard]] std::uint64_t extra_steps_for_command(Args args) const override {
     return introspection_cost_steps(known_commands_, args);
   }
@@ -486,9 +482,9 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
   return thread_local_interpreter().last_compile_result().succeeded;
 }
 
-// Returns whether a command may compile Lua code on this thread. Compiling is too slow for the
-// event loop. On the event loop, this function marks the budget as exceeded and returns false.
-// Another thread then retries the log entry.
+// Returns whether a command may compile Lua code on this thread. Returns false on the event loop,
+// where compiling is too slow. In that case, also marks the budget as exceeded, so that another
+// thread retries the log entry.
 [[nodiscard]] inline bool try_begin_compile(Keyspace& keys) {
   if (keys.rows().budget().must_finish_quickly) keys.rows().mark_over_budget();
   return !keys.is_over_budget();
@@ -496,9 +492,9 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-// A map with repeatable reads. It keeps a copy of each row that was read, unless the underlying map
-// is a snapshot. Once the copies exceed kMaxReadSetBytes, lookups return kNotInMemory, and the
-// script runs again on a snapshot.
+// A map with repeatable reads. It keeps a copy of each row that was read. If the copies exceed
+// kMaxReadSetBytes, lookups return kNotInMemory. The script then runs again on a snapshot, which
+// needs no copies.
 class RepeatableReadMap final : public OrderedMap {
  public:
   explicit RepeatableReadMap(const ReadCall& call)

@@ -79,8 +79,7 @@ class ScriptStore {
  private:
   static constexpr std::size_t kSha1Bytes = 20;
 
-  // Returns the key of the row that lists the SHA-1s of the scripts from `source` (EVAL or SCRIPT
-  // LOAD).
+  // Returns the row key of the SHA-1 list for EVAL or for SCRIPT LOAD.
   [[nodiscard]] static std::string sha1_list_key(Origin source) {
     return {kScriptPrefix, static_cast<char>(source)};
   }
@@ -94,8 +93,7 @@ class ScriptStore {
     if (lookup != Lookup::kFound) list.clear();
     return list;
   }
-  // Returns the byte offset of `sha1` in `list`, a concatenation of SHA-1s, or npos if it is
-  // absent.
+  // Returns the byte offset of `sha1` in `list`, or npos. `list` is a concatenation of SHA-1s.
   [[nodiscard]] static std::size_t find_sha1_offset(std::string_view list, std::string_view sha1) {
     for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
       if (list.substr(i, kSha1Bytes) == sha1) return i;

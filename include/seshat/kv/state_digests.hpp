@@ -36,8 +36,7 @@ class StateDigestTracker {
   static constexpr std::uint64_t kDigestIntervalMs = 5'000;
   static constexpr std::size_t kMaxRetainedDigests = 12;  // keeps the digests of the last minute
 
-  // Resets the digests to start at `state`, after the data was read from disk or replaced by a
-  // snapshot.
+  // Restarts the digests at `state`. Called after the data is loaded from disk or from a snapshot.
   void reset_to_state(const MachineState& state) {
     const Index applied = state.applied_index;
     interval_before_batch_ = {{applied + 1, applied, 0}, end_of_interval_ms(state.time_ms)};

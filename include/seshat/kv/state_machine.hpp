@@ -7,8 +7,8 @@
 //                         OrderedMap, Batch (kv/keyspace.hpp): RocksDB or a simulated disk
 //
 // Every replica applies the same entries to the same state. The result never depends on a node's
-// own clock, settings or random numbers. The index of the last applied entry (in MachineState) is
-// written in the same batch as the data. So no entry is applied twice or skipped after a crash.
+// own clock, settings or random numbers. No entry is applied twice or skipped after a crash,
+// because the applied index is written atomically with the data.
 //
 // The rows of a data group (column family data_kv) are described in kv/keyspace.hpp.
 //
@@ -109,9 +109,8 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] KeyEventClasses enabled_event_classes() const {
     return key_event_collector_.enabled_event_classes();
   }
-  // applied_time_ms() returns the timestamp of the last committed state. may_have_expiring_keys()
-  // returns whether that state has keys that may expire. Both values are updated after the rows, so
-  // that no reader sees a live key as expired. Any thread may call these functions.
+  // These two describe the last committed state. Thread-safe. They are updated after the rows.
+  // Otherwise a reader could check an old row against the new time, and see a live key as expired.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
   // Returns whether the replica was moved to another node. May be called only before any entry is
@@ -187,15 +186,15 @@ class KeyValueStateMachine final : public StateMachine {
 
   // free_large_buffers() frees the argument vector if its capacity exceeds this.
   static constexpr std::size_t kMaxRetainedArgumentCapacity = 1024;
-  // The memory that an entry may use while it is applied, in addition to a few copies of its
-  // arguments. The limit must be the same on every replica.
+  // The fixed part of an entry's memory limit. Room for copies of the arguments is added to it. The
+  // limit must be the same on every replica.
   static constexpr std::uint64_t kBaseEntryMemoryLimitBytes = 64ULL << 20;
   static constexpr std::uint64_t kOverheadPerChangedRowBytes = 100;
   // The memory limit for an entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopMemoryLimitBytes = 4ULL << 20;
-  // Work limits (base/budget.hpp). A slow entry delays all replies of its batch. Therefore only a
-  // batch's first entry may exceed kSlowEntryWorkThreshold, and no entry follows one that exceeds
-  // kEntryWorkThatEndsBatch.
+  // Work limits (base/budget.hpp). They keep a slow entry from delaying the other replies of its
+  // batch. Only a batch's first entry may exceed kSlowEntryWorkThreshold. A batch ends after any
+  // entry that exceeds kEntryWorkThatEndsBatch.
   static constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
   static constexpr std::uint64_t kEntryWorkThatEndsBatch = 2ULL << 20;
   static constexpr std::uint64_t kMaxBatchWork = 32ULL << 20;
@@ -203,8 +202,8 @@ class KeyValueStateMachine final : public StateMachine {
   static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
   // The work limit for a whole batch that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopBatchWorkLimit = 16ULL << 20;
-  // The work charged for each value in a transaction's replies, because the replies are parsed
-  // again later.
+  // The work charged for each value in a transaction's replies. It pays for parsing the value
+  // later.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
   // Returns how many values a transaction's replies may contain, given their size limit.
   static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
@@ -266,9 +265,9 @@ inline Result<Outcome> apply_config_change(const raft::Entry& entry, MachineStat
   return Outcome{};
 }
 
-// Applies a batch of entries on behalf of a state machine. Checks the entries' order, skips no-ops,
-// records changes of the Raft configuration, and writes `state` into `batch`. `apply_entry` applies
-// a normal entry and adds to the cost of the batch.
+// Applies `entries`, and writes the updated `state` to `batch`. Checks the entries' order, skips
+// no-ops, and records configuration changes. Calls `apply_entry` for each normal entry; that
+// callback also updates the BatchCost.
 template <class ApplyOne>
 Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raft::Entry> entries,
                                                MachineState& state, StateDigestTracker& digests,
@@ -297,8 +296,8 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
     if (is_undone) {
       batch.roll_back();
       state = before;
-      // roll_back() has also discarded the changes of the batch's earlier entries. Apply those
-      // entries again, and leave this one out.
+      // Apply the batch's earlier entries again, because roll_back() has discarded their changes
+      // too. The current entry is left for the next batch.
       if (!outcomes.empty()) {
         return apply_entry_batch(batch, entries.first(outcomes.size()), state, digests, state_key,
                                  options, apply_entry);
@@ -420,7 +419,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
       codec::decode_operation_into(decoded_operation_, detail::entry_payload(entry));
   if (!decoded) return decoded.error();
   state_.time_ms = std::max(state_.time_ms, decoded_operation_.time_ms);
-  // Never lower the cluster's version: a new leader may not know yet that the version has risen.
+  // Never lower the cluster's version. An entry may carry an older version if its leader had not
+  // yet learned of an upgrade.
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
   const std::string_view bytes = detail::entry_payload(entry);
@@ -501,7 +501,7 @@ inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operat
                                                          bool is_first) {
   if (is_urgent) return {kEventLoopMemoryLimitBytes, kEventLoopEntryWorkLimit, true};
   Budget budget{kBaseEntryMemoryLimitBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
-  // SET and DEL are small and remove_expired_keys() limits itself, so they need no work limit.
+  // SET and DEL are too small to need a work limit. remove_expired_keys() limits itself.
   const bool has_limit =
       !is_set_or_delete(operation.type) && operation.type != OperationType::kRemoveExpired;
   if (has_limit && operation.cluster_version >= ClusterVersion::k1_1) {
@@ -624,8 +624,9 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext&
   return run_transaction_commands(work, *transaction);
 }
 
-// Runs the commands of a transaction. Replies count towards its size limit even if no client waits,
-// so that all replicas agree. Error texts do not count, because they may differ between releases.
+// Runs the commands of a transaction. All replicas must agree on whether it exceeds its size limit.
+// Replies therefore count on every replica, even where no client waits for them. Short error
+// replies never count, because their texts may differ between releases.
 inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     const EntryContext& work, const DecodedTransaction& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
@@ -723,9 +724,9 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
   return errors;
 }
 
-// Removes each key listed in the operation if the key has expired by the state machine's clock.
-// Skips a key if its database was flushed after the leader's scan. If large values make the removal
-// slow, the remaining keys are left to a later entry (ExpiryScheduler::end_scan).
+// Removes the listed keys that have expired by the state machine's clock. Skips a key if its
+// database was flushed in the meantime. Stops at kMaxBatchWork and leaves the remaining keys to a
+// later entry.
 inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation& operation,
                                                                  Keyspace& keys) {
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};

@@ -97,8 +97,7 @@ class TransactionQueue {
     watch_failed_ = true;
     mark_for_abort();
   }
-  // Adds a key to the watched keys. A key that is already watched keeps the token (the key's
-  // version) from its first WATCH.
+  // Adds a key to the watched keys. Does nothing if the key is already watched.
   void watch(WatchedKey watched) {
     for (const WatchedKey& known : watched_keys_) {
       if (known.key == watched.key && known.token.database == watched.token.database) return;
@@ -236,8 +235,8 @@ class ArgumentReader {
 
 // ---- Replies ------------------------------------------------------------------------------------
 
-// Returns the keys in the WATCH command `args`, each with its WatchToken. The tokens come from
-// `reply`, an internal RESP array with four integers for each key. The keys are in `database`.
+// Pairs each key of a WATCH command with its WatchToken. `reply` holds the tokens as a RESP array,
+// with four integers per key.
 [[nodiscard]] inline std::vector<WatchedKey> parse_watch_tokens_reply(
     const std::vector<std::string>& args, std::string_view reply, std::uint32_t database = 0) {
   constexpr std::size_t kNumbersPerWatchedKey = 4;

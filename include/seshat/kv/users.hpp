@@ -19,7 +19,7 @@
 //   ACL SETUSER ──> log entry ──> apply_user_change() on every replica ──> UserChangeQueue
 //   event loop  ──> UserChangeQueue::take_changes() ──> server/users.hpp updates the permissions
 //
-// So users are the same on every node, and survive elections and restarts. Only hashes of passwords
+// Users are the same on every node, and survive elections and restarts. Only hashes of passwords
 // are stored. Backups contain the users, but RDB files do not.
 //
 // Threads: the functions in namespace acl may run on any thread. UserChangeQueue::take_changes()
@@ -139,7 +139,7 @@ struct RuleError {
   return rules;
 }
 
-// Returns the rule with any plaintext password replaced by its hash: >secret becomes #2bb8...
+// Hashes the password in a rule, if there is one: >secret becomes #2bb8...
 [[nodiscard]] inline std::string with_hashed_password(std::string_view rule) {
   if (!rule.starts_with('>') && !rule.starts_with('<')) return std::string(rule);
   return (rule.starts_with('>') ? "#" : "!") + sha256_hex(rule.substr(1));
@@ -358,7 +358,8 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
     std::string access = key.allows_read && key.allows_write ? "~"
                          : key.allows_read                   ? "%R~"
                                                              : "%W~";
-    // Avoid writing "~*": it is parsed as `allkeys`, after which further patterns are an error.
+    // Write "%RW~*" instead of "~*". The parser reads "~*" as `allkeys`, and would reject any
+    // pattern after it.
     if (key.pattern == "*" && access == "~") access = "%RW~";
     rules.push_back(access + key.pattern);
   }
@@ -476,7 +477,7 @@ inline std::string user_row_key(std::string_view name) {
   return std::string{kUserRowPrefix, '\1'} + std::string(name);
 }
 
-// Splits the stored list of user names. A newline follows each name, because a name may be empty.
+// Splits the stored list of user names. Each name ends with a newline. A name may be empty.
 inline std::vector<std::string> split_user_names(std::string_view text) {
   std::vector<std::string> names;
   while (!text.empty()) {
@@ -524,8 +525,8 @@ inline std::optional<acl::User> parse_user(std::string_view row) {
   return user;
 }
 
-// Removes duplicate selectors, so that ACL SETUSER can be repeated, for example after a restore.
-// The permissions stay the same.
+// Removes duplicate selectors. Otherwise every repetition of an ACL SETUSER would add its selectors
+// again.
 inline void drop_repeated_selectors(acl::User& user) {
   std::set<std::vector<std::string>> seen;
   const auto is_repeated = [&](const acl::Selector& each) {

@@ -18,10 +18,10 @@
 
 namespace seshat {
 
-// The two times by which a read decides whether a key has expired. `applied_time_ms` is the state
-// machine's clock, which all replicas share; a key that has expired by this clock is absent.
-// `leader_time_ms` is the leader's clock. If a key has expired only by `leader_time_ms`, the read
-// must wait for a log entry that advances `applied_time_ms` (docs/consistency.md).
+// The two clock values that a read uses to decide whether a key has expired. `applied_time_ms` is
+// the state machine's clock, which all replicas share; a key that has expired by this clock is
+// absent. `leader_time_ms` is the leader's clock. If a key has expired only by `leader_time_ms`,
+// the read must wait for a log entry that advances `applied_time_ms` (docs/consistency.md).
 struct ExpiryCheckTimes {
   std::uint64_t applied_time_ms = 0;
   std::uint64_t leader_time_ms = 0;
@@ -80,8 +80,8 @@ struct ReadScratch {
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
-// A write may store an expiry time that is already in the past. In the expiry index, that time is
-// clamped to at most this long before the write.
+// How far a key's time in the expiry index may lie before the key's last write. An earlier expiry
+// time is raised to this limit in the index.
 inline constexpr std::uint64_t kMaxExpiryBackdatingMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if

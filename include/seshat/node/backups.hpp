@@ -7,8 +7,8 @@
 //                         function libraries come first
 //   end_backup()          releases the snapshots
 //
-// All shards' snapshots must show the same moment, so writes are blocked during the snapshots
-// (node/coordinator.hpp). If the block times out before the last snapshot, the backup restarts.
+// Writes are paused while the snapshots are taken, so that all shards show the same moment
+// (node/coordinator.hpp). If the pause times out before the last snapshot, the backup restarts.
 //
 // If this node has no replica of a shard, the shard's leader takes the snapshot and sends the data.
 //
@@ -92,9 +92,9 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent for a backup. `hold` identifies the transaction that
-  // must have been blocking writes when the snapshot was taken. If `hold` is empty, the group must
-  // own all keys instead. Call load_snapshot_info() first.
+  // Returns whether the snapshot is consistent for a backup. With several shards, the transaction
+  // `hold` must have been blocking writes at the time of the snapshot. With one shard, `hold` is
+  // empty, and the shard must own all keys. Call load_snapshot_info() first.
   [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return key_ownership_.absent.empty() && !key_ownership_.is_closed;
@@ -202,7 +202,7 @@ class BackupRecordReader {
     backup::append_record(record, records);
     return text.read_status() == Lookup::kFound;
   }
-  // Appends one backup record with a stream's contents from position `next_element_index_` on.
+  // Appends one backup record with the next parts of a stream.
   // Returns whether the stream needs more records.
   [[nodiscard]] Result<bool> append_stream_record(backup::Record record, std::string& records) {
     collections::Stream stream(*snapshot_, record.value);
@@ -279,7 +279,7 @@ struct BackupStep {
 class BackupService final : public BackupSource {
  public:
   static constexpr std::size_t kMaxConcurrentBackups = 2;
-  // The limit on partial backups: shard snapshots that other nodes read for their own backups.
+  // The limit on partial backups. A partial backup supplies local shards to another node's backup.
   static constexpr std::size_t kMaxBackupsServedToPeers = 64;
   // A backup ends if its client requests nothing for this long.
   static constexpr std::uint64_t kClientIdleTimeoutMs = 60'000;
@@ -461,8 +461,8 @@ class BackupService final : public BackupSource {
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
     if (environment_.routing.is_unsharded_cluster()) return begin_backup_of_groups(groups, begun);
-    // Start writing the applied changes to RocksDB now, so that the snapshots block client writes
-    // for a shorter time.
+    // Start flushing the applied changes to RocksDB now. The snapshots have to wait for that flush,
+    // and clients can't write while they wait.
     for (const GroupId group : groups) environment_.storage.write_soon(group);
     const TransactionId hold = environment_.coordinator->next_transaction_id();
     const auto frozen = [=, this,
@@ -603,8 +603,8 @@ class BackupService final : public BackupSource {
   // The number of backups that are starting and are not in `active_backups_` yet.
   std::size_t starting_backup_count_ = 0;
   std::vector<std::function<void()>> retries_for_next_tick_;
-  // The last backup id. The initial value comes from the wall clock, because other nodes may still
-  // use ids from before this node restarted.
+  // The last backup id. It starts from the wall clock, so that no id is reused after a restart.
+  // Other nodes may still send requests with the old ids.
   std::uint64_t last_backup_id_ = environment_.clock.wall_clock_ms() << 10;
   ThreadPool backup_thread_;  // one thread, started by the first backup
   bool is_backup_thread_started_ = false;
@@ -698,8 +698,8 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
 //
 // An older file stays until the new one is complete.
 //
-// Bounds:  only one save runs at a time, and it counts towards kMaxConcurrentBackups. A node with a
-//          full disk has to stop, so the save fails if free space drops below min_free_disk_mb.
+// Bounds:  only one save runs at a time, and it counts towards kMaxConcurrentBackups. The save
+//          fails if free space drops below min_free_disk_mb, because a full disk stops the node.
 class BackgroundSave {
  public:
   struct Environment {
@@ -768,8 +768,9 @@ class BackgroundSave {
     if (Result<void> finished = rdb_writer_->finish(); !finished) return finished;
     return rdb_file_->commit();
   }
-  // Returns an error if free disk space is below the minimum. Storage::disk_low() is not enough: it
-  // lags by up to a second, and the file grows fast.
+  // Returns an error if free disk space is below the minimum. Asks the file system directly,
+  // because Storage::disk_low() lags by up to a second. The RDB file could fill the disk in that
+  // time.
   [[nodiscard]] Result<void> check_free_disk_space() const {
     std::error_code error;
     const auto directory = std::filesystem::path(environment_.path).parent_path();

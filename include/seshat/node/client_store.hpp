@@ -110,8 +110,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         cluster.membership().member_state(cluster.id()) != MemberState::kJoining;
   }
   void set_remote_reader(RemoteReadHandler* reader) { remote_reader_ = reader; }
-  // Ends the pauses of client requests that no longer need to wait, for example for log space or an
-  // election. Returns true if any pause ended. The caller then resumes the requests.
+  // Checks whether paused client requests still need to wait, for example for log space or an
+  // election. Returns true if a pause has ended. The caller must then resume the requests.
   [[nodiscard]] bool try_end_write_pause() {
     const auto has_room = [this](GroupId group) { return !forwarding_.should_delay_writes(group); };
     bool may_continue = std::erase_if(write_paused_groups_, has_room) != 0;
@@ -187,8 +187,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     Operation limited = operation;
     if (!environment_.limits.try_fit_to_cluster_limits(limited))
       return waiter.on_failed(Refusal::kRequestTooLarge);
-    // Postpone a retry while this node's shard map may be stale. Otherwise each attempt would lock
-    // keys in one shard, only to be refused by another.
+    // Postpone a retry while this node's shard map may be stale. With a stale map, each attempt
+    // would lock keys in one shard and then be refused by another shard.
     const raft::Raft& system = environment_.cluster.raft();
     if (waited_ms != 0 && (system.last_applied() < system.commit_index() || system.disk_stalled()))
       return waiter.on_done({Outcome::Kind::kRetry, 0, codec::encode(operation)});
@@ -228,8 +228,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     environment_.groups.replica(group).start_linearizable_read(after.index, waiter);
   }
   // Returns whether a follower forwards a client's requests to the leader instead of replying
-  // MOVED. With several shards, client.on_follower = "auto" always forwards. The reason is that the
-  // topology reported to clients may say that one node serves all slots (cluster/topology.hpp).
+  // MOVED. With several shards, client.on_follower = "auto" always forwards. This is needed because
+  // clients may have been told that one node serves all slots (cluster/topology.hpp).
   [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
     using OnFollower = Config::FollowerRequestPolicy;
     const OnFollower on_follower = environment_.config.client.on_follower;
@@ -326,9 +326,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     write_paused_groups_.insert(group);
     return true;
   }
-  // Returns true while requests should wait for a newly created cluster to raise its cluster
-  // version from 1.0 to the newest. The wait has a timeout, because one of the initial members may
-  // be down or run an older release.
+  // Returns true while requests should wait for a new cluster to upgrade from version 1.0. The wait
+  // has a timeout, because the upgrade cannot happen while a member is down or runs an older
+  // release.
   [[nodiscard]] bool pause_if_version_bump_pending() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
     if (!is_version_upgrade_pending_ || cluster_version() == ClusterVersion::kNewest) return false;
@@ -436,7 +436,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return pushed == PeerLink::PushResult::kTooLarge ? RequestForwarder::SendResult::kTooLarge
                                                      : RequestForwarder::SendResult::kNotSent;
   }
-  // Adds this node's write limits and, for scripts, the disk state to `operation`, and proposes it.
+  // Adds this node's write limits to `operation` and proposes it. A script also gets the disk
+  // state.
   Index propose_locally(GroupId group, Operation&& operation, Waiter& waiter) {
     environment_.limits.attach_resource_limits(operation);
     if (has_scripts(operation.type))
@@ -446,8 +447,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.groups[group].propose(std::move(operation), waiter);
   }
   // Returns how full the disks are. The result is stored in a script's log entry. With kLow,
-  // scripts that drain a queue may still run. kLow becomes kFull when less than half of
-  // limits.min_free_disk_mb is free; that threshold is checked only on this node's disk.
+  // scripts that drain a queue may still run. kLow becomes kFull when this node's own free space
+  // falls below half of limits.min_free_disk_mb.
   [[nodiscard]] DiskSpaceState disk_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !is_disk_full(group))
       return DiskSpaceState::kHasRoom;
@@ -463,8 +464,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // "stale". The data must include `after`, the last write of the same connection.
   [[nodiscard]] bool can_serve_stale_read(GroupId group, WriteTicket after) const {
     if (!allows_stale_reads()) return false;
-    // A replica that has not applied the latest move of keys between shards may lack writes to
-    // those keys.
+    // Refuse until this replica has applied the latest move of keys between shards. It may lack
+    // writes to the moved keys.
     if (access_state(group).current()->ownership->changed_in <
         routing_table().find_group(group)->changed_in)
       return false;

@@ -78,7 +78,7 @@ class ClusterMember final : public Group,
   // ---- starting: call these in this order
   // Restores the system group.
   [[nodiscard]] Result<raft::Restored> restore();
-  // Determines whether this node began alone, as an initial member of a cluster, or by joining one.
+  // Determines how this node first started: alone, as an initial cluster member, or by joining.
   // Call it before opening the peer port, because handshakes depend on the result.
   [[nodiscard]] Result<void> resolve_origin();
   // Sets the peer network, which is null if the node has no peer port.
@@ -139,7 +139,7 @@ class ClusterMember final : public Group,
                          [&](const auto& peer) { return is_connected(peer.first); });
   }
   // Returns whether `node` is this node, or is connected and has reported its status recently.
-  // After a network failure, a connection takes seconds to break, but status reports stop at once.
+  // A connection alone is not enough, because it stays open for seconds after a network failure.
   [[nodiscard]] bool can_reach(NodeId node) const {
     if (node == id()) return true;
     const PeerStatuses::StatusReport* report = peer_statuses_.last_status_report(node);
@@ -147,8 +147,8 @@ class ClusterMember final : public Group,
     return is_connected(node) &&
            (report == nullptr || now_ms - report->at_ms <= 2 * kStatusReportIntervalMs);
   }
-  // Returns whether `node` is known to have lost log entries that it had acknowledged in this
-  // group, and has not caught up yet.
+  // Returns whether `node` is known to have lost acknowledged log entries of this group. Returns
+  // false again once `node` has caught up.
   [[nodiscard]] bool has_lost_entries(NodeId node, const Replica& replica) const;
   // Returns whether this node can reach a majority of the group's voters. Voters that have lost
   // acknowledged entries do not count.
@@ -259,7 +259,7 @@ class ClusterMember final : public Group,
     const LogAndVoteSummary now = log_and_vote_summary();
     return membership_.make_hello(now.log_is_empty, now.voted_for_another);
   }
-  // Returns the groups in `map`, without the SQL group if SQL is disabled. Any thread may call it.
+  // Returns the groups in `map`. Omits the SQL group if SQL is disabled. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& map) const {
     std::vector<GroupInfo> groups = all_groups_of(map);
     std::erase_if(groups, [this](const GroupInfo& group) {
@@ -267,8 +267,8 @@ class ClusterMember final : public Group,
     });
     return groups;
   }
-  // Switches to a new shard map and opens its groups. A newly joined node also sees outdated maps
-  // while it replays the log. Outdated maps are ignored.
+  // Switches to a new shard map and opens its groups. Ignores a map that is older than the current
+  // one. A newly joined node sees such maps while it replays the log.
   [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
     if (map.epoch < routing_.shard_map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
@@ -283,7 +283,7 @@ class ClusterMember final : public Group,
   // node.
   void on_metadata_read(const Result<std::optional<ClusterMembership>>& membership,
                         const Result<std::optional<ShardMap>>& shard_map);
-  // Disconnects peers that were accepted earlier, but that the new membership record refuses.
+  // Checks accepted peers against the new membership record, and disconnects those that fail.
   void disconnect_refused_peers() {
     for (const auto& [peer, addr] : peer_statuses_.peer_addrs()) {
       const auto seen = membership_.peer_hello(peer);
@@ -554,9 +554,9 @@ inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
   end_joining();
 }
 
-// Stops this node if the node at cluster.join_addr is in another cluster, which suggests a wrong
-// data directory. A missing reply is not an error, because that node may be gone. The check is
-// skipped after `seshat recover`, when the setting still names a node of the old cluster.
+// Stops this node if cluster.join_addr belongs to another cluster. This usually means that the data
+// directory is wrong. A missing reply is not an error, because the address may no longer be in use.
+// The check is skipped after `seshat recover`, because the setting still points to the old cluster.
 inline void ClusterMember::check_join_addr() {
   const Config& config = environment_.config;
   const bool was_recovered = !membership_.record()->recovered_from.empty();
@@ -613,10 +613,10 @@ inline void ClusterMember::recover_shards() {
   }
 }
 
-// Updates this node's handshake message and its permission to vote. In a shard that only some nodes
-// replicate, this node may vote only after it has contacted a majority of the cluster. The reason
-// is `seshat recover`, which excludes lost nodes from a shard. If those nodes return, they must
-// learn of their exclusion before they can elect a leader of their own.
+// Updates this node's handshake message and its permission to vote. Some shards have replicas on
+// selected nodes only. This node votes in such a shard only after contacting a majority of the
+// cluster. That is how it learns whether `seshat recover` has excluded it from the shard.
+// Otherwise, excluded nodes could return and elect a second leader.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
@@ -699,12 +699,12 @@ inline void ClusterMember::remove_member_for_rejoin(NodeId node,
 
 inline void ClusterMember::answer_hello(const Hello& hello,
                                         const std::function<void(HelloReply)>& answer) {
-  // Checking the peer requires the cluster id, so a joining node delays its reply until it knows
-  // the id. After a restart during the join, the id is known, so reply at once. The peers can then
-  // complete the join by sending the membership, even if the node at cluster.join_addr is gone.
+  // Delay the reply until this node knows the cluster id, which it needs to check the peer. A node
+  // that restarts while joining may already know the id, and then replies at once. This lets its
+  // peers complete the join, even if cluster.join_addr no longer answers.
   if (joiner_ && membership_.cluster_id().empty()) {
-    // Remember this peer as another address to join through. The reply to the join request may be
-    // lost, and the node that got the request may have left since.
+    // Remember this peer as another address to join through. This node may have to repeat its join
+    // request, and the original address may no longer answer.
     if (hello.to == id()) joiner_->add_member_address(hello.addr);
     if (hello.to == id() && !hello.cluster_id.empty() && joiner_->founding_decider() != nullptr)
       joiner_->founding_decider()->note_cluster_exists();

@@ -18,24 +18,25 @@
 //
 // An abort changes no key, and also leads to kEnded. If a key was locked or moving
 // (kv/shards/access_state.hpp), the WriteRequest waits and starts again (server/requests.hpp).
-// Later attempts wait for their locks in the LockQueue. Only kCommit may also wait in that queue on
-// the first attempt. The client gets TRYAGAIN after limits.request_timeout_secs. If a shard has no
-// leader, a request of up to 1 MB is retried for a few seconds, and then gets CLUSTERDOWN. Other
+// On the first attempt, only kCommit may wait for locks in the LockQueue. On later attempts,
+// kPrepare may wait too. The client gets TRYAGAIN after limits.request_timeout_secs. If a shard has
+// no leader, a request of up to 1 MB is retried for a few seconds, and then gets CLUSTERDOWN. Other
 // errors, such as NOQUORUM, are returned at once.
 //
 // The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
 // unknown. The shards then complete the transaction. A participant sends kAbort to the decision
 // shard to learn the decision. A decision shard that has committed sends kFinish. A shard's leader
-// starts this recovery after 2 s. Followers start after 3 s, because they may reach nodes that
-// their leader can't. Recovery also starts if the coordinator is slow or cut off. While the
-// decision shard has no majority, `a` stays locked, even for GET.
+// starts this recovery after 2 s. Its followers try after 3 s, in case the leader can't reach the
+// other shards. Recovery also starts if the coordinator is slow or cut off. While the decision
+// shard has no majority, `a` stays locked, even for GET.
 //
 // If the link between two nodes stays broken, new requests that need the link fail for about 5 s.
 // The two nodes then transfer their shards to nodes that reach all others
 // (Placement::is_self_partially_partitioned).
 //
-// FLUSHALL and changes to Lua functions lock whole shards. Their decision shard is group 1. Their
-// reply waits for kFinish, because some requests, such as FCALL without keys, ignore locks.
+// FLUSHALL and changes to Lua functions lock whole shards. Their decision shard is group 1. The
+// client gets its reply only after kFinish. Otherwise a request that ignores locks, such as FCALL
+// without keys, could still see the old state.
 //
 // Invariants:
 // 1. kCommit is proposed once, and only after every participant has prepared.
@@ -95,20 +96,21 @@ class TransactionCoordinator {
     }
     attempt->decision_shard = parts.rbegin()->first;
     // Give the transaction a lock priority (node/lock_queue.hpp). A transaction with only two
-    // shards locks them in order, so it can't deadlock. It gets a priority only after a long wait.
+    // shards gets one only after a long wait. It locks its shards in order, so it can't deadlock.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->lock_priority = waited_ms + 1;
     prepare_participants(attempt);
   }
 
-  // Identifies the last two-phase commit entry, other than a prepare, that this node has proposed
-  // to `shard`.
+  // Identifies the last two-phase commit entry that this node has proposed to `shard`. Prepare
+  // entries do not count.
   [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId shard) const {
     return last_commit_step_tickets_.at(shard.value);
   }
 
-  // Blocks writes to all shards until release_locks(), or for about kTransactionTimeoutMs. Once
-  // `waiter` is notified of success, no other multi-shard transaction is in flight.
+  // Blocks writes to all shards until release_locks(). The locks expire after about
+  // kTransactionTimeoutMs. When `waiter` is notified of success, no other multi-shard transaction
+  // is in flight.
   void block_all_writes(TransactionId id, Waiter& waiter) {
     const Operation nothing{.type = OperationType::kTransaction,
                             .arguments = {"0"},
@@ -333,8 +335,8 @@ class TransactionCoordinator {
     return {Outcome::Kind::kRetry, 0, attempt.encoded_operation};
   }
 
-  // Aborts the attempt: unlocks the participants, and passes `outcome` to the waiter unless the
-  // attempt has already ended. Runs again for each participant that replies after the abort.
+  // Aborts the attempt: unlocks the participants, and passes `outcome` to the waiter. Runs again
+  // for each participant that replies late, but notifies the waiter only once.
   void abort(CommitAttempt& attempt, const Outcome& outcome) {
     release_locks(attempt.id, std::exchange(attempt.locked_shards, {}));
     if (attempt.phase != CommitPhase::kEnded) attempt.end_and_get_waiter().on_done(outcome);
@@ -377,9 +379,9 @@ class TransactionCoordinator {
     ended(true);
   }
 
-  // Resolves an in-doubt transaction. Asks the decision shard (`home`) to abort the
-  // transaction unless the transaction has already committed. Then sends the decision to the
-  // participants.
+  // Resolves an in-doubt transaction. Proposes kAbort to the decision shard (`home`). The reply
+  // says whether the transaction had already committed. The participants then commit or abort
+  // accordingly.
   void resolve_in_doubt(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
     if (home == GroupId{}) return release_locks(id, participants);
     propose_with_retries(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
@@ -399,8 +401,7 @@ class TransactionCoordinator {
     if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
     if (store_.routing_table().find_group(shard) == nullptr)
       return done(nullptr);  // the shard map is stale
-    // A permanently abandoned shard has no locks and no commit decisions, so report success. See
-    // MoveSender::can_source_release_keys().
+    // Report success for an abandoned shard, because it has no locks and no commit decisions.
     if (const Outcome nothing; store_.routing_table().find_group(shard)->is_abandoned)
       return done(&nothing);
     Waiter& waiter = proposal_waiters_.create_waiter(
@@ -420,7 +421,7 @@ class TransactionCoordinator {
     if (!mark.was_refused()) last_commit_step_tickets_.at(shard.value) = mark;
   }
 
-  // Finishes the two-phase commits that are stuck in a local shard as prepared or committed. The
+  // Completes transactions that have been open in a local shard for too long. The
   // shard's leader acts after kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();

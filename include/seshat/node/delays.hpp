@@ -96,14 +96,13 @@ class CommitStallDetector {
 //   leader ── heartbeat of round 7 ──> follower
 //          <── reply of round 7 ──────┘            the time in between is added to the histogram
 //
-// Every reply names the latest heartbeat round that the follower has received, so only the first
-// reply for each round is measured.
+// A follower may send several replies with the same round number. Only the first is measured.
 class RoundTripTimes {
  public:
   using Time = std::chrono::steady_clock::time_point;
 
-  // Records when the group's leader sent heartbeat round `round` (0 if it has sent none yet). Calls
-  // now() only if the round is new.
+  // Records when the group's leader sent a round of heartbeats. `round` is 0 before the first one.
+  // Calls now() only if the round is new.
   template <class Now>
   void on_heartbeat_sent(GroupId id, Term term, std::uint64_t round, Now now) {
     GroupHeartbeats& group = heartbeats_by_group_[id];
@@ -179,12 +178,13 @@ class BatchingPolicy {
   // client costs more than replicating each write separately.
   static constexpr std::uint64_t kMinConcurrentWrites = 4;
 
-  // Enables or disables batching, from the next call of should_wait_for_more_writes() on.
+  // Takes effect at the next call of should_wait_for_more_writes().
   void set_enabled(bool is_enabled) { is_enabled_ = is_enabled; }
   [[nodiscard]] bool is_enabled() const { return is_enabled_; }
 
-  // Returns true if new log entries should be held back to form a larger batch. Call this function
-  // in each iteration of the event loop before sending entries, and no later than deadline().
+  // Returns true if new log entries should be held back to form a larger batch. Call it in each
+  // iteration of the event loop, before sending entries. If it returns true, call it again by
+  // deadline().
   [[nodiscard]] bool should_wait_for_more_writes(const LogIndexes& log, Clock::time_point now) {
     update_average_round_time(log.committed, now);
     const std::uint64_t waiting = log.last - log.last_dispatched;

@@ -4,9 +4,9 @@
 //   this node's digests ─────┐
 //   reports of other nodes ──┴──> compare_digests() ──> confirm, warn, or stop this node
 //
-// A digest is a hash of the rows that a range of log entries has written. Nodes that run different
-// releases compare digests, too. So any change to these rows or to the hash function needs a new
-// cluster version (format/cluster_version.hpp).
+// A digest is a hash of the rows that a range of log entries has written. Any change to these rows
+// or to the hash function needs a new cluster version (format/cluster_version.hpp). Otherwise nodes
+// that run different releases would see a mismatch.
 //
 // Threads: the event loop only. Needs: node/cluster_member.hpp.
 #ifndef SESHAT_NODE_DIVERGENCE_DETECTOR_HPP
@@ -44,13 +44,13 @@ struct DigestMismatch {
   friend bool operator==(const DigestMismatch&, const DigestMismatch&) = default;
 };
 
-// The result of comparing this replica's hashes of applied writes with those of the other voters.
+// The result of comparing this replica's digests with those of the other voters.
 struct DigestComparison {
   // The index up to which a majority of the voters has written the same data as this replica, or 0
   // if that is unknown.
   Index confirmed_index;
-  // The first range of entries for which a majority has written different data than this replica.
-  // If no such range exists, this is the last range for which any voter has written different data.
+  // The first mismatch in which this replica is outvoted. If it is never outvoted, the last
+  // mismatch.
   std::optional<DigestMismatch> mismatch;
 };
 
@@ -82,15 +82,15 @@ struct DigestComparison {
   return comparison;
 }
 
-// Detects diverged data by comparing this node's hashes of applied writes with those of other
+// Detects diverged data by comparing this node's digests with those of other
 // nodes.
 class DivergenceDetector {
  public:
   explicit DivergenceDetector(const Logger& logger) : logger_(logger) {}
 
   // Compares the digests in `own` with the last reports of other nodes. Returns an error text if a
-  // majority contradicts this node's data, and nullopt otherwise. Groups in a joint configuration
-  // are skipped, because a membership change ends soon.
+  // majority contradicts this node's data, and nullopt otherwise. Skips a group while its
+  // membership is changing.
   [[nodiscard]] std::optional<std::string> find_divergence(
       const NodeStatus& own, const ClusterMember& cluster,
       const std::map<GroupId, Replica*>& replicas, std::uint64_t now_ms) {
@@ -147,8 +147,8 @@ class DivergenceDetector {
     }
     return recent_digests;
   }
-  // Counts a mismatch between the data of replicas. Logs a rate-limited warning, unless a majority
-  // disagrees with this node.
+  // Counts a mismatch between the data of replicas. Also logs a rate-limited warning. If this node
+  // is outvoted, the caller reports an error instead.
   void record_mismatch(GroupId group, const DigestMismatch& difference, std::uint64_t now_ms) {
     if (difference.own_digest.last <= progress_by_group_[group].last_counted_index) return;
     progress_by_group_[group].last_counted_index = difference.own_digest.last;

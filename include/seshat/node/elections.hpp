@@ -70,8 +70,9 @@ class PendingElections {
   [[nodiscard]] static std::uint64_t group_mask_bit(GroupId group) {
     return std::uint64_t{1} << group.value;
   }
-  // Returns whether the group has a leader that can take requests. Also checks the connection to
-  // the leader, because followers keep naming a crashed leader until they start an election.
+  // Returns whether the group has a leader that can take requests. If requests may be forwarded,
+  // the leader must also be connected. Raft alone would report a crashed leader until the next
+  // election starts.
   [[nodiscard]] bool has_usable_leader(const raft::Raft& raft, bool may_forward) {
     const NodeId leader = raft.leader();
     if (leader == NodeId{} || raft.transferring()) return false;

@@ -39,8 +39,8 @@ class Group {
   Group& operator=(const Group&) = delete;
   virtual ~Group() = default;
 
-  // Returns the group's state machine. The node first restores the state machine from storage. The
-  // node then calls start(), before any other function of the group.
+  // Returns the group's state machine. The node restores it from storage and then calls start(). No
+  // other function may be called before that.
   [[nodiscard]] virtual StateMachine& state_machine() = 0;
   virtual void start(StartOptions options) {
     replica_ = std::make_unique<Replica>(options.id, options.config, std::move(options.restored),
@@ -55,7 +55,7 @@ class Group {
   virtual void on_state_machine_changed() {}
   // Begins the shutdown: the group refuses proposals from now on.
   virtual void begin_stop() { is_stopping_ = true; }
-  // Fills in the fields of `status` that depend on the kind of group.
+  // Sets the fields of `status` that depend on the kind of group.
   virtual void fill_status(GroupStatus& status) const = 0;
 
   [[nodiscard]] Replica& replica() const { return *replica_; }

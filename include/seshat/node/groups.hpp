@@ -88,7 +88,7 @@ class LocalGroups final : public LogStore {
     const bool holds_proposals = should_delay_proposals();
     for (Group* group : groups_) group->end_loop_iteration(holds_proposals);
   }
-  // Returns the time by which end_loop_iteration() must be called to send delayed proposals.
+  // Returns when delayed proposals are due. Call end_loop_iteration() by then to send them.
   // Returns nullopt if no proposal is delayed.
   [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const {
     return batching_policy_.deadline();
@@ -126,8 +126,8 @@ class LocalGroups final : public LogStore {
     if (std::exchange(locally_led_shards_mask_, led) != led) batching_policy_.reset();
     return led != 0 && batching_policy_.should_wait_for_more_writes(log, clock_.steady_now());
   }
-  // Warns the groups other than `except` of a large write, so that they do not mistake the busy
-  // disk for a stalled one.
+  // Warns the groups of a large write, so that they do not mistake the busy disk for a stalled one.
+  // `except` names a group to skip.
   void warn_groups_of_large_write(std::size_t size_bytes, std::optional<GroupId> except) {
     constexpr std::size_t kLargeWriteBytes = 1 << 20;
     if (size_bytes < kLargeWriteBytes) return;

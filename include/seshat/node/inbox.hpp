@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/inbox.hpp - passes storage and network events to the components of a node.
 //
-// Node::process_events() handles the events of each thread in order. Waking another thread is the
-// largest cost of a small request. So a thread that has posted a batch of events runs one iteration
-// of the event loop itself. The exceptions are when the posting thread is busy, and when the loop
-// is already running (server/event_loop.hpp).
+// Node::process_events() handles the events of each thread in order. A thread that has posted a
+// batch of events usually runs one iteration of the event loop itself. This avoids waking another
+// thread, which is the largest cost of a small request. The posting thread does not run the loop if
+// it is busy, or if the loop is already running (server/event_loop.hpp).
 //
 // Threads: any thread may call the public functions. They post their work to the event loop.
 #ifndef SESHAT_NODE_INBOX_HPP
@@ -87,10 +87,10 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   }
 
   // ---- PeerEvents
-  // Queues a frame (a batch of messages) from a peer for the event loop. If the queue is full,
-  // drops the frame; Raft resends lost messages. If a dropped frame has a forwarded request or
-  // reply, disconnects the peer, so that both nodes fail their requests in flight. SQL messages
-  // have their own limits and are never dropped.
+  // Queues a frame (a batch of messages) from a peer for the event loop. If the queue is full, the
+  // frame is dropped. Raft resends its own messages, but forwarded requests and replies are not
+  // resent. Dropping one of those closes the connection, which fails the waiting requests on both
+  // nodes. SQL messages have their own limits and are never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
       if (!is_sql_message(message) || (environment_.sql != nullptr &&
@@ -177,7 +177,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
  private:
   // Dispatches the messages in a frame. `incarnation` is the id of the sender's data directory. A
   // node that lost its disk rejoins with the same node id, but with a new incarnation. Frames of
-  // the old incarnation are ignored, because their acknowledgements must not count.
+  // the old incarnation are ignored, because they may acknowledge entries that were lost with the
+  // disk.
   void dispatch(NodeId from, std::uint64_t incarnation, Frame& frame) {
     if (!environment_.cluster.membership().peer_incarnation_matches(from, incarnation)) return;
     for (const PeerMessage& message : frame.messages) {

@@ -46,8 +46,8 @@ struct NodeComponents {
   [[nodiscard]] bool has_replica(GroupId group) const {
     return cluster.placement().has_local_replica(group);
   }
-  // Returns whether this node has a replica of the group, and Redis clients depend on the group.
-  // Clients do not depend on the SQL group or on shards that own no keys.
+  // Returns whether this node has a replica of the group. Returns false for groups that Redis
+  // clients do not need: the SQL group, and shards that own no keys.
   [[nodiscard]] bool hosts_group_needed_by_clients(GroupId group) const {
     const GroupInfo* info = cluster.routing().find_group(group);
     const bool is_spare = info != nullptr && info->is_placed && !info->owns_keys();
@@ -387,24 +387,25 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
     return "this node has forgotten entries of " + name + " and must catch up";
   }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
-  // If a stalled shard is replicated on just some of the nodes, only its leader reports "not
-  // ready". The followers stay ready, so that they keep serving their other shards.
+  // Report a shard that can't commit. If only selected nodes replicate the shard, its leader alone
+  // reports this. The followers stay ready, so that they keep serving their other shards.
   if (replica.group_kind() == GroupKind::kData &&
       node.groups[replica.group()].is_commit_stalled() &&
       (!replica.is_on_selected_nodes() || replica.raft().is_leader()) &&
       node.cluster.can_reach_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
-  // Members that have lost log entries still answer heartbeats, so the leader does not step down.
-  // But they do not count towards a commit. Check that there is a majority without them.
+  // Check for a majority without the members that have lost log entries. These members do not count
+  // towards a commit, but they answer heartbeats. The group can therefore keep its leader and still
+  // be unable to commit.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
 }
 
-// Returns why it is not yet safe to stop another node, or "" if it is safe. A rolling update stops
-// the next node as soon as this node is ready. After a start, this node therefore reports "not
-// ready" until the result is "". If `must_reach_voters` is set, this node must also reach every
-// voter that other nodes reach.
+// Returns why it is not yet safe to stop another node, or "" if it is safe. A newly started node
+// reports "not ready" until the result is "". Otherwise a rolling update would stop the next node
+// too early. If `must_reach_voters` is set, this node must also reach every voter that other nodes
+// reach.
 inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const Topology& topology,
                                              bool must_reach_voters) {
   const ClusterMember& cluster = node.cluster;

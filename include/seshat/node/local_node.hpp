@@ -51,8 +51,8 @@ class NodeView {
   [[nodiscard]] virtual bool is_awaiting_self_election() const = 0;
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
   [[nodiscard]] virtual std::string startup_wait_reason() const = 0;
-  // Returns whether this node seems partitioned from the cluster. That is the case if the node has
-  // known no leader of the system group for five election timeouts.
+  // Returns whether this node seems partitioned from the cluster. This means that it has not known
+  // the system group's leader for five election timeouts.
   [[nodiscard]] virtual bool is_partitioned() const = 0;
   // Returns the group's leader, or 0 if it is unknown.
   [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
@@ -103,12 +103,12 @@ class LocalNode {
   virtual void end_loop_iteration() = 0;
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
   virtual void set_cpu_saturated(bool is_short) = 0;
-  // Returns the time by which end_loop_iteration() must be called to send delayed proposals.
+  // Returns when delayed proposals are due. Call end_loop_iteration() by then to send them.
   // Returns nullopt if no proposal is delayed.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
-  // Ends the pauses of client requests that no longer need to wait, for example for log space or an
-  // election. Returns true if any pause ended. The caller should then resume the requests.
+  // Checks whether paused client requests still need to wait, for example for log space or an
+  // election. Returns true if a pause has ended. The caller must then resume the requests.
   [[nodiscard]] virtual bool try_end_write_pause() = 0;
 
   // Sets the handler for remote reads, which come from nodes that have no replica of a shard.

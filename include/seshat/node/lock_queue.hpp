@@ -46,8 +46,8 @@ class LockQueue {
   }
   [[nodiscard]] bool is_idle() const { return queue_.empty() && unapplied_lock_entries_.empty(); }
 
-  // Appends the operation to the log if its keys are neither locked nor moving, and returns its log
-  // index. Returns 0 if the operation was queued or refused.
+  // Appends the operation to the log, and returns its index. If its keys are locked or moving,
+  // queues or refuses the operation instead, and returns 0.
   Index append_or_enqueue(Operation operation, Waiter& waiter) {
     const std::optional<MoveStep> move_step = decode_move_step(operation);
     QueuedOperation next{
@@ -112,9 +112,9 @@ class LockQueue {
   };
   using Queue = std::list<QueuedOperation>;
 
-  // Returns whether the operation `next`, queued at `position`, can run (kAllowed), must wait
-  // (kWait) or must be retried from the start (kMoved). The prepare step of a two-phase commit
-  // never overtakes earlier operations that wait for the same locks.
+  // Returns whether an operation can run (kAllowed), must wait (kWait) or must start again
+  // (kMoved). `position` is its place in the queue. The prepare step of a two-phase commit never
+  // overtakes earlier operations that wait for the same locks.
   [[nodiscard]] ShardAccessState::AccessDecision check_key_access(QueuedOperation& next,
                                                                   Queue::iterator position) const {
     const ShardAccessState& guard = *access_state_.current();
@@ -151,8 +151,8 @@ class LockQueue {
                                : ShardAccessState::AccessDecision::kAllowed;
   }
 
-  // Returns whether transaction `one` has priority over `other` in a lock conflict. The higher rank
-  // wins, then the lower id. Rank 0 never wins.
+  // Returns whether the first transaction has priority over the second in a lock conflict. The
+  // higher rank wins, then the lower id. Rank 0 never wins.
   [[nodiscard]] static bool has_higher_priority(const CommitStep& one, const CommitStep& other) {
     return one.rank != 0 && std::tie(one.rank, other.id) > std::tie(other.rank, one.id);
   }
@@ -174,7 +174,7 @@ class LockQueue {
     unapplied_lock_entries_.push_back({*next.commit_step, index, std::move(next.read_write_set)});
     return index;
   }
-  // Returns a queued operation to its proposer, unexecuted, with the outcome kRetry.
+  // Replies kRetry without running the operation.
   static void reply_with_retry(QueuedOperation& next) {
     next.take_waiter().on_done({Outcome::Kind::kRetry, 0, std::move(next.encoded_operation)});
   }

@@ -19,8 +19,8 @@
 
 namespace seshat {
 
-// Keeps the membership record and the shard map up to date, by proposing changes while this node
-// leads the system group.
+// Keeps the membership record and the shard map up to date. Only the system group's leader proposes
+// changes.
 class ClusterMetadataWriter {
  public:
   // The parts of the node that a ClusterMetadataWriter uses.
@@ -40,7 +40,8 @@ class ClusterMetadataWriter {
 
   void set_sql_replica(Replica& sql) { sql_replica_ = &sql; }
   // Proposes the next change of the membership record or the shard map, if one is needed. Call it
-  // every tick while this node leads the system group and has loaded the latest applied records.
+  // every tick on the system group's leader. Do not call it while newer records are being read from
+  // disk.
   void propose_next_change() {
     const raft::Raft& raft = environment_.system_replica.raft();
     if (is_proposal_in_flight_ || raft.last_applied() != raft.log().last_index()) return;
@@ -56,8 +57,8 @@ class ClusterMetadataWriter {
     propose_record(OperationType::kSetMembership, codec::encode(*next));
   }
   // Bootstraps the SQL Raft group if the membership record names this node as the group's first
-  // voter. The record may be outdated if this node was started from an old copy of its disk. As a
-  // safeguard, the other members must also report empty SQL logs. Call this function every tick.
+  // voter. All other members must also report empty SQL logs. Otherwise a node started from an old
+  // copy of its disk could bootstrap the group a second time. Call this function every tick.
   void maybe_bootstrap_sql_group() {
     if (sql_group_lacks_voters() &&
         membership_.record()->sql_founder == membership_.self().incarnation &&
@@ -84,7 +85,8 @@ class ClusterMetadataWriter {
       return sql != status.groups.end() && sql->last_index == Index{};
     });
   }
-  // Returns whether the SQL Raft group has no voters yet, although the membership record exists.
+  // Returns whether the SQL Raft group has no voters yet. Returns false until the membership record
+  // exists.
   [[nodiscard]] bool sql_group_lacks_voters() const {
     return sql_replica_ != nullptr && sql_replica_->raft().configuration().voters.empty() &&
            membership_.record();

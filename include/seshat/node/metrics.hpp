@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/metrics.hpp - a node's metrics for monitoring, and the format of INFO lines.
 //
-// The event loop fills in a NodeMetrics (node/info.hpp). Other threads may then read it.
+// The event loop builds a NodeMetrics (node/info.hpp). Other threads may then read it.
 //
 // Threads: plain data.
 #ifndef SESHAT_NODE_METRICS_HPP

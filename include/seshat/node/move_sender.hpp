@@ -10,9 +10,9 @@
 // faster than the sender copies, the keys are blocked until the sender has caught up.
 //
 // The sender is a node with a replica of the source shard. The sender records the changed rows only
-// in memory, so the move fails if the sender restarts or installs a snapshot. A stuck sender also
-// gives up in two cases: if the keys are blocked, and if another node leads the source shard. The
-// cluster then retries the move, with the source shard's leader as the sender.
+// in memory, so the move fails if the sender restarts or installs a snapshot. A stuck sender gives
+// up if the keys are blocked, or if another node leads the source shard. The cluster then retries
+// the move, with the source shard's leader as the sender.
 //
 // Invariants:
 // 1. One step is in flight at a time. It is retried until its outcome is known.
@@ -291,9 +291,9 @@ class MoveSender final : public MoveTask {
       set_keys_blocked(true);
     }
   }
-  // Returns whether the source shard may give up the moving keys now. The cluster may discard a
-  // shard that has no keys. So the source must keep its last keys while it stores two-phase commit
-  // decisions that other shards need.
+  // Returns whether the source shard may give up the moving keys now. It must keep its last keys
+  // while it stores two-phase commit decisions. The cluster may discard a shard without keys, and
+  // the decisions would then be lost.
   [[nodiscard]] bool can_source_release_keys() const {
     return store_.access_state(move_.from).current()->committed.empty() ||
            !(store_.routing_table().find_group(move_.from)->owned_keys() - move_.keys).empty();
@@ -337,8 +337,8 @@ class MoveSender final : public MoveTask {
   }
   bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) override {
     progress_report_.problem.clear();
-    // Count any answer from a shard as progress, even a refusal. A refusal does not stall clients:
-    // while the source refuses to block the moving keys, clients can still use them.
+    // Count any answer from a shard as progress, even a refusal. If the source refuses to block the
+    // moving keys, clients can still use them, so the move need not fail.
     if (outcome != nullptr && moving_keys_state_ != MovingKeysState::kComplete)
       last_progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
@@ -367,9 +367,9 @@ class MoveSender final : public MoveTask {
                            {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = move_.keys});
   }
 
-  // Reads the next batch of rows from a snapshot of the source shard. Changes that were already
-  // sent are older than this snapshot, and the changes sent next are at least as new. So the target
-  // shard gets the versions of each row in order.
+  // Reads the next batch of rows from a snapshot of the source shard. The target shard gets the
+  // versions of each row in order: changes sent earlier are older than the snapshot, and changes
+  // sent later are at least as new.
   void read_next_rows() {
     progress_report_.percent = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
@@ -379,8 +379,8 @@ class MoveSender final : public MoveTask {
     });
   }
   // Adds the changed rows to `unsent_rows_`, and then the page deletion markers. A marker tells the
-  // target shard to delete pages of a collection. The target finds these pages by following their
-  // links, so it needs their final contents first.
+  // target shard to delete pages of a collection. Markers go last because the target follows the
+  // links between these pages, and the links must be up to date.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
     MoveChangeRecorder::Changes changes = change_recorder_.take_changes();

@@ -9,11 +9,11 @@
 //                           up without the keys
 //   UnownedRowsPurger       the same leader                    deletes the old rows
 //
-// A node may replicate both shards, and its replica of the target shard may lag. If the source
-// shard deleted its rows at once, that node would have no copy of the keys. Running `seshat
-// recover` on that node would then lose the keys. So the source shard keeps its rows until each
-// such node has the new copy or is unreachable. The wait also ends after ten minutes, or when the
-// shard's next move starts.
+// The source shard does not delete the moved rows at once. A node may replicate both shards, and
+// its replica of the target may lag. Without the old rows, that node would have no copy of the
+// keys, and `seshat recover` there would lose them. The source waits until each such node has the
+// new copy or is unreachable. The wait also ends after ten minutes, or when the shard's next move
+// starts.
 //
 // Threads: the event loop only.
 #ifndef SESHAT_NODE_MOVES_HPP
@@ -112,16 +112,16 @@ class MovedRowsRetentionTask final : public MoveTask {
     if (own.role == Ownership::Role::kSending &&
         store_.routing_table().find_group(shard_)->is_abandoned)
       return finish_abandoned_shard_move();
-    // Treat the move as cancelled if it has ended but this shard never got the result. Only `seshat
-    // recover --shards` can lose the result's log entry. That command refuses to run if the keys
-    // have moved, so cancelling is safe.
+    // Cancel a move that has ended without this shard learning the result. This happens only after
+    // `seshat recover --shards`. Cancelling is safe, because that command refuses to run if the
+    // keys have moved.
     const bool has_ended =
         map.epoch > move_number() && (!map.move || map.move->number != move_number());
     if (has_ended) propose_step(shard_, {.kind = Kind::kFinish});
   }
 
-  // Tells an abandoned source shard (one that the cluster has given up for good) that its move has
-  // succeeded. This is safe because a shard is abandoned only after all its keys have moved.
+  // Tells an abandoned source shard that its move has succeeded. This is safe because the cluster
+  // abandons a shard only after all its keys have moved.
   void finish_abandoned_shard_move() {
     const auto state = detail::read_machine_state(store_.cached_rows(shard_), kMachineStateRowKey);
     if (!state) return;
@@ -313,8 +313,8 @@ class MoveRunner final : private MoveHost {
     std::ranges::sort(room_per_node, std::greater<>());
     return room_per_node.empty() ? 0 : room_per_node[room_per_node.size() / 2];
   }
-  // Estimates the size of `keys` on disk. Assumes that all keys have the same size, and all slots
-  // the same number of keys.
+  // Estimates the size of `keys` on disk. Assumes that keys are of equal size and spread evenly
+  // over the slots.
   [[nodiscard]] std::uint64_t estimate_keys_size_bytes(GroupId shard,
                                                        const KeySet& keys) const override {
     const auto state = detail::read_machine_state(store_.cached_rows(shard), kMachineStateRowKey);
@@ -348,8 +348,8 @@ class MoveRunner final : private MoveHost {
     return own.move == move.number && own.has_undecided_move();
   }
 
-  // Returns whether some node still lacks the moved keys in its replica of `target`. Checks this
-  // node and the reachable followers of the source shard, `shard`.
+  // Returns whether some node still lacks the moved keys in its replica of `target`. `shard` is the
+  // move's source. Only this node and the source's reachable followers are checked.
   [[nodiscard]] bool any_node_lacks_moved_keys(const Shard& shard, GroupId target,
                                                std::uint64_t move) const {
     if (environment_.groups.find(target) == nullptr) return true;
@@ -387,7 +387,8 @@ class MoveRunner final : private MoveHost {
   }
 
   // Sends the system group's commit index to all peers, and logs the move's result, if any. The
-  // peers need the index at once, because their clients wait until the new shard map is applied.
+  // index lets the peers apply the new shard map at once. Otherwise their clients would wait until
+  // the next heartbeat.
   void announce_shard_map(const Move& move) {
     for (const raft::PeerStatus& peer : environment_.cluster.raft().peers())
       environment_.cluster.replica().send_commit_index(peer.id);

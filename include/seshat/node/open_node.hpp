@@ -34,8 +34,8 @@ inline constexpr const char* kFusedMultiplyAddError =
     "this program would compute other scores and distances than other nodes, because its compiler "
     "has fused multiplications and additions: compile it with -ffp-contract=off";
 
-// Returns whether the compiler emits fused multiply-add. The exact value of a * b below is 1 -
-// 2^-60, which is rounded to 1 unless the multiplication is fused with the subtraction.
+// Returns whether the compiler emits fused multiply-add. The product below is slightly less than 1.
+// A separate multiplication rounds it to 1, but a fused one does not.
 [[nodiscard]] inline bool uses_fused_multiply_add() {
   const volatile double a = 1 + 0x1p-30;
   const volatile double b = 1 - 0x1p-30;

@@ -10,8 +10,8 @@
 //                                                     ^
 //   the leader, if the request was forwarded ── TraceSteps in the reply
 //
-// Clocks of different machines can't be compared. So other nodes report only durations, which their
-// own clocks have measured.
+// Other nodes report durations instead of timestamps, because the clocks of different machines
+// can't be compared.
 //
 // Cost:    one check per incoming message. Events are recorded only after start_recording(), or
 //          when another node asks for timings. A full ring drops its oldest events, so
@@ -210,8 +210,8 @@ inline void TraceBuilder::add_peer_round_trip(const PeerRoundTrip& peer) {
   add_step("write and fsync", peer.id, 3, from_us, from_us + sync_us);
 }
 
-// Adds the leader's trace as children of the last top-level step. The leader's times come from
-// another clock and may be wrong, so they are clamped to the parent step.
+// Adds the leader's trace as children of the last top-level step. The children are clamped to fit
+// inside their parent, because they were timed by another clock.
 inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
                                            std::uint64_t sent_us) {
   constexpr std::uint32_t kMaxDepth = 8;
@@ -542,7 +542,7 @@ inline RequestTimes RaftRecorder::recorded_times(std::uint64_t id,
   return times;
 }
 
-// Returns when each peer was sent the heartbeat round `step.round`, and when the peer replied. A
+// Returns each peer's send and reply times for the heartbeat round of `step`. A
 // reply to a later round also counts, because a reply names only the latest round received.
 inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const RequestStep& step) const {
   std::vector<PeerRoundTrip> peers;
@@ -564,8 +564,7 @@ inline std::vector<PeerRoundTrip> RaftRecorder::heartbeat_times_of(const Request
 }
 
 // Ends the trace of a forwarded request and returns the trace's steps. If the request took less
-// than `request.min_duration_us`, returns only its total time. Such fast requests are traced too,
-// because the forwarding node can't know in advance which requests will be slow.
+// than `request.min_duration_us`, returns only its total time.
 inline std::vector<TraceStep> RaftRecorder::end_forwarded_trace(const TraceHandle& request,
                                                                 GroupId group, Index index) {
   const AnsweredRequest answered{.command = "on the leader",
@@ -609,9 +608,7 @@ inline void RaftRecorder::update_append_times(const RaftEvent& event) {
   }
 }
 
-// Returns this follower's timings for a reply that acknowledges `match_index`, and forgets the
-// acknowledged AppendEntries messages. If the reply covers several messages, returns the timings of
-// the last message.
+// Removes the timings of all AppendEntries up to `match_index`, and returns those of the last one.
 inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(GroupId group,
                                                                             Index match_index) {
   std::optional<raft::FollowerTimes> times;

@@ -6,7 +6,7 @@
 //   system group   members 1 2 3, and a log                 member 1, as after a snapshot: no log
 //   data group     ... 57 58 59                             ... 57 58 59 60: only node 1 votes
 //
-// The system group keeps no log, because its old entries could only bring back the old members.
+// The system group keeps no log, because replaying the log would restore the old members.
 // The shards of a sharded cluster also drop their logs, because the recovery rewrites their rows
 // (kv/shards/recovered_shards.hpp).
 //
@@ -70,8 +70,8 @@ namespace recovery_detail {
     // because the node opens groups before it receives the shard map.
     map.retired.push_back(id);
   }
-  // The survivor's shard map may have missed an entire resharding. So also check the rows and the
-  // log of the first shard for signs of moved keys.
+  // Also check the first shard's rows and log for signs of moved keys. The shard map alone is not
+  // enough, because the survivor's copy may be older than a resharding.
   Ownership ownership;
   const SurvivingNode::Group& first = survivor.groups.at(kFirstDataGroup);
   has_one_shard = has_one_shard && read_ownership(*first.rows, ownership) && ownership.move == 0 &&
@@ -102,9 +102,8 @@ namespace recovery_detail {
   return done;
 }
 
-// Plans the recovery of the SQL group. The group's Raft log is kept if this node's PostgreSQL
-// database can continue from that log without help from another node. Otherwise a new log begins,
-// as after a restore.
+// Plans the recovery of the SQL group. Keeps the group's Raft log if it matches this node's
+// PostgreSQL database. Otherwise starts a new log, as after a restore.
 [[nodiscard]] inline Result<void> plan_sql_recovery(const SurvivingNode& survivor, GroupId id,
                                                     ClusterMembership& record, RecoveryPlan& plan) {
   const bool had_database = std::exchange(record.sql_founder, 0) != 0 || record.has_restored_sql;
@@ -197,7 +196,7 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
       survivor, sql == map->other_groups.end() ? GroupId{kMaxGroups} : sql->id, record, plan);
   if (done) done = recovery_detail::plan_shard_recovery(survivor, *map, plan);
   if (!done) return done.error();
-  // A node that has only just joined has no shard map yet, so all keys are reported as lost.
+  // Report all keys as lost if the node had only just joined and has no shard map yet.
   if (const auto known = read_shard_map(records);
       survivor.identity.origin.has_join_address() && known && !*known)
     plan.losses.keys = initial_shard_map(1).shards[0].owned_keys();

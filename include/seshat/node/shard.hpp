@@ -62,9 +62,9 @@ class Shard final : public Group {
 
   [[nodiscard]] StateMachine& state_machine() override { return state_machine_; }
   void start(StartOptions with) override {
-    // If only some members have a replica of this shard, a joining node must start from a snapshot.
-    // An earlier node with the same id may have been a voter, so the old configurations in the log
-    // would mislead the new node.
+    // A joining node starts from a snapshot if only selected nodes replicate this shard. The log
+    // may list an earlier node with the same id as a voter. By replaying the log, the new node
+    // would mistake itself for that voter.
     const bool is_new =
         with.restored.base_index == Index{} && with.restored.entries.empty() && with.is_joining;
     with.restored.is_empty =
@@ -130,9 +130,9 @@ class Shard final : public Group {
   }
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `ms` milliseconds. A client's SCAN
-  // may outlast the leadership. So `ms` is raised to at least kMaxScanDurationMs, unless the shard
-  // had no writes before this node stepped down. See ReplicatedStore::was_announced_master_within.
+  // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
+  // had data when this node stepped down, looks back at least kMaxScanDurationMs. A client may
+  // still be continuing a SCAN that it began on this node.
   [[nodiscard]] bool may_have_led_within_ms(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader. For one minute, assume that it was.
@@ -235,8 +235,8 @@ class Shard final : public Group {
   }
 
  private:
-  // A node invalidates its clients' caches once its replication lag has stayed above
-  // kMaxCaughtUpLagMs for the duration kMaxClientCacheStalenessMs.
+  // A node is behind if its lag exceeds kMaxCaughtUpLagMs. If it stays behind for
+  // kMaxClientCacheStalenessMs, it invalidates its clients' caches.
   static constexpr std::uint64_t kMaxCaughtUpLagMs = 1000;
   static constexpr std::uint64_t kMaxClientCacheStalenessMs = 2000;
 
@@ -249,13 +249,11 @@ class Shard final : public Group {
   }
   // Sets the timestamp and cluster version of `operation`, and proposes it to Raft.
   Index stamp_and_propose(Operation&& operation, Waiter& waiter);
-  // Tells the lock queue whether this node is an active leader, and how far the log has been
-  // applied.
   void update_lock_queue() {
     lock_queue_.recheck_queued_operations(raft().is_leader() && !is_stopping_,
                                           raft().last_applied());
   }
-  // Updates applied_entries_per_sec_, the rate of applied log entries, at most once a second.
+  // Updates applied_entries_per_sec_ at most once a second.
   void update_apply_rate() {
     const std::uint64_t passed_ms = environment_.clock.now_ms() - apply_rate_sampled_at_ms_;
     if (passed_ms < 1000) return;
@@ -335,9 +333,9 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
 
 // ---- Clients that cache values ------------------------------------------------------------------
 
-// Returns the keys that have changed since the last call. A node that is cut off does not learn of
-// changes. Until it has caught up, the node therefore reports all keys as changed, once every
-// kMaxClientCacheStalenessMs.
+// Returns the keys that have changed since the last call. A node that is behind its leader reports
+// all keys as changed, once every kMaxClientCacheStalenessMs. It can't know which keys have
+// changed, and its clients would otherwise keep stale values.
 inline ChangedKeys Shard::take_changed_keys() {
   ChangedKeys changed =
       state_machine_.changed_key_reports().take_reports_up_to(raft().last_applied());

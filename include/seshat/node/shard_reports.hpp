@@ -68,8 +68,8 @@ struct ShardReport {
 class ShardChangeNotifier final : public KeyChangeTracker {
  public:
   // Creates the notifier for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
-  // Such clients subscribe on every master, so only the shard's leader delivers the keyspace events
-  // of a sharded database.
+  // In a sharded database, only the shard's leader then delivers keyspace events. Cluster clients
+  // subscribe on every master, and would otherwise get duplicates.
   ShardChangeNotifier(LocalGroups& shards, ClusterMember& cluster, PubSubRelay& publishing,
                       const Clock& clock, bool redirects)
       : groups_(shards),
@@ -159,8 +159,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   static constexpr std::uint64_t kReportTimeoutMs = 2'000;
   // How long a former leader keeps sending events. It may apply its last entries as a follower.
   static constexpr std::uint64_t kFormerLeaderGraceMs = 1'000;
-  // How long a node without a replica of a shard waits for the shard's first report of changed
-  // keys.
+  // How long a node without a replica waits for the first report of changed keys.
   static constexpr std::uint64_t kFirstReportTimeoutMs = 200;
   static constexpr std::size_t kMaxReportBytes = 64 << 10;
 
@@ -207,14 +206,13 @@ class ShardChangeNotifier final : public KeyChangeTracker {
     must_resend_status_ = true;
     state_of(id).last_report_at_ms = clock_.now_ms();
   }
-  // Returns whether client-side caching has just begun on this node and still waits for the
-  // leader's first report. No client has cached anything yet, so that report need not invalidate
-  // any key.
+  // Returns whether this node still waits for the leader's first report of changed keys. That
+  // report need not invalidate any key, because no client has cached anything yet.
   [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& group) const {
     return clock_.now_ms() < group.first_report_deadline_ms;
   }
-  // Makes the shard record which keys change or gain elements, as `wants` selects. Returns false if
-  // the recording misses the log entries that are being applied right now.
+  // Makes the shard collect the wanted kinds of keys. Returns false if entries are being applied
+  // right now, because their keys will be missed.
   [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wants) {
     const bool has_gains = !wants.ready_keys || groups_[id].start_tracking_ready_keys();
     return (!wants.changed_keys || groups_[id].start_tracking_changed_keys()) && has_gains;

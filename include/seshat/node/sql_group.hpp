@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/sql_group.hpp - the Raft group for SQL on one node. It implements sql/group.hpp.
 //
-// Every node with sql.enabled is a member. SQL may be enabled long after a cluster was created, so
-// the group has no initial members. The system group names one node to start the SQL group as its
-// only voter. ClusterChangeCoordinator then adds the other nodes.
+// Every node with sql.enabled is a member. The group starts without members, because SQL may be
+// enabled long after the cluster was created. The system group names one node to start the SQL
+// group as its only voter. ClusterChangeCoordinator then adds the other nodes.
 //
 // Threads: the event loop only; any thread may call the functions of sql::RaftGroup.
 // Needs:   cluster/replica.hpp, node/sql_machine.hpp. The SQL simulator also uses this header.
@@ -77,9 +77,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   void update_cluster_view(const raft::Configuration& roles,
                            const std::optional<ClusterMembership>& record, bool disk_low);
   // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
-  // threads read. Sending a vote or a leadership transfer gives up this node's lease, and other
-  // threads must stop using the lease first. So the view is also updated before any message is
-  // sent.
+  // threads read. The view is also updated before Raft sends its messages. A vote or a leadership
+  // transfer lets another node lead, so other threads must stop using this node's lease first.
   void end_loop_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_leader_and_lease();
@@ -107,8 +106,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   void on_peer_down(NodeId peer) {
     notify_listener([&](Listener& listener) { listener.on_peer_disconnected(peer); });
   }
-  // Adds the SQL group's hashes of recent writes to `status`. Reports the group as restoring while
-  // this node lacks a copy of an existing PostgreSQL database.
+  // Adds the SQL group's hashes of recent writes to `status`. Also sets `restoring` if the cluster
+  // has a PostgreSQL database, but this node has no copy yet.
   void fill_status(GroupStatus& status) const override {
     status.digests = state_machine_.digests().recent_digests();
     const std::lock_guard lock(mutex_);
@@ -137,8 +136,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
                                   }));
         });
   }
-  // Reads up to about 4 MB of PostgreSQL's WAL, starting at the sql::WalPiece with the number
-  // `first`. Blocks on the disk.
+  // Reads up to about 4 MB of PostgreSQL's WAL. `first` is the number of the first piece to read.
+  // Blocks on the disk.
   [[nodiscard]] Result<std::vector<sql::WalPiece>> read_wal(std::uint64_t first) override {
     if (id_.load() == GroupId{}) return std::vector<sql::WalPiece>();
     constexpr std::size_t kMaxReadBytes = 4 << 20;
@@ -230,8 +229,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   void publish_leader_and_lease();
   // Runs the callbacks of await_replica_majority() that need not wait any longer.
   void notify_replication_waiters();
-  // Updates the view after entries were applied. Notifies the listener, unless this node leads and
-  // the entries have only extended the WAL on the same PostgreSQL timeline.
+  // Updates the view after entries were applied, and notifies the listener. A leader skips the
+  // notification if the entries only added WAL to the current timeline.
   void on_entries_applied(const sql::WalMetadata& log, Term applied_term) {
     std::unique_lock lock(mutex_);
     const bool is_routine = is_caught_up_leader() &&
@@ -295,8 +294,8 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& roles,
 }
 
 // Runs each callback of await_replica_majority() once a majority of the voters has the awaited log
-// entries. Only voters with a PostgreSQL database count. This node counts regardless of its Raft
-// log, because the PostgreSQL primary syncs its WAL before sending it.
+// entries. Only voters with a PostgreSQL database count. This node need not have the entries in its
+// Raft log, because its PostgreSQL has already synced the same WAL to disk.
 inline void SqlGroup::notify_replication_waiters() {
   std::unique_lock lock(mutex_);
   if (replication_waiters_.empty() || !raft().is_leader()) return;

@@ -69,12 +69,13 @@ class WriteLimits {
   }
 
   // Writes the CPU limit (max_steps) and the memory limit into an operation that the leader
-  // proposes. Every node applies the operation, so the node with the least memory sets the limit.
+  // proposes. Uses the lowest memory limit of all nodes, because every node must apply the
+  // operation.
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = configured_limits_.max_steps_per_write;
-    // Release 1.0 relies on the CPU limit (max_steps) to bound the memory that an entry uses. So at
-    // cluster version 1.0, replace a very high limit with the default.
+    // At cluster version 1.0, replace a very high CPU limit with the default. In release 1.0, the
+    // CPU limit also bounds a write's memory, so a high limit could exhaust the memory.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
@@ -85,12 +86,12 @@ class WriteLimits {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return cluster_.membership().cluster_version();
   }
-  // Returns the higher size limit for those requests and replies that are allowed to exceed the
-  // normal limits. Returns 0 at cluster version 1.0, which allows no such exceptions.
+  // Returns the size limit for oversized requests and replies. Returns 0 at cluster version 1.0,
+  // which does not allow them.
   [[nodiscard]] std::uint64_t extended_size_limit_bytes() const {
     return cluster_version() == ClusterVersion::k1_0 ? 0 : lowest_memory_limit_bytes();
   }
-  // Returns the lowest per-write memory limit among this node and the nodes that have reported one.
+  // Returns the lowest per-write memory limit of all nodes. Skips nodes that have not reported one.
   [[nodiscard]] std::uint64_t lowest_memory_limit_bytes() const {
     std::uint64_t limit_bytes = local_memory_limit_bytes();
     for (const auto& [node, addr] : cluster_.other_nodes()) {

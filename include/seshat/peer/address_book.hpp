@@ -63,8 +63,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   explicit AddressBook(Resolver resolver = resolve_host) : resolver_(std::move(resolver)) {}
 
   // Returns the IP addresses to try for `addr`, and refreshes the DNS lookup. The result is empty
-  // if no address is known yet. `source` is the IP address from which the peer has connected to
-  // this node, and may belong to a proxy. So `source` is tried only on every second retry, or if no
+  // if no address is known yet. `source` is the IP address that the peer connects from. It is only
+  // a fallback, because it may belong to a proxy. It is tried on every second retry, or when no
   // other address is known.
   [[nodiscard]] IpAddresses candidate_ips(const std::string& addr, const std::string& source = {}) {
     const std::lock_guard lock(mutex_);
@@ -151,8 +151,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
       move_to_front(entry.candidates, entry.last_good_ip);
     drop_stale_candidates(entry);
   }
-  // Resolves the host of `addr` on a background thread, at most once a second, and stores the
-  // result in `entry`. A literal IP address is stored at once.
+  // Resolves the host of `addr` on a background thread, and stores the result in `entry`. Starts at
+  // most one lookup per second. A literal IP address is stored at once.
   void refresh_dns(const std::string& addr, Entry& entry) {
     const std::string host = host_of(addr);
     if (config::detail::is_ipv4(host) || config::detail::looks_like_ipv6(host))

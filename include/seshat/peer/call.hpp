@@ -62,8 +62,8 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
                           std::chrono::milliseconds(timeout_ms_));
     send_request(channel, kCallMethod, request_buffer_);
   }
-  // Cancels the call if it has timed out. gRPC's own deadline usually expires first. But gRPC may
-  // fail to end a call if the connection accepts no data.
+  // Cancels the call if it has timed out. gRPC has its own deadline, but may fail to end a call if
+  // the other node stops reading.
   void tick() override {
     if (core_->now_ms() - began_at_ms_ > timeout_ms_ + 2 * core_->tick_interval_ms) {
       abort_call("no answer within " + std::to_string(timeout_ms_) + " ms");

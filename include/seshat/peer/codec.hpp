@@ -112,8 +112,8 @@ void describe(auto& field, Message& message) {
 
 namespace detail {
 
-// Calls visit_pair(wire field, member) for each scalar member of `body`. The wire field is the
-// matching field of `flat`. Returns the type of the message.
+// Pairs each scalar member of `body` with its field in `flat`, and calls visit_pair(field, member).
+// Returns the type of the message.
 template <class Body>
 RaftMessageType visit_wire_and_body_fields([[maybe_unused]] auto visit_pair,
                                            RaftMessageScalarFields& flat, Body& body) {
@@ -170,8 +170,7 @@ inline WireRaftMessageView to_wire_message(const PeerMessage& message) {
   return out;
 }
 
-// Converts the wire message `in` to a Raft message of type Body, and stores the result in
-// `message`.
+// Converts a wire message to a Raft message of type Body.
 template <class Body>
 bool from_wire_message_as(OwnedWireRaftMessage& in, PeerMessage& message) {
   auto& [from, to, term, any] = message.message;
@@ -214,8 +213,7 @@ WireRaftMessageView record_to_encode(const PeerMessage& message, const FieldWrit
 }
 
 // Decodes a Raft message and appends it to `messages`. Returns false if `bytes` is malformed.
-// Unknown message types from newer nodes are skipped. The protocol version says which types both
-// nodes know.
+// Unknown message types from newer nodes are skipped.
 inline bool decode_list_element(std::vector<PeerMessage>& messages, std::string_view bytes,
                                 const FieldReader& /*by*/) {
   OwnedWireRaftMessage in;

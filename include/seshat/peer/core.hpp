@@ -67,8 +67,7 @@ inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2
 inline constexpr int kGrpcKeepaliveIntervalMs = 10'000;
 inline constexpr int kGrpcKeepaliveTimeoutMs = 5000;
 inline constexpr std::uint64_t kShutdownTimeoutMs = 500;
-// The period of the timer thread, in ticks, while all streams are up and nothing else is in
-// progress.
+// How many ticks the timer thread sleeps while the network is idle.
 inline constexpr std::uint64_t kIdleTimerPeriodTicks = 8;
 
 // ---- Frames in gRPC's buffers -------------------------------------------------------------------
@@ -133,8 +132,8 @@ class OutgoingRpc {
   virtual void abort_call(std::string reason) = 0;
   // Returns whether the stream is up, and needs no timer except the one for keepalive frames.
   [[nodiscard]] virtual bool is_established() const { return false; }
-  // Returns whether this is a stream to `peer` that has not yet been reported as closed. `peer`
-  // can't be dialed again while such a stream exists.
+  // Returns whether this is a stream to `peer`. Returns false once the stream's end has been
+  // reported. Only then may `peer` be dialed again.
   [[nodiscard]] virtual bool is_unfinished_stream_to(NodeId /*peer*/) const { return false; }
 };
 
@@ -207,7 +206,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::map<NodeId, IncomingPeerStream*> accepted_streams;  // each peer's newest stream
   // When a fault was last logged. Further faults within a second are only counted.
   std::optional<std::uint64_t> fault_logged_at_ms;
-  // The number of faults that rate limiting has kept out of the log since the last logged fault.
+  // How many faults were not logged since `fault_logged_at_ms`.
   std::uint64_t suppressed_fault_count = 0;
   std::map<std::string, std::uint64_t> repeated_fault_log_times_ms;
 
@@ -256,8 +255,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   void destroy_on_disk_thread(std::shared_ptr<void> object) {
     static_cast<void>(try_post_disk_work([kept = std::move(object)] {}));
   }
-  // Returns the time without data after which a stream counts as broken, even though the peer is
-  // alive.
+  // Returns how long a stream may be silent before it counts as broken. This applies even if the
+  // peer is alive.
   [[nodiscard]] std::uint64_t stream_stall_timeout_ms() const {
     return 5 * options.liveness_timeout_ms;
   }
@@ -271,8 +270,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // Logs a fault that recurs until an operator acts. Each combination of fault and host is logged
   // at most once a minute.
   void log_repeated_fault(std::string_view what, const std::string& from);
-  // Removes the Raft messages in `frame` whose sender is not `from` or whose receiver is not this
-  // node.
+  // Removes the Raft messages that name the wrong sender or receiver. `from` is the peer that sent
+  // the frame.
   void drop_misaddressed_messages(NodeId from, Frame& frame) {
     const std::size_t dropped = std::erase_if(frame.messages, [&](const PeerMessage& message) {
       return message.message.from != from || message.message.to != options.self;
@@ -280,8 +279,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     if (dropped != 0) log_peer_fault("dropped messages that are not this peer's to us", from, "");
   }
 
-  // Returns the streams in a map such as `outgoing_rpcs` or `incoming_streams`, copied under the
-  // lock.
+  // Locks the mutex and returns the streams in a map such as `outgoing_rpcs`.
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> list_streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);

@@ -210,7 +210,7 @@ inline constexpr auto kTlsErrorAdvice = std::to_array<TlsErrorAdvice>({
     {"alert", "the other node does not accept the certificate of this one: see its log"},
 });
 
-// Returns `text` in lower case and with underscores replaced by spaces. TLS libraries spell the
+// Converts `text` to lower case, and replaces underscores with spaces. TLS libraries spell the
 // same error in different ways.
 inline std::string normalize_error_text(std::string_view text) {
   std::string out = to_lower(text);
@@ -283,8 +283,8 @@ inline void capture_grpc_log_line(gpr_log_func_args* record) {
   const std::string_view text = record->message;
   const bool is_from_listener = file.ends_with("chttp2_server.cc");
   const bool is_handshake = is_from_listener && text.starts_with("Handshaking failed");
-  // Skip lines of gRPC's TLS layer. The listener's handshake line or the dialer's failed call
-  // reports the same failure.
+  // Skip lines of gRPC's TLS layer. They repeat failures that are already reported as a failed
+  // handshake or call.
   const bool is_redundant = file.ends_with("ssl_transport_security.cc");
   if (!is_handshake && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
   GrpcLogLine line = is_handshake ? parse_handshake_failure(text)

@@ -50,8 +50,8 @@ class AppendEntriesQueue {
     return std::ranges::find(queue_, group, group_of) != queue_.end();
   }
 
-  // Queues `next`, which must have entries. If these entries directly follow the entries of the
-  // group's last queued message, the two messages are merged.
+  // Queues a message, which must have entries. Merges it with the group's last queued message if
+  // their entries are consecutive.
   void push(QueuedAppend next) {
     size_bytes_ += next.size_bytes;
     const auto last = std::ranges::find(queue_.rbegin(), queue_.rend(), group_of(next), group_of);

@@ -2,9 +2,8 @@
 // seshat/peer/incoming.hpp - how incoming streams end; shared by peer streams and snapshots.
 //
 // gRPC requires exactly one call of Finish. No write may be in progress then, and the stream must
-// not be used afterwards. So a thread takes a hold on the stream before calling gRPC, and then
-// releases the hold. Once the stream is ending, the thread that releases the last hold calls
-// Finish.
+// not be used afterwards. To ensure this, a thread calls try_hold_open() before it uses the stream,
+// and release_hold() afterwards. Once the stream is ending, the last release_hold() calls Finish.
 //
 // Threads: see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_INCOMING_HPP

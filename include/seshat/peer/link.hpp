@@ -145,8 +145,8 @@ struct PeerQueueLimits {
   // The maximum number of queued Raft messages. Messages with and without entries are counted
   // separately.
   std::size_t max_raft_messages = 4096;
-  // The total size of queued entries at which no more are accepted. The last message that is
-  // accepted may be of any size. Entries share their memory with the log.
+  // The queue accepts no more entries once it holds this many bytes. The last accepted message may
+  // take it over the limit. Entries share their memory with the log.
   std::size_t max_queued_entry_bytes = 64u << 20;
   // The size of the largest message that is sent or accepted. This size does not depend on the
   // configured size limits, because existing entries and rows may have been written under higher
@@ -155,9 +155,8 @@ struct PeerQueueLimits {
   // The maximum message size that follows from the nodes' configured limits. A peer that runs
   // release 1.0 refuses larger messages.
   std::size_t configured_message_size_bytes = 32u << 20;
-  // The preferred size of a frame. Each kind of message may fill a quarter of this size. If the
-  // send window is smaller, the quota is a quarter of the window. A value that exceeds this quota
-  // is sent in pieces.
+  // The preferred size of a frame. The send window can lower it. Each kind of message may fill a
+  // quarter of a frame, and a larger value is sent in pieces.
   std::size_t target_frame_size_bytes = 1u << 20;
   std::size_t min_window_bytes = 128u << 10;  // minimum size of the send window
   // The limits of the queue of forwarded requests and replies.
@@ -193,23 +192,24 @@ struct PeerOptions {
   // A stream that is silent for this long counts as broken.
   std::uint64_t liveness_timeout_ms = 3000;
   PeerQueueLimits limits;  // limits of each peer's send queue
-  // Whether the timer thread resends the last Raft heartbeat, for 5 s at most, while the event loop
-  // is busy. Otherwise, a very large request could make the followers start an election.
+  // Whether the timer thread repeats the last Raft heartbeat while the event loop is busy.
+  // Otherwise a very large request could make the followers start an election. A heartbeat is
+  // repeated for at most 5 s.
   bool repeats_heartbeats = false;
   PeerSecurity security = {};
   std::size_t max_connections = 192;  // limit of incoming connections (peer/port.hpp)
 };
 
 // The callbacks through which the network reports to its node. They run on network threads and on
-// the thread that calls flush(), at any time from GrpcNetwork::start() until ~GrpcNetwork()
-// returns. Calls for one stream come one at a time; calls for different streams may be concurrent.
-// Implementations pass the event to their own thread and return.
+// the thread that calls flush(). They may run at any time from GrpcNetwork::start() until
+// ~GrpcNetwork() returns. Calls for one stream come one at a time; calls for different streams may
+// be concurrent. Implementations pass the event to their own thread and return.
 class PeerEvents {
  public:
   // Called when a node opens a stream. Call `answer` once, on any thread, within rpc_timeout_ms. A
-  // refusal ends the stream. The implementation must verify the identity in `hello`, and check that
-  // the peer does not claim to be this node. If HelloReply::self has no node id, the network fills
-  // in the Hello that was passed to set_hello().
+  // refusal ends the stream. The implementation must verify the caller's identity in `hello`, and
+  // refuse a caller that claims this node's id. The reply may leave HelloReply::self empty. It then
+  // defaults to this node's own identity, from set_hello().
   virtual void on_hello(Hello hello, std::function<void(HelloReply)> answer) = 0;
   // Delivers a frame from a peer whose handshake was accepted. `incarnation` is the id of the
   // peer's data directory. There is no flow control, so the implementation must bound its queue and
@@ -228,8 +228,8 @@ class PeerEvents {
   // peer has replaced with a newer stream.
   virtual void on_peer_down(NodeId peer, std::string reason) = 0;
 
-  // Called when a node, possibly an unknown one, sends a unary request. Call `answer` once, on any
-  // thread; the sender waits for up to a minute. The sender's identity is not verified.
+  // Called when a node sends a unary request. The sender need not be a member. Call `answer` once,
+  // on any thread; the sender waits for up to a minute. The sender's identity is not verified.
   virtual void on_call(CallRequest request, std::function<void(CallReply)> answer) = 0;
 
   // Called when a node offers a snapshot. The implementation must verify the offer's cluster,
@@ -237,8 +237,8 @@ class PeerEvents {
   // rpc_timeout_ms. If the connection breaks, the sender makes a new offer. To resume the transfer,
   // answer that offer with the same SnapshotWriter. Only one stream uses a writer at a time. The
   // transfer ends with on_snapshot_received(), on_snapshot_interrupted() or
-  // on_snapshot_write_failed(). There is no such callback if a newer stream takes over the writer
-  // or the network shuts down. Nor is there one if the stream ends before `answer` is called.
+  // on_snapshot_write_failed(). None of these is called if a newer stream takes over the writer,
+  // the network shuts down, or the stream ends before `answer`.
   virtual void on_snapshot_offer(SnapshotOffer offer,
                                  std::function<void(SnapshotOfferDecision)> answer) = 0;
   // Called when all rows of a snapshot have arrived and the writer's finish() has succeeded. The
@@ -302,8 +302,7 @@ class PeerLink {
   // Returns the next frame to send, or nullopt if there is nothing to send. The frame includes this
   // node's status if one is due. Sets `size_bytes` to an estimate of the frame's size.
   [[nodiscard]] std::optional<Frame> take_next_frame(std::size_t& size_bytes);
-  // Sets the node status that the next frame and all later keepalives carry. Such frames also set
-  // Frame::heard if anything has arrived from the peer since the previous status was sent.
+  // Sets this node's status. The status is sent with the next frame, and with every keepalive.
   void set_node_status(const NodeStatus& status) {
     node_status_ = status;
     ++status_number_;
@@ -321,9 +320,8 @@ class PeerLink {
   }
 
   // ---- flow control, and duplicates for the heartbeat connection
-  // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
-  // this function after on_connected(), unless the peer runs release 1.0. That release supports
-  // neither feature.
+  // Enables flow control and the heartbeat connection's duplicates. Call it after on_connected().
+  // Do not call it for a peer of release 1.0, which supports neither.
   void enable_send_window() { send_window_.emplace(limits_.min_window_bytes); }
   // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
   // in the send window, so take_next_frame() may return another frame.
@@ -347,7 +345,7 @@ class PeerLink {
   }
   // Returns a frame for the heartbeat connection. The frame duplicates the newest urgent message of
   // each group and type. It also carries the node's status if the status has changed. Returns
-  // nullopt if there is nothing to send, or within kMinDuplicateIntervalMs of the previous frame.
+  // nullopt if there is nothing to send. Returns at most one frame per kMinDuplicateIntervalMs.
   [[nodiscard]] std::optional<Frame> take_urgent_duplicates(std::uint64_t now_ms);
 
   // ---- the dialing schedule
@@ -364,8 +362,8 @@ class PeerLink {
   void delay_next_dial(std::uint64_t now_ms) { next_dial_at_ms_ = now_ms + kMaxDialDelayMs; }
   // Records a failed dial, schedules the next one, and returns whether to log the failure. The
   // delay counts from the start of the failed attempt, so a slow failure is retried at once. An
-  // outage is logged once, and only after `grace_period_ms`, because the peer may still be
-  // starting.
+  // outage is logged only once. Nothing is logged for the first `grace_period_ms`, because the peer
+  // may still be starting.
   [[nodiscard]] bool on_dial_failed(std::uint64_t now_ms, std::uint64_t grace_period_ms) {
     next_dial_at_ms_ = last_dial_at_ms_ + next_dial_delay_ms();
     ++failed_dial_count_;
@@ -460,13 +458,12 @@ class PeerLink {
     return !is_empty && !(large_value_ && large_value_queue_index_ == lane) &&
            !is_next_message_large(lane);
   }
-  // Returns whether `message`, if sent now, could overtake log entries that are queued or partly
-  // sent.
+  // Returns whether `message` could overtake log entries that are not fully sent yet.
   [[nodiscard]] bool would_overtake_entries(const PeerMessage& message) const {
     return (large_value_ && large_value_queue_index_ == kEntryQueueIndex) ||
            entry_queue_.has_message_for(message.group);
   }
-  // Returns `heartbeat` with prev_log_index 0, which matches every log. A heartbeat that overtakes
+  // Sets the heartbeat's prev_log_index to 0, which matches every log. A heartbeat that overtakes
   // entries would otherwise fail the follower's consistency check.
   [[nodiscard]] static PeerMessage without_consistency_check(PeerMessage heartbeat) {
     auto& append = std::get<raft::AppendEntries>(heartbeat.message.body);
@@ -738,7 +735,8 @@ inline void PeerLink::tick(std::uint64_t now_ms) {
 }
 
 // Keeps a duplicate of an urgent message for the heartbeat connection, if the main stream is busy.
-// A rejection of AppendEntries is not duplicated, because the leader would resend its entries.
+// A rejection of AppendEntries is not duplicated, because each copy could make the leader resend
+// entries.
 inline void PeerLink::duplicate_urgent_message(const PeerMessage& message) {
   const auto* reply = std::get_if<raft::AppendEntriesReply>(&message.message.body);
   if (!is_carrying_bulk_data_ || (reply != nullptr && !reply->success)) return;

@@ -103,13 +103,13 @@ class IncomingPeerStream final : public IncomingStream,
   [[nodiscard]] std::optional<std::string> receive_frame(const grpc::ByteBuffer& in);
   // Handles the first frame, which must be a handshake. Returns an error text for any other frame.
   [[nodiscard]] std::optional<std::string> receive_hello(Frame frame);
-  // Passes `frame` to PeerEvents::on_frame(), after removing a stale status and misaddressed
-  // messages.
+  // Passes `frame` to PeerEvents::on_frame(). First removes misaddressed messages and any stale
+  // status.
   void deliver_frame(Frame frame);
-  // Acknowledges the peer's byte count (Frame::sent_bytes), now or after the current write. Pass 0
-  // to send only an acknowledgement that is already pending.
+  // Acknowledges the peer's byte count (Frame::sent_bytes). If a write is in progress, the
+  // acknowledgement follows it. Pass 0 to send only an acknowledgement that is already pending.
   void acknowledge_bytes(std::uint64_t sent_bytes);
-  // Tells this node's outgoing link to the peer that a frame from that peer has arrived.
+  // Records in the peer's PeerLink that a frame has arrived.
   void record_frame_receipt() {
     if (const std::uint64_t version = core_->peers_version; version != cached_peer_map_version_) {
       outgoing_link_state_ = core_->find_peer(peer_id_);

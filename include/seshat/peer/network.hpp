@@ -63,8 +63,8 @@ class Network : public Transport, public SnapshotTransport {
   // Queues a Pub/Sub message for flush() to send. The message is lost if the stream breaks or the
   // queue is full.
   virtual void send_pubsub_message(NodeId /*to*/, Published&& /*published*/) {}
-  // Sets the status that all peers get with the next flush(), with every keepalive, and on every
-  // new stream.
+  // Sets this node's status. It is sent to all peers with the next flush(), with every keepalive,
+  // and on every new stream.
   virtual void send_status(NodeStatus status) = 0;
   // Starts to send the queued messages to each peer. If a write to a peer is in progress, that
   // peer's messages are sent after the write.

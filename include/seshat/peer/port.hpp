@@ -4,9 +4,9 @@
 //   accept ──> unauthenticated ── a call has the secret (mark_authenticated) ──> authenticated
 //                 └── the port is full, or kAuthTimeout has passed ────────────> disconnected
 //
-// gRPC accepts any number of connections, and can't be told to close one. So PeerPort accepts the
-// connections and passes them to gRPC, which then owns and closes them. To end a connection,
-// PeerPort shuts its socket down; gRPC then reads the end of the stream.
+// PeerPort accepts connections itself, because gRPC can neither limit their number nor close a
+// chosen one. It passes each connection to gRPC, which then owns it. To end a connection, PeerPort
+// shuts its socket down; gRPC then reads the end of the stream.
 //
 // Bounds:  at most `max_connections`; each counts until gRPC has closed it. If the port is full, a
 //          new connection replaces an unauthenticated one (base/unauthenticated.hpp). If all are
@@ -223,9 +223,9 @@ inline void PeerPort::close_overdue_connections() {
   }
 }
 
-// Shuts down a connection's socket. gRPC may close the descriptor at any time, and its number may
-// be reused. To avoid shutting down the wrong socket, the inode check and the shutdown use a
-// duplicate of the descriptor.
+// Shuts down a connection's socket. Works on a duplicate of the descriptor, because gRPC may close
+// the original at any time. Its number could then be reused, and the wrong socket would be shut
+// down.
 inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   unauthenticated_connections_.remove(id);
   Connection& connection = connections_.at(id);

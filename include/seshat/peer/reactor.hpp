@@ -73,9 +73,9 @@ class CallbackQueue {
       : completion_queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* completion_queue() { return completion_queue_.get(); }
-  // Runs callbacks as their operations complete, and calls then() after each callback. Returns once
-  // close() was called and all gRPC calls have ended. This is the main function of the callback
-  // thread, which is named "seshat-peers".
+  // Runs callbacks as their operations complete. The function `then` runs after each one. Returns
+  // once close() was called and all gRPC calls have ended. This is the main function of the
+  // callback thread, which is named "seshat-peers".
   void run(const std::function<void()>& then = [] {});
   // Calls start(), which must start an operation whose callback is `done`. Returns true if the
   // operation completed within that call, as a small write usually does. `done` is then not called,
@@ -154,7 +154,7 @@ class StreamReactor : public GrpcCallReactor {
       [this](bool ok) { complete_operation(&StreamReactor::on_write_done, ok); }};
 
  private:
-  // Calls the handler `react` of a finished gRPC operation, and releases the operation's reference.
+  // Calls the handler of a finished gRPC operation, and releases the operation's reference.
   void complete_operation(void (StreamReactor::*react)(bool), bool ok) {
     (this->*react)(ok);
     release_ref();
@@ -208,8 +208,7 @@ class ClientStreamReactor : public StreamReactor {
   void on_last_ref_released() override { on_done(final_status_); }
 
   // A mutex that shows ThreadSanitizer the order of consecutive reads.
-  // CompletionCallback::completion_queue_tag() does not suffice, because gRPC's first Read sets a
-  // flag in context_ after completion_queue_tag() has returned.
+  // Without it, ThreadSanitizer reports a race on a flag that gRPC's first Read sets in context_.
   std::mutex read_order_mutex_;
   std::unique_ptr<grpc::GenericClientAsyncReaderWriter> call_;
   grpc::Status final_status_;
@@ -314,8 +313,8 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
   }
 }
 
-// Starts an operation and returns whether it completed on this thread. Works like
-// grpc::CompletionQueue::DoThenAsyncNext(), but never takes the events of other threads.
+// Starts an operation and returns whether it completed on this thread. Never takes the events of
+// other threads.
 inline bool CallbackQueue::try_complete_inline(const CompletionCallback& done,
                                                const std::function<void()>& start) {
   grpc_completion_queue_thread_local_cache_init(completion_queue_->cq());

@@ -30,7 +30,7 @@ class SendWindow {
   [[nodiscard]] std::size_t size_bytes() const {
     return std::max(min_size_bytes_, recently_delivered_bytes_);
   }
-  // Returns whether the bytes that await the peer's acknowledgement fill the send window.
+  // Returns whether unacknowledged bytes fill the send window.
   [[nodiscard]] bool is_full() const {
     return total_bytes_to_ack_ - total_delivered_bytes_ >= size_bytes();
   }
@@ -50,9 +50,8 @@ class SendWindow {
     if (total_sent_bytes_ - total_bytes_to_ack_ < interval_bytes) return 0;
     return total_bytes_to_ack_ = total_sent_bytes_;
   }
-  // Records that the peer has acknowledged `total_bytes` in total. Ignores an outdated
-  // acknowledgement. Also ignores an acknowledgement of more bytes than the peer was asked to
-  // acknowledge.
+  // Records that the peer has acknowledged `total_bytes` in total. Ignores a total that is outdated
+  // or impossibly high.
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (total_bytes <= total_delivered_bytes_ || total_bytes > total_bytes_to_ack_) return;
     recent_deliveries_.push_back(
@@ -72,7 +71,7 @@ class SendWindow {
   }
 
  private:
-  // The period over which acknowledged bytes are summed to give the window's size. The period spans
+  // The window's size is the number of bytes acknowledged within this period. The period spans
   // several round trips, so that TCP has data to send while it repairs a loss.
   static constexpr std::uint64_t kMeasurementPeriodMs = 500;
 

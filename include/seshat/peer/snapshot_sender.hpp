@@ -119,7 +119,6 @@ class OutgoingSnapshot final : public SnapshotTransfer,
         std::min(token_bucket_bytes_, static_cast<std::int64_t>(max_budget_bytes));
     bucket_refilled_at_ms_ = now_ms;
   }
-  // Builds the error for a failed snapshot transfer.
   [[nodiscard]] Error make_error(const std::string& reason) const {
     return {"sending a snapshot to the node at " + receiver_addr_ + " failed: " + reason};
   }
@@ -148,8 +147,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   SnapshotProgress progress_;
 };
 
-// The gRPC stream of one attempt to send a snapshot. Like OutgoingPeerStream (peer/stream.hpp),
-// this class treats a failed read as the end of the stream.
+// The gRPC stream of one attempt to send a snapshot. A failed read means that the stream has ended.
 class OutgoingSnapshotStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
   OutgoingSnapshotStream(std::shared_ptr<NetworkCore> core,
@@ -258,8 +256,8 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
 
 // ---- A transfer ---------------------------------------------------------------------------------
 
-// Returns how many bytes of rows to read at once. Under a rate limit, chunks are smaller, so that
-// they flow steadily.
+// Returns how many bytes of rows to read at once. Reads are smaller under a rate limit, so that the
+// data flows steadily.
 inline std::size_t choose_row_batch_bytes(const SnapshotTransferOptions& options) {
   const std::uint64_t rate = options.max_bytes_per_second;
   if (rate == 0) return kSnapshotChunkSizeBytes;

@@ -14,8 +14,8 @@
 //           gRPC's backoff (up to 120 s) therefore never delays the next attempt, and a new stream
 //           never uses a dead connection.
 // Liveness: timeouts use PauseIgnoringClock, so that a suspended process does not mistake its own
-//           pause for silence of its peers. Waking an idle machine costs power and CPU time. So the
-//           timer ticks rarely while all streams are up and nothing else is in progress.
+//           pause for silence of its peers. The timer ticks less often while the network is idle,
+//           which saves power and CPU time.
 // Threads:  see peer.hpp.
 // Needs:    peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_STREAM_HPP
@@ -45,8 +45,8 @@ namespace peer_detail {
 //                └── refused, silent ──────┴──> a read fails ──> on_done: the end is reported
 //
 // A read is always in progress, and its failure reveals the end of the stream. abort_call() only
-// cancels the call. gRPC may keep a canceled call for a long time if the connection accepts no
-// data. After two ticks, the stream is therefore reported as closed without waiting for gRPC.
+// cancels the call. The stream is reported as closed within two more ticks, even if gRPC has not
+// ended the call. gRPC can take much longer if the peer has stopped reading.
 class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
   OutgoingPeerStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)

@@ -39,9 +39,8 @@ namespace seshat::script {
 // The memory allocator of a Lua interpreter. It can save and restore all of its memory at once.
 class Arena {
  public:
-  // The offset at which the memory of scripts begins. The interpreter lies below this fixed offset.
-  // A later release can therefore enlarge the interpreter without changing the addresses that
-  // scripts see.
+  // The offset at which the memory of scripts begins. The interpreter lies below it. The offset is
+  // fixed, so that scripts see the same addresses even if a later release has a larger interpreter.
   static constexpr std::uint32_t kScriptRegionOffset = 256 << 10;
 
   // The size of an arena's address space, which bounds the memory of a script.
@@ -66,12 +65,12 @@ class Arena {
   // already reached that offset.
   [[nodiscard]] bool try_begin_script_region();
   [[nodiscard]] std::size_t used_bytes() const { return allocator_state().end; }
-  // Sets the memory limit. It covers the arena, plus the memory outside the arena that
-  // try_charge_external_bytes() counts.
+  // Sets the memory limit. Memory reported through try_charge_external_bytes() also counts towards
+  // it.
   void set_limit_bytes(std::size_t bytes) { limit_bytes_ = std::min(bytes, kMaxBytes); }
   [[nodiscard]] std::size_t limit_bytes() const { return limit_bytes_; }
-  // Counts memory allocated outside the arena towards the memory limit, until
-  // release_external_bytes() is called. Returns false, and counts nothing, if there is no room.
+  // Counts `bytes` of memory outside the arena towards the memory limit. Returns false and counts
+  // nothing if the limit would be exceeded.
   [[nodiscard]] bool try_charge_external_bytes(std::size_t bytes) {
     if (!has_room(bytes)) return false;
     external_bytes_ += bytes;
@@ -79,8 +78,8 @@ class Arena {
   }
   // Undoes try_charge_external_bytes() for `bytes`.
   void release_external_bytes(std::size_t bytes) { external_bytes_ -= bytes; }
-  // Returns the pages above kRetainedMemoryBytes to the operating system, if the last script has
-  // used any. Call restore() before the arena is used again.
+  // Gives the pages above kRetainedMemoryBytes back to the operating system. Call restore() before
+  // the arena is used again.
   void release_excess_pages() {
     if (std::exchange(peak_bytes_, 0) <= kRetainedMemoryBytes) return;
     (void)madvise(base_ + kRetainedMemoryBytes, kMaxBytes - kRetainedMemoryBytes, MADV_DONTNEED);
@@ -108,8 +107,7 @@ class Arena {
   static constexpr std::size_t kBlockGranularityBytes = 16;
   static constexpr std::size_t kLinearSizeClassCount = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmallBlockBytes = 32 << 10;
-  // The number of size classes: the linear ones, plus four for each doubling up to
-  // kMaxSmallBlockBytes.
+  // Above 512 bytes, there are four size classes for each power of two.
   static constexpr std::size_t kSizeClassCount = kLinearSizeClassCount + 4 * 6;
   static constexpr std::size_t kChunkBytes = 64 << 10;
   static constexpr std::size_t kPageBytes = 4096;
@@ -290,7 +288,7 @@ inline char* map_aligned_range() {
   return nullptr;
 }
 
-// The address ranges mapped by Arena::try_reserve_address_space() that are still unused.
+// The address ranges that have been reserved for future arenas.
 struct ReservedRanges {
   std::mutex mutex;
   std::vector<char*> base_addresses;

@@ -118,11 +118,10 @@ inline int protected_call_with_handler(lua_State* lua) {
 
 inline constexpr std::size_t kStepsPerSourceByte = 8;
 
-// A lua_Reader that passes the next piece of the source to Lua's compiler. The compiler looks up
-// each name and constant in hash tables. An attacker can make all keys collide, so that 1 MB of
-// source takes a minute to compile. This function therefore charges each piece to the script's work
-// limit according to the longest hash chain. Finding that chain takes longer in large tables, so
-// the piece size grows with the tables.
+// A lua_Reader that passes the next piece of the source to Lua's compiler. Each piece is charged to
+// the script's work limit. The charge grows with the longest chain in the compiler's hash tables.
+// Otherwise, an attacker could use colliding names to make 1 MB of source compile for a minute.
+// Large tables are slow to measure, so the pieces grow with the tables.
 inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kMinPieceBytes = 1024;
   constexpr std::size_t kMinBytesPerIdentifier = 2;  // one letter plus a separator
@@ -144,8 +143,8 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   return piece;
 }
 
-// Returns `text` with ^, % and / replaced by function calls (see script/operators.hpp), or nullopt
-// if the text stays unchanged.
+// Replaces ^, % and / in `text` with function calls (see script/operators.hpp). Returns the new
+// text, or nullopt if nothing was replaced.
 [[nodiscard]] inline std::optional<std::string> charge_and_rewrite_operators(
     lua_State* lua, std::string_view text) {
   constexpr std::size_t kStepsPerByte = 4;
@@ -163,8 +162,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 //
 // The operators ^, % and / are replaced before Lua sees the source, even for a syntax check.
 // Otherwise, Lua would evaluate constant expressions itself, with results that can differ between
-// platforms. Lua stores equal constants only once, so a different result could also shift the
-// addresses of later objects.
+// platforms.
 //
 // The garbage collector is paused during compilation. Otherwise, Lua 5.1.5 may free the name of
 // the chunk too early.
@@ -230,9 +228,9 @@ inline std::uint64_t key_identity(lua_State* lua, int index) {
   }
 }
 
-// Implements next(). When a traversal of a large table begins, all of the table's slots are charged
-// to the work limit. A call that does not continue from the last returned key counts as a new
-// traversal. Otherwise, a script could cheaply repeat a call that skips many empty slots.
+// Implements next(). Each traversal of a large table is charged to the work limit in advance, for
+// all slots. A call begins a new traversal unless it passes the key that next() last returned.
+// Otherwise, a script could make next() scan the same empty slots repeatedly at no cost.
 inline int next(lua_State* lua) {
   constexpr std::size_t kMaxSmallTableSlots = 256;
   luaL_checktype(lua, 1, LUA_TTABLE);
@@ -404,8 +402,8 @@ inline int resume_with_arguments(lua_State* lua, lua_State* thread, int argument
   return results;
 }
 
-// Implements coroutine.create(). It charges work to the script in advance, because a coroutine may
-// end before the instruction-counting hook first runs.
+// Implements coroutine.create(). Charges some instructions to the work limit in advance.
+// Instructions are counted by a periodic hook, and a short coroutine may end before the hook runs.
 inline int create_coroutine(lua_State* lua) {
   charge_steps(lua, Runtime::kMaxInstructionsBetweenHooks);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,

@@ -80,7 +80,7 @@ inline constexpr double kInfinity = std::numeric_limits<double>::infinity();
 inline constexpr double kExpOverflowThreshold = 710;
 inline constexpr double kExpUnderflowThreshold = -746;
 
-// Returns e^x, assuming that the result does not overflow. Splits x into k * log 2 + r, and
+// Returns e^x. The result must not overflow. Splits x into k * log 2 + r, and
 // computes e^r as (e^(r/256))^256.
 inline DoubleDouble double_double_exp(DoubleDouble x) {
   constexpr int kArgumentHalvings = 8;
@@ -210,8 +210,8 @@ inline ReducedAngle reduce_angle(double x) {
   constexpr double kMaxExactAngle = 1e15;
   if (std::abs(x) > kMaxExactAngle) x = std::fmod(x, 4 * kHalfPi.high);
   const double k = std::nearbyint(x / kHalfPi.high);
-  // Subtract k * pi / 2. For precision, pi / 2 is stored in three parts. Subtract k times each
-  // part, starting with the largest.
+  // Subtract k * pi / 2. This takes three steps, because pi / 2 is stored in three doubles for
+  // precision.
   const double first = k * kHalfPi.high;
   const double second = k * kHalfPi.low;
   DoubleDouble remainder =

@@ -15,8 +15,8 @@
 //   the rest   no clock, files, bytecode or weak tables; collectgarbage() does nothing
 //
 // A script is compiled once, and an image of Lua's memory is saved. Each run begins by restoring
-// that image, which takes a few microseconds. For a library, the image is saved after loading. So a
-// function call can't see what an earlier call has changed.
+// that image, which takes a few microseconds. A library's image is saved once its functions are
+// registered. Each function call restores that image, which undoes the changes of earlier calls.
 //
 // Threads: one owner. Different interpreters may run at the same time.
 // Needs:   liblua5.1-c++.a, if SESHAT_WITH_LUA is defined; see script.hpp.
@@ -97,7 +97,8 @@ class Interpreter {
   // the reason and appends nothing.
   [[nodiscard]] StopReason run(const ScriptCall& script, const Limits& limits, ScriptHost& commands,
                                resp::Writer& reply);
-  // Returns the cost of the last run() in steps (simple Lua instructions), excluding compilation.
+  // Returns the cost of the last run() in steps (simple Lua instructions). Compiling is not
+  // counted.
   [[nodiscard]] std::uint64_t used_steps() const { return used_steps_; }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const ScriptCall& script, resp::Writer& reply) {
@@ -105,7 +106,7 @@ class Interpreter {
     runtime_.arena.release_excess_pages();
     return compiles;
   }
-  // The cost and result of compiling, as of the last run(), compile() or load_library(). All
+  // The cost and result of compiling a script or library. All
   // fields except `was_cache_miss` are the same on every node.
   struct CompileResult {
     std::uint64_t steps = 0;  // cost of compiling; includes loading for a library
@@ -134,8 +135,8 @@ class Interpreter {
     return script_cache_.contains(cache_key({sha1, {}}));
   }
 
-  // Records that a script or function has executed a write. Callers then know not to try that
-  // script as a read-only request. The record is lost when the script is evicted from the cache.
+  // Records that a script or function has executed a write. Next time, the caller can skip the
+  // attempt to run it read-only. The record is lost when the script is evicted from the cache.
   void record_script_write(const ScriptCall& script) {
     const auto known = script_cache_.find(cache_key(script));
     if (known != script_cache_.end())
@@ -190,8 +191,8 @@ class Interpreter {
   // again for each run; a library with a larger image is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxScriptCacheBytes = 16 << 20;  // total size of all cached images
-  // The memory limit while compiling. One node may compile a script now, while another has cached
-  // it under earlier Limits. Both nodes must get the same result, so this limit is a constant.
+  // The memory limit while compiling. It is not configurable, because nodes compile the same script
+  // at different times. If the limit changed in between, the script could fail on only some nodes.
   static constexpr std::size_t kMaxCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
   // The lower step limit for compiling on a thread that must return quickly.
@@ -237,9 +238,9 @@ inline int raise_unknown_global_error(lua_State* lua) {
 }
 
 // Disables weak tables by making Lua ignore "__mode" in metatables. Lua recognizes that field by
-// the address of its interned string. This function changes the first character of the interned
-// string, so a script's "__mode" becomes a separate string with no special meaning. The changed
-// string keeps its old hash. Its new content hashes to another bucket, so no lookup can find it.
+// the address of its interned string. This function overwrites the string's first character, so
+// lookups no longer find it. When a script later uses "__mode", Lua creates a new string at a
+// different address.
 inline void disable_weak_tables(lua_State* lua) {
   lua_pushliteral(lua, "__mode");
   const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: the arena is writable
@@ -298,8 +299,8 @@ inline void push_registered_function(lua_State* lua, std::string_view name) {
   lua_remove(lua, -2);
 }
 
-// Creates the table `os`, which has only clock(), as in Redis. clock() derives the time from the
-// work that the script has done, so that all nodes get the same result.
+// Creates the table `os`. As in Redis, its only function is clock(). The time is computed from the
+// script's step count, so that all nodes get the same result.
 inline void open_os_library(lua_State* lua) {
   const auto clock = [](lua_State* thread) {
     constexpr double kStepsPerSecond = 250e6;

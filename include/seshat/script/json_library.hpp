@@ -119,8 +119,8 @@ class Encoder {
     out_.append(format_lua_number(lua_, number, settings_.precision));
   }
 
-  // Returns the greatest index of the table at the top of the stack, or nullopt if the table must
-  // be encoded as an object.
+  // Returns the array length of the table at the top of the stack. Returns nullopt if the table
+  // must be encoded as an object.
   [[nodiscard]] std::optional<int> table_size_if_array() {
     double greatest = 0;
     double count = 0;
@@ -499,8 +499,8 @@ inline int decode(lua_State* lua) {
 
 inline constexpr int kMaxInt = std::numeric_limits<int>::max();
 
-// Sets a cjson setting from the optional integer argument at `index`, and pushes the setting's
-// value.
+// Pushes the value of `setting`. If the script passed an argument at `index`, first assigns that
+// argument to `setting`.
 inline int update_and_push_setting(lua_State* lua, int index, int& setting, int minimum,
                                    int maximum = kMaxInt) {
   if (!lua_isnoneornil(lua, index)) {

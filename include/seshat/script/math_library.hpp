@@ -46,8 +46,8 @@ int call_binary_function(lua_State* lua) {
   return 1;
 }
 
-// The next two functions use the C library directly. That is safe for replication, because IEEE 754
-// fixes the results of sqrt and fmod, except for the sign of a NaN.
+// The next two functions use the C library directly. IEEE 754 defines their results, so all nodes
+// agree. Only the sign of a NaN may differ, and the wrappers above normalize it.
 inline double square_root(double number) { return std::sqrt(number); }
 inline double truncated_remainder(double number, double divisor) {
   return std::fmod(number, divisor);

@@ -74,8 +74,8 @@ inline void append_string(StringBuilder& out, std::string_view text) {
   out.append(text);
 }
 
-// Appends the header of an array or a map. `small` and `large` are the type bytes for a 4-bit and a
-// 16-bit count: 0x90 and 0xdc for an array, 0x80 and 0xde for a map.
+// Appends the header of an array or a map. `small` is the type byte to use for up to 15 elements,
+// and `large` for up to 65535.
 inline void append_container_header(StringBuilder& out, std::size_t count, std::uint8_t small,
                                     std::uint8_t large) {
   if (count <= 15) return append_tagged_number(out, static_cast<std::uint8_t>(small | count), 0, 0);

@@ -29,8 +29,8 @@ namespace seshat::script {
 // The Lua operators that are replaced by function calls in a script's source.
 inline constexpr std::string_view kReplacedOperators = "^%/";
 
-// Returns `source` with the operators replaced by calls, or nullopt if there is none to replace.
-// `source` must be shorter than 2 GB.
+// Replaces the operators in `source` with calls. Returns the new source, or nullopt if nothing was
+// replaced. `source` must be shorter than 2 GB.
 [[nodiscard]] std::optional<std::string> rewrite_operators_as_calls(std::string_view source);
 
 // =================================================================================================
@@ -137,8 +137,7 @@ inline Lexer::TokenKind Lexer::scan_token() {
 class OperatorRewriter {
  public:
   explicit OperatorRewriter(std::string_view source) : source_(source), lexer_(source) {}
-  // Returns the Lua source with the operators ^, % and / replaced by function calls, or nullopt if
-  // nothing needs replacing.
+  // Returns the rewritten source, or nullopt if nothing was replaced.
   [[nodiscard]] std::optional<std::string> rewrite();
 
  private:
@@ -217,8 +216,8 @@ class OperatorRewriter {
     }
   }
 
-  // Enters a nesting level. If the nesting is too deep, skips the remaining source; Lua will reject
-  // the source anyway, because it allows only 200 levels.
+  // Enters a nesting level. If the nesting is too deep, skips the remaining source. Lua rejects
+  // such deep nesting anyway.
   void enter_nesting_level() {
     constexpr int kMaxNestingDepth = 250;
     if (++nesting_depth_ <= kMaxNestingDepth) return;
@@ -253,9 +252,9 @@ class OperatorRewriter {
     add_edit(at, EditKind::kComma);
     add_edit(lexer_.previous_token_end(), EditKind::kCallClosing);
   }
-  // Records an edit of the source at offset `at`. In a % b % c, two calls begin at the same offset.
-  // The outer call is found last but must be written first, so kCallOpening edits sort in reverse
-  // order.
+  // Records an edit of the source at offset `at`. At the same offset, kCallOpening edits sort in
+  // reverse order. For example, both calls for a % b % c begin at `a`. The outer call is found last
+  // but must be written first.
   void add_edit(std::size_t at, EditKind edit_kind, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
     edits_.push_back({static_cast<std::uint32_t>(at),

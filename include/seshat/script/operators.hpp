@@ -7,10 +7,10 @@
 //   a % b   is a - floor(a / b) * b, which compilers for ARM64 fuse into one step with one rounding
 //   0 / 0   is "-nan" on x86, and "nan" on ARM64
 //
-// So scripts are rewritten to call the functions in this file (script/operator_calls.hpp). The
-// functions give the same results as Redis on x86, except for the last digit of some powers. Like
-// the operators, they convert strings to numbers and use metamethods. One difference remains: error
-// messages do not name the offending variable.
+// To avoid this, scripts are rewritten to call the functions in this file (see
+// script/operator_calls.hpp). Like the operators, the functions convert strings to numbers and use
+// metamethods. They differ from Redis on x86 in two ways. Some powers have a different last digit,
+// and error messages do not name the offending variable.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_OPERATORS_HPP
@@ -68,8 +68,8 @@ inline int divide(lua_State* lua) {
 
 }  // namespace operators
 
-// Installs the operator functions as string methods, hidden from pairs(string). Must be called
-// after make_globals_read_only().
+// Installs the operator functions as string methods. pairs(string) does not list them. Call this
+// function after make_globals_read_only().
 inline void install_operator_functions(lua_State* lua) {
   lua_getglobal(lua, "string");
   push_backing_table(lua, lua_gettop(lua));

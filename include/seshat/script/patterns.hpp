@@ -5,9 +5,9 @@
 //   const std::size_t end = matcher.match(0);  // 11
 //   matcher.push_captures(0, end);             // pushes "key" and "value"
 //
-// The pattern syntax follows the Lua 5.1 reference manual, §5.4.1. The matcher backtracks at every
-// `*`, `+`, `-` and `?`, so even a short pattern can take years. Therefore each attempt to match a
-// character is charged to the script's work limit.
+// The pattern syntax follows the Lua 5.1 reference manual, §5.4.1. Each attempt to match a
+// character is charged to the script's work limit. Otherwise, even a short pattern could backtrack
+// for years.
 //
 // Character classes such as %a and %d follow ASCII, regardless of the locale.
 //
@@ -31,7 +31,7 @@ class PatternMatcher {
   static constexpr std::size_t kNoMatch = std::string_view::npos;
 
   // Creates a matcher. `subject` and `pattern` must outlive the matcher. A leading `^` has no
-  // special meaning: to anchor a pattern, the caller removes the `^` and tries only one position.
+  // special meaning. To anchor a pattern, the caller removes the `^` and tries only one position.
   PatternMatcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
     if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1)
@@ -83,8 +83,7 @@ class PatternMatcher {
   static constexpr std::uint32_t kMaxUnchargedAttempts = 256;
 
   // In the functions below, `from` is an offset in the subject (the string being searched), and
-  // `at` is an offset in the pattern. The functions up to close_capture_and_match_rest() match the
-  // whole remaining pattern. The later functions match a single pattern item.
+  // `at` is an offset in the pattern.
 
   [[nodiscard]] std::size_t match_remaining_pattern(std::size_t from, std::size_t at) {
     if (++recursion_depth_ > kMaxRecursionDepth) raise_error(lua_, "pattern too complex");
@@ -149,8 +148,8 @@ class PatternMatcher {
     }
   }
 
-  // Matches a pattern item with Lua's `-` suffix (as few repetitions as possible), and then the
-  // rest of the pattern. Returns the end of the match, or kNoMatch.
+  // Implements Lua's `-` quantifier. Repeats the pattern item only until the rest of the pattern
+  // matches. Returns the end of the match, or kNoMatch.
   [[nodiscard]] std::size_t match_lazy(std::size_t from, std::size_t at, std::size_t item_end) {
     for (;; ++from) {
       const std::size_t end = match_remaining_pattern(from, item_end + 1);

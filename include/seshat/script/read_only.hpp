@@ -5,11 +5,11 @@
 //                                 __newindex: "Attempt to modify a readonly table"
 //
 // Redis patches Lua for this. Here, a read-only table is empty, so that every assignment calls
-// __newindex. Scripts can't reach the backing table. Functions that ignore metatables are wrapped:
-// those that write raise an error, and those that read use the backing table.
+// __newindex. Scripts can't reach the backing table. Functions that ignore metatables are wrapped.
+// For example, rawset() raises the error, and rawget() reads the backing table.
 //
-// The purpose is to give script authors the same errors as in Redis. Isolation between scripts does
-// not depend on read-only tables, because each run begins with the same memory (interpreter.hpp).
+// The purpose is to give script authors the same errors as in Redis. Scripts are isolated from each
+// other anyway, because each run begins with the same memory (interpreter.hpp).
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_READ_ONLY_HPP
@@ -25,8 +25,8 @@ namespace seshat::script {
 namespace read_only {
 
 // The metatable of a read-only table has the following three integer keys. The first key marks the
-// table as read-only. Scripts can't forge this mark, because they can't obtain its value, the
-// function raise_read_only_error().
+// table as read-only. Its value is the function raise_read_only_error(). Scripts have no access to
+// that function, so they can't forge the mark.
 inline constexpr int kReadOnlyMarkerKey = 1;
 inline constexpr int kBackingTableKey = 2;      // key of the table that holds the real contents
 inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmetatable() returns
@@ -102,8 +102,8 @@ inline void move_entries_to_new_table(lua_State* lua, int index) {
   }
 }
 
-// Replaces the metatable at the top of the stack by a read-only copy to show to scripts. Lua itself
-// needs the original, because Lua reads metatables with raw access and would find the copy empty.
+// Replaces the metatable at the top of the stack with a read-only copy. The copy is only for
+// getmetatable() to return. It can't serve as a real metatable, because a read-only table is empty.
 void replace_by_read_only_copy(lua_State* lua);
 
 // Makes the table at the top of the stack read-only.
@@ -140,8 +140,8 @@ inline void replace_by_read_only_copy(lua_State* lua) {
   make_table_read_only(lua);
 }
 
-// Wraps the Lua functions that bypass or expose metatables, such as rawset() and next(), so that
-// they respect read-only tables.
+// Wraps functions such as rawset() and next(), so that they respect read-only tables. The originals
+// bypass or expose metatables.
 inline void wrap_raw_access_functions(lua_State* lua) {
   lua_getglobal(lua, "table");
   install_wrappers(lua, {{"insert", &table_write_wrapper}, {"foreach", &table_read_wrapper}});

@@ -97,8 +97,8 @@ inline bool run_command_and_push_reply(lua_State* lua) {
   charge_steps(lua, kStepsPerCommand + arguments.size_bytes / kCharsScannedPerStep);
   Runtime& runtime = Runtime::from_lua_state(lua);
   charge_steps(lua, runtime.host->extra_steps_for_command(arguments.words));
-  // Arguments can exceed the memory limit: a script may pass one string many times, and the command
-  // copies it each time.
+  // Check the total size of the arguments against the memory limit. A script may pass one large
+  // string many times, and the command would copy it each time.
   if (arguments.size_bytes > runtime.arena.limit_bytes())
     stop_script(lua, StopReason::kMemoryLimit);
   std::string reply;
@@ -246,7 +246,7 @@ inline std::string string_or_raise(lua_State* lua, int index, std::string_view p
   return std::string(string_at(lua, index));
 }
 
-// Converts the flags table of redis.register_function(), at stack position `index`, to a bit mask.
+// Converts the table of flag names at stack position `index` to a bit mask.
 inline std::uint32_t read_function_flags(lua_State* lua, int index) {
   if (!lua_istable(lua, index)) {
     raise_redis_error(
@@ -329,8 +329,8 @@ inline LibraryFunction read_named_arguments(lua_State* lua) {
   return function;
 }
 
-// Implements redis.register_function(). FCALL ignores case, so the check for duplicate names does
-// too.
+// Implements redis.register_function(). Names that differ only in case count as duplicates, because
+// FCALL ignores case.
 inline int register_function(lua_State* lua) {
   std::vector<LibraryFunction>* const functions = Runtime::from_lua_state(lua).registered_functions;
   if (functions == nullptr) {

@@ -172,8 +172,8 @@ class LuaToRespConverter {
   }
 
  private:
-  // The nesting limit for a script's reply. The reply is parsed again later, so this must not
-  // exceed resp::Limits::none().max_nesting.
+  // The nesting limit for a script's reply. It must not exceed resp::Limits::none().max_nesting.
+  // Otherwise, the server could not parse the reply later.
   static constexpr int kMaxNestingDepth = 30;
 
   // Appends the Lua value at the top of the stack to the RESP reply.

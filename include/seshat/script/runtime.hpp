@@ -10,10 +10,9 @@
 // finds the few instructions that can be slow. Every node counts the same steps, and so stops a
 // script at the same instruction.
 //
-// An ordinary error can't stop a script: Lua would call the script's error handler, and inside a
-// hook, that handler would run unmetered. Only "not enough memory" bypasses the handler, so
-// stop_script() makes an allocation fail. Functions that catch errors (base_library.hpp) then call
-// rethrow_if_stopped().
+// stop_script() works by making an allocation fail. "Not enough memory" is the only error that
+// bypasses the script's error handler. That handler must not run, because inside the hook it would
+// have no step limit. pcall() and similar functions rethrow the error (base_library.hpp).
 //
 // Lua is compiled as C++: its errors are exceptions, and destructors run.
 //
@@ -72,8 +71,8 @@ class ScriptHost {
   // the script must stop at once; the script's result is then discarded.
   [[nodiscard]] virtual bool run_command(std::span<const std::string_view> args,
                                          resp::Protocol protocol, std::string& reply) = 0;
-  // Returns the cost of the command in `args`, excluding the fixed cost that every command pays.
-  // The unit is steps (simple Lua instructions).
+  // Returns the extra cost of the command in `args`, in steps. The caller adds a fixed cost per
+  // command.
   [[nodiscard]] virtual std::uint64_t extra_steps_for_command(
       std::span<const std::string_view> /*args*/) const {
     return 0;
@@ -84,9 +83,8 @@ class ScriptHost {
       std::span<const std::string_view> /*args*/) const {
     return true;
   }
-  // Synchronizes the execution budget, which a script shares with the commands that it calls.
-  // `left` is the script's remaining budget in steps (simple Lua instructions). Returns the new
-  // remaining budget. The script calls this function before and after each command.
+  // Reports the script's remaining steps, `left`, to the host. Returns how many remain after the
+  // host has deducted the cost of commands. Called before and after each command.
   [[nodiscard]] virtual std::int64_t sync_step_budget(std::int64_t left) { return left; }
   // Writes a message of redis.log(). Levels range from 0 (debug) to 3 (warning).
   virtual void log(int /*level*/, std::string_view /*text*/) {}
@@ -114,8 +112,8 @@ struct JsonSettings {
   // The number of significant digits with which numbers are encoded.
   int precision = 14;
   bool encodes_sparse_array_as_object = false;
-  // An array is too sparse if its greatest index exceeds both `sparse_array_ratio` times its number
-  // of elements and `always_dense_array_size`.
+  // An array is too sparse if its greatest index exceeds `sparse_array_ratio` times its element
+  // count. Indexes up to `always_dense_array_size` are always accepted.
   int sparse_array_ratio = 2;
   int always_dense_array_size = 10;
   bool keeps_encode_buffer = true;  // set by cjson.encode_keep_buffer(); has no effect
@@ -123,8 +121,8 @@ struct JsonSettings {
   bool decodes_invalid_numbers = true;
 };
 
-// Remembers, for a few large tables, the last key that Lua's next() returned. A script then pays
-// the cost of starting a table traversal only once, instead of for each key.
+// Remembers the last key that Lua's next() returned for each of a few large tables. This shows
+// whether a call continues a traversal that has already been charged.
 class TraversalCursors {
  public:
   [[nodiscard]] bool is_last_returned_key(const void* table, std::uint64_t key) const {
@@ -155,8 +153,8 @@ class Runtime {
   // The instruction hook runs at random intervals of up to about this many instructions; see
   // vm_costs.hpp.
   static constexpr int kMaxInstructionsBetweenHooks = 1024;
-  // The sampling rate for costs that are slow to measure: one call in this many is measured, and
-  // its cost is multiplied by this number.
+  // The sampling rate for costs that are slow to measure. One call in this many is measured, and is
+  // charged for all of them.
   static constexpr std::uint64_t kCallsPerCostSample = 8;
 
   // Returns the Runtime that belongs to `lua`. The Runtime is stored as the allocator's user data.
@@ -233,7 +231,8 @@ class Runtime {
     lua_sethook(thread, metering_hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + drawn);
   }
   // Returns whether the caller should measure the cost of its operation this time. The result is
-  // true once in kCallsPerCostSample calls on average, as determined by the script's seed.
+  // true once in kCallsPerCostSample calls on average. The choice depends on the script's seed, so
+  // all nodes agree.
   [[nodiscard]] bool should_sample_cost() {
     return cost_sampling_rng_.next() % kCallsPerCostSample == 0;
   }
@@ -288,8 +287,7 @@ class Runtime {
   lua_Hook metering_hook = nullptr;
 
  private:
-  // Returns the cost of an allocation, including garbage collection and the page faults of memory
-  // that is used for the first time.
+  // Returns the cost of an allocation. The cost includes garbage collection and page faults.
   [[nodiscard]] std::uint64_t steps_to_allocate(std::size_t size) {
     constexpr std::uint64_t kStepsPerAllocation = 16;
     constexpr std::size_t kHeapGrowthBytesPerStep = 4;
@@ -299,7 +297,7 @@ class Runtime {
            (peak_arena_bytes_ - before) / kHeapGrowthBytesPerStep;
   }
   // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
-  // nodes. is_large_allocation() ignores such blocks, because no Lua instruction copies them.
+  // nodes. Such a block never requires exact metering, because no Lua instruction copies it.
   [[nodiscard]] static bool is_hash_part_allocation(std::size_t old_size, std::size_t size) {
     constexpr std::size_t kNodeBytes = sizeof(vm::HashNode);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
@@ -350,9 +348,8 @@ inline void charge_steps(lua_State* lua, std::uint64_t steps) {
     stop_script(lua, StopReason::kStepLimit);
 }
 
-// Aborts the script again if stop_script() has been called. Otherwise, charges the script for a
-// caught Lua error if `has_caught` is set. A Lua error is a C++ exception, so it takes a few
-// microseconds.
+// Aborts the script again if stop_script() has been called. If `has_caught` is set, charges the
+// script for the caught error. Lua errors are slow, because they are C++ exceptions.
 inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
@@ -394,8 +391,8 @@ template <class... Values>
   std::abort();
 }
 
-// Returns `number`, with any NaN made negative, as on x86. Otherwise the sign of a NaN would vary
-// by processor.
+// Gives a NaN a negative sign, as on x86. The sign would otherwise vary by processor. Returns all
+// other numbers unchanged.
 [[nodiscard]] inline double with_canonical_nan(double number) {
   return std::isnan(number) ? std::copysign(std::numeric_limits<double>::quiet_NaN(), -1) : number;
 }
@@ -437,7 +434,7 @@ inline void prepare_number_for_tostring(lua_State* lua, int index) {
   lua_replace(lua, position);
 }
 
-// Returns the argument at `index` as a string; a number is converted. As with string_at(), the view
+// Returns the argument at `index` as a string. A number is converted. The view
 // is valid while the value is on the stack.
 [[nodiscard]] inline std::string_view string_argument(lua_State* lua, int index) {
   prepare_number_for_tostring(lua, index);

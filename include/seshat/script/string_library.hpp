@@ -365,8 +365,7 @@ void append_with_snprintf(const FormatSpecifier& conversion, Value value, String
 // Formats the Lua argument at `index` for one specifier of string.format(), such as "%d".
 inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& conversion, int index,
                                       StringBuilder& out) {
-  // Strings of at least this size bypass printf() and are copied unchanged, unless "%s" has a
-  // precision.
+  // A "%s" without a precision copies strings of at least this size directly.
   constexpr std::size_t kMinBytesToBypassPrintf = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
   const char type = conversion.type;

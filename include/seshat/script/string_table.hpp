@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/string_table.hpp - replaces Lua's table of interned strings.
 //
-// Lua 5.1 hashes at most 32 bytes of a string. Long strings, such as the jobs in a queue, often
-// differ only in the unhashed bytes. Such strings collide, and each new string is compared with all
-// earlier ones. Since cluster version 1.1, the hash covers the whole string, as in Redis.
+// The replacement hashes all bytes of a string, as Redis does. Lua 5.1 hashes at most 32 of them.
+// Long strings, such as the jobs in a queue, often differ only in the other bytes. Such strings
+// would collide, and each new one would be compared with all earlier ones.
 //
 // Lua's hash function is not configurable. Instead, three functions below define the same symbols
-// as Lua's lstring.c, so the linker omits that module. This requires Lua's static library;
-// Interpreter checks that the replacement is linked. The functions behave like Lua's own for log
-// entries of version 1.0, and for any other Lua state in the program.
+// as Lua's lstring.c, so the linker omits that module. This works only with Lua's static library.
+// Log entries of cluster version 1.0 still use Lua's original hash. So do Lua states that do not
+// belong to Seshat.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_STRING_TABLE_HPP
@@ -48,8 +48,8 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
   return *reinterpret_cast<vm::Thread*>(lua)->global;
 }
 
-// Returns the hash of a string. The hash decides the iteration order of Lua's pairs(), so the
-// algorithm may change only with the cluster version.
+// Returns the hash of a string. Changing the algorithm requires a new cluster version. Otherwise,
+// old and new nodes would iterate over a Lua table in different orders.
 [[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
   const std::size_t stride = text.size() / 32 + 1;  // Lua hashes one byte in every `stride`
   if (stride > 1 && version >= ClusterVersion::k1_1)

@@ -159,8 +159,8 @@ inline int default_comparator(lua_State* lua) {
   return 1;
 }
 
-// Calls the sort comparator that is stored in the upvalue. The comparator may be a C function,
-// which the instruction hook does not meter, so each call is charged here.
+// Calls the sort comparator that is stored in the upvalue. Charges each call to the work limit.
+// Otherwise, a comparator written in C would be free, because only Lua instructions are counted.
 inline int call_comparator(lua_State* lua) {
   constexpr std::uint64_t kStepsPerComparatorCall = 30;
   charge_steps(lua, kStepsPerComparatorCall + Runtime::from_lua_state(lua).cache_miss_steps());

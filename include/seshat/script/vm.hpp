@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/vm.hpp - the internal structures of Lua 5.1. Only string_table.hpp changes them.
 //
-// Slow instructions and hash collisions could let a script run for hours without reaching its work
-// limit. Lua's API shows neither the current instruction nor collisions, so this header mirrors the
-// necessary structures from lobject.h, lstate.h and lopcodes.h. The structures will not change,
-// because 5.1.5 is the last release of Lua 5.1. Before any script runs, is_lua_layout_supported()
-// in vm_costs.hpp checks the structures against the linked library.
+// This header mirrors parts of lobject.h, lstate.h and lopcodes.h. They reveal the current
+// instruction and hash collisions, which Lua's API hides. Both are needed to charge a script for
+// slow operations. Otherwise, it could run for hours without reaching its work limit. The
+// structures will not change, because 5.1.5 is the last release of Lua 5.1. Before any script runs,
+// is_lua_layout_supported() in vm_costs.hpp checks the structures against the linked library.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_HPP

@@ -6,12 +6,11 @@
 // and accesses to tables whose keys collide.
 //
 // The instruction hook samples one instruction in about 500, and charges the sample's cost 500
-// times. The script's seed determines which instructions are sampled. Sampling stops runaway
-// scripts, but a malicious script that predicts the samples could run longer than its limit should
-// allow.
+// times. The script's seed determines which instructions are sampled. Sampling is enough to stop
+// runaway scripts. However, a malicious script could exceed its limit by predicting the samples.
 //
-// Sampling is too inexact if a single instruction can take long: `a .. b` with 10 MB takes 2 ms. So
-// once a script has a large value, every instruction is metered (Runtime::enable_exact_metering).
+// Once a script has a large value, every instruction is metered. A single instruction can then be
+// slow, and sampling could miss it. For example, `a .. b` with 10 MB takes 2 ms.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_COSTS_HPP
@@ -42,8 +41,8 @@ namespace seshat::script {
   return digits == 0 ? 0 : kBaseParseSteps + digits;
 }
 
-// Returns the cost of a call instruction. Assumes that string arguments are converted to numbers,
-// as any library function may do.
+// Returns the cost of a call instruction. The cost includes parsing each string argument as a
+// number, because any library function may do that.
 [[nodiscard]] inline std::uint64_t call_instruction_steps(const vm::Frame& frame,
                                                           vm::Instruction call) {
   constexpr std::uint64_t kStepsPerCall = 10;
@@ -104,8 +103,8 @@ namespace seshat::script {
   }
 }
 
-// Returns the cost of the current instruction's hash lookups, including collisions of keys and of
-// interned strings. Only the instruction hook may call this function.
+// Returns the cost of the current instruction's hash lookups. This covers Lua tables and the table
+// of interned strings. Only the instruction hook may call this function.
 [[nodiscard]] inline std::uint64_t instruction_lookup_steps(lua_State* lua) {
   const vm::Frame frame(lua);
   const vm::Instruction current = frame.current_instruction();

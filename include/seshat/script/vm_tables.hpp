@@ -5,10 +5,9 @@
 //   t.x, t + 1, t()    may look up a metamethod, and then the key in up to 100 other tables
 //   t[k] = v           rehashes all keys if the table is full
 //
-// A script can slow down each of these by choosing keys that collide. A secret hash seed would
-// prevent that, but the order of pairs() must be the same on every node. So the functions here
-// compute the cost in steps, which is charged to the script. Nothing here modifies Lua's
-// structures.
+// The functions here compute these costs, so that the script can be charged for them. A script can
+// make each operation slow by choosing keys that collide. The usual defense, a random hash seed,
+// would make the order of pairs() differ between nodes. Nothing here modifies Lua's structures.
 //
 // Threads: those of the interpreter.
 #ifndef SESHAT_SCRIPT_VM_TABLES_HPP
@@ -49,8 +48,8 @@ class LookupCostCounter {
     return find_table_value(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) !=
            nullptr;
   }
-  // Adds the cost of Lua's length operator (`#table`) to `steps_`. To measure the cost, repeats
-  // luaH_getn()'s search for the last element.
+  // Adds the cost of Lua's length operator (`#table`) to `steps_`. Searches for the last element in
+  // the same way as Lua does.
   void add_length_operator_cost(const Table& table) {
     std::int64_t last = table.array_size;
     // If the array part ends with nil, Lua searches only the array part, without any hash lookup.
@@ -82,8 +81,8 @@ class LookupCostCounter {
       next = find_metamethod(*next, global_state_.metamethod_names[is_store ? 1 : 0]);
     }
   }
-  // Adds the cost of looking up `key` along the __index chain of `value` (the __newindex chain if
-  // `is_store`).
+  // Adds the cost of looking up `key` along the __index chain of `value`. If `is_store` is set,
+  // follows __newindex instead.
   void add_inherited_lookup_cost(const Value& value, const Value& key, bool is_store) {
     constexpr std::uint64_t kStepsPerTable = 4;
     int tables = 0;
@@ -184,8 +183,7 @@ class LookupCostCounter {
 }
 
 // Returns the cost of the collisions when `table` is rehashed. `nodes` is the new number of hash
-// nodes. The cost is computed before Lua rehashes, because keys that are well spread now may all
-// collide afterwards.
+// nodes. Keys that are well spread now may all collide at the new size.
 [[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t nodes) {
   std::vector<std::uint32_t> chain_lengths(nodes);
   std::uint64_t steps = 0;

@@ -28,7 +28,7 @@
 
 namespace seshat {
 
-// Returns the host of "host:port", without the brackets and zone of an IPv6 address. An IPv4
+// Returns the host of "host:port". Strips the brackets and the zone from an IPv6 address. An IPv4
 // address that is mapped into IPv6 is returned as IPv4.
 [[nodiscard]] inline std::string_view host_of_address(std::string_view address) {
   std::string_view host = address.substr(0, std::min(address.rfind(':'), address.size()));
@@ -71,7 +71,7 @@ inline constexpr std::string_view kProtectedModeError =
     "connections from the outside.";
 
 // Requests and logins that this node has refused, for ACL LOG. Identical denials within a minute
-// share one entry. So a client that keeps retrying does not evict the other entries.
+// share one entry. Otherwise, a client that keeps retrying would evict the other entries.
 class AclLog {
  public:
   struct Entry {
@@ -145,8 +145,8 @@ class AccessControl {
   Users users;
   AclLog acl_log;
 
-  // Whether this node is new, and expects to receive the cluster's ACL users soon. While the server
-  // keeps this flag set, requests of new clients wait instead of failing the permission check.
+  // Whether this node is new, and expects to receive the cluster's ACL users soon. If so, requests
+  // from new clients wait. They would otherwise fail the permission check.
   bool should_wait_for_acl_users = false;
 
   // Returns whether new clients have to log in.

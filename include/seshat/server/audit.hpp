@@ -4,9 +4,9 @@
 //   INFO  a client requests flushall user=ops client=10.0.0.7:51234 database=0 arguments=ASYNC
 //
 // A request is logged by the node that the client is connected to. The line is written when
-// execution starts, so the request may still fail. The logger limits the rate of each message text
-// (Logger::enable_rate_limit). Each command therefore has its own text, so that a flood of one
-// command can't hide another.
+// execution starts, so the request may still fail. Each command has its own message text, because
+// the logger's rate limit applies per text. With a shared text, a flood of one command could
+// suppress the lines for the others.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_AUDIT_HPP
@@ -24,7 +24,7 @@ namespace seshat {
 
 namespace audit_detail {
 
-// Formats a command's arguments for the audit log, with passwords and their hashes hidden.
+// Formats a command's arguments for the audit log. Hides passwords and their hashes.
 inline std::string redacted_arguments(std::string_view name, Args args) {
   constexpr std::size_t kMaxLoggedBytes = 500;
   std::string text;
@@ -76,7 +76,7 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
         args.empty() ? "(in a script)" : audit_detail::redacted_arguments(name, args)}});
 }
 
-// Returns whether log_if_audited() might log `command`. This cheap test rules out nearly all other
+// Returns whether log_if_audited() might log `command`. This is a cheap filter that rules out most
 // commands.
 [[nodiscard]] inline bool is_audit_candidate(const Command& command) {
   return (command.flags & (kAdmin | kDangerous | kScripting)) != 0;

@@ -6,14 +6,14 @@
 //                                           └──────────── the retry found nothing ──────────────┘
 //
 // A client waits on the node that it is connected to. Waiting is not recorded in the Raft log. An
-// attempt is one execution of the command, as an ordinary request. One log entry takes an element
-// for one client, or finds nothing. So no element goes to two clients, even if the leader or a
-// connection fails.
+// attempt is one execution of the command, as an ordinary request. No element goes to two clients,
+// even if the leader or a connection fails. This holds because an attempt takes its element
+// atomically, in one log entry.
 //
 // Order:   on each node, the client that has waited longest for a key is retried first. That client
 //          keeps its place in the queue if another client takes the element.
-// Wake-up: a key with n elements wakes n requests, including any already woken for that key. If a
-//          woken request ends without taking an element from the key, the next request is woken.
+// Wake-up: a key with n elements wakes n requests. Requests already woken for that key count
+//          towards n. If a woken request ends without taking an element, the next one is woken.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_BLOCKED_CLIENTS_HPP
 #define SESHAT_SERVER_BLOCKED_CLIENTS_HPP
@@ -49,10 +49,10 @@ enum class UnblockReason : std::uint8_t {
 class BlockedRequest {
  public:
   // Runs the blocked command again. The request reports the outcome by calling
-  // BlockedClients::on_attempt_found_nothing() or BlockedClients::remove(), possibly before wake()
-  // returns.
+  // BlockedClients::on_attempt_found_nothing() or BlockedClients::remove(). It may do so before
+  // wake() returns.
   virtual void wake() = 0;
-  // Stops waiting, and sends the client the reply that fits the reason, such as a timeout. Calls
+  // Stops waiting and replies to the client. The reply depends on `why`. Calls
   // BlockedClients::remove() before it returns.
   virtual void end_wait(UnblockReason why) = 0;
   [[nodiscard]] virtual std::uint64_t client_id() const = 0;
@@ -106,8 +106,8 @@ class BlockedClients {
 
   // ---- Events
   // Wakes the next request that waits for `key`. Call this function right after proposing a write
-  // that may add elements to `key`. The write and the woken request are then committed together. A
-  // woken BLMOVE in turn wakes the next request that waits for the BLMOVE's destination key.
+  // that may add elements to `key`. The write and the woken request are then committed together. If
+  // the woken request is a BLMOVE, the same is done for its destination key.
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
     wake_oldest_waiter({database, std::string(key)});
@@ -118,7 +118,7 @@ class BlockedClients {
   // Ends all waiting requests. From now on, new requests end instead of blocking.
   void stop();
   // Wakes the requests whose keys gained elements, and handles timeouts and redirects. Must be
-  // called in each iteration of the event loop. Returns true if any request was retried; the store
+  // called in each iteration of the event loop. Returns true if any request was retried. The store
   // then has more work to do.
   bool run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms);
 
@@ -137,8 +137,8 @@ class BlockedClients {
     BlockedRequest* request;
     AwaitedKeys awaited;
     bool has_attempt_in_flight = true;
-    // The key that gained an element and so woke this request; nullopt if no specific key did. No
-    // other request was woken for the same element.
+    // The key whose new element woke this request, if any. No other request is woken to take that
+    // element.
     std::optional<Key> woken_for_key = {};
     // Whether one of the awaited keys changed while the request's attempt was in flight.
     bool has_key_changed = false;
@@ -147,8 +147,8 @@ class BlockedClients {
     std::optional<UnblockReason> unblock_reason = {};
     std::uint64_t due_at_ms = 0;  // time of the next timeout or retry; 0 if there is none
   };
-  // The ids of the requests that wait for one key and are not being retried right now. The map key
-  // is the pair (`takes_elements`, `consumer_group`) from AwaitedKeys.
+  // The requests that wait for one key, grouped by (`takes_elements`, `consumer_group`). Requests
+  // with an attempt in flight are not listed.
   using WaitingRequestIds = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   // Replaces the request's entry in deadlines_ with the time `ms`. If `ms` is 0, removes the entry.
@@ -172,8 +172,8 @@ class BlockedClients {
   // Retries all blocked requests that wait for keys of `group`.
   void wake_all_in_group(GroupId group);
   // Wakes the requests that are blocked on the destination list of a newly proposed BLMOVE. A woken
-  // request may add another destination. The loop still ends, because a request with an attempt in
-  // flight is not woken again.
+  // request may itself be a BLMOVE, hence the loop. A cycle of BLMOVEs ends, because requests in
+  // flight are not woken again.
   void wake_blmove_target_waiters() {
     while (!blmove_target_keys_.empty()) {
       for (const Key& key : std::exchange(blmove_target_keys_, {})) wake_oldest_waiter(key);
@@ -194,8 +194,8 @@ class BlockedClients {
   // run_wakeups_and_timeouts(). Index 0 is for clients that can't follow redirects
   // (client.on_follower = "auto"), index 1 for the others.
   std::map<GroupId, std::array<bool, 2>> last_redirect_state_by_group_;
-  // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). Running them at once
-  // would be re-entrant, because a request may end during a call from BlockedClients.
+  // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). They can arise while
+  // another request is being woken, so running them at once could recurse.
   std::vector<Id> request_ids_to_retry_;
   std::vector<Key> keys_with_pending_wakeup_;
   std::vector<Key> blmove_target_keys_;  // see wake_blmove_target_waiters()
@@ -238,9 +238,8 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   return id;
 }
 
-// Records whether a request has an attempt in flight, and moves the request between
-// waiting_requests_by_key_ and in_flight_request_ids_ accordingly. Tolerates a request that lists
-// the same key twice.
+// Records whether a request has an attempt in flight. Updates waiting_requests_by_key_ and
+// in_flight_request_ids_ to match. The request may list the same key twice.
 inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
                                                   bool has_attempt_in_flight) {
   if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;
@@ -351,8 +350,8 @@ inline void BlockedClients::wake_waiters(const Key& key, std::uint64_t elements)
   for (const Id id : chosen) start_attempt(id, key);
 }
 
-// Wakes the request that has waited longest to take an element from `key`. If there are several
-// independent sets of requests, such as consumer groups, wakes one request of each set.
+// Wakes the request that has waited longest to take an element from `key`. Does this separately for
+// each consumer group.
 inline void BlockedClients::wake_oldest_waiter(const Key& key) {
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;

@@ -45,8 +45,8 @@ class ClientMemoryCounter {
   std::size_t size_bytes_ = 0;
 };
 
-// The state of one client. A socket event may arrive after the client was removed from Clients, so
-// each event holds a shared_ptr to the Client.
+// The state of one client. Each socket event holds a shared_ptr to it, because the event may arrive
+// after the client was removed.
 struct Client final : ClientSocket {
   // The limit for buffered input while the client's requests are delayed.
   static constexpr std::size_t kMaxInputBytes = 4 << 20;
@@ -64,7 +64,7 @@ struct Client final : ClientSocket {
     return is_writing || !connection.peek_output().empty();
   }
 
-  // Returns whether the client is authenticated (or needs no password) and was not refused. A TLS
+  // Returns whether the client is authenticated and was not refused. A TLS
   // client must also have sent its first bytes after the handshake.
   [[nodiscard]] bool has_completed_login() const {
     return !is_in_first_tls_read && !is_refused && connection.session().authenticated;
@@ -74,7 +74,7 @@ struct Client final : ClientSocket {
   void update_memory_usage() {
     if (!is_reading) input_bytes = input.size();
     if (!is_writing && !is_in_first_tls_read) send_buffer_bytes = send_buffer.capacity();
-    // The buffers of a closed client are freed as soon as its last read and write have ended.
+    // Do not count the buffers of a closed client. They are about to be freed.
     const std::size_t buffers = is_closed ? 0 : input_bytes + send_buffer_bytes;
     memory_counter.set_size_bytes(buffers + connection.memory_bytes());
   }
@@ -101,11 +101,11 @@ struct Client final : ClientSocket {
            (is_over_soft && now_ms - over_soft_limit_since_ms > limit.soft_secs * 1000);
   }
   // Returns whether the client's next requests must wait because too many replies are unsent.
-  // Without this backpressure, a client that reads large replies slowly would be disconnected. The
-  // node keeps reading, because the client may send all its requests before it reads a reply.
+  // Otherwise, a slow client would exceed its output limit and be disconnected. The node still
+  // buffers incoming requests, because some clients send everything before they read a reply.
   //
-  // Always returns false for a TLS client on an I/O thread. That thread may reallocate the input
-  // buffer during a read, so waiting requests would not be safe in the buffer.
+  // Always returns false for a TLS client on an I/O thread. Waiting requests would stay in the
+  // input buffer, which that thread may reallocate at any time.
   [[nodiscard]] bool should_wait_for_output_drain() const {
     constexpr std::size_t kOutputHighWatermarkBytes = 4 << 20;
     const bool may_reallocate = tls && io_thread != nullptr;
@@ -150,8 +150,8 @@ struct Client final : ClientSocket {
     }
     // With TLS, count the output twice: an encrypted copy exists until the output is sent.
     send_buffer_bytes = send_buffer.capacity() * (tls ? 2 : 1);
-    // A client that pools connections must get the EOF together with the last reply. Otherwise the
-    // client may send another request on this connection.
+    // If the connection is closing, send the EOF together with the last reply. Otherwise, a
+    // client's connection pool could reuse the connection for another request.
     half_close_after_write = connection.is_closing() && connection.are_all_requests_answered() &&
                              connection.peek_output().empty();
     stats.bytes_written += shared_message ? shared_message->size() : send_buffer.size();
@@ -163,8 +163,8 @@ struct Client final : ClientSocket {
     asio::error_code ignored;
     return !unconsumed_input().empty() || socket.available(ignored) != 0;
   }
-  // Returns how long the client has been idle. Waiting for a reply or for Pub/Sub messages does not
-  // count as idle, but failing to read replies does.
+  // Returns how long the client has been idle. A client that waits for a reply or for Pub/Sub
+  // messages is not idle. A client that has stopped reading its replies is idle.
   [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
     if (connection.has_unanswered_request() || connection.session().subscriber.has_subscriptions())
       return 0;

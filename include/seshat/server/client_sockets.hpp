@@ -168,7 +168,7 @@ class ClientSockets {
   // Returns the io_context in which to create accepted sockets. The sockets must be non-blocking.
   [[nodiscard]] asio::io_context& io_context() { return socket_poller_.io_context(); }
 
-  // Starts a read into the client's input buffer; call reserve_input_space() first. poll_events()
+  // Starts a read into the client's input buffer. Call reserve_input_space() first. poll_events()
   // returns a read event when bytes have arrived at input_end, or when the read has failed. After a
   // TLS protocol error, the event's error is invalid_argument, and tls->failure_reason() has the
   // details.
@@ -389,7 +389,8 @@ inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size
   if (decrypted_bytes > 0) return complete_read(client, {}, decrypted_bytes);
   if (status == Status::kClosed) return complete_read(client, asio::error::eof);
   if (status == Status::kFailed) return complete_read(client, asio::error::invalid_argument);
-  // Even if these bytes completed the handshake, a TLS 1.2 server must still send its last message.
+  // Continue the handshake even if these bytes have just established the session. A TLS 1.2 server
+  // still has to send its last message.
   was_established ? read(client) : continue_handshake(client);
 }
 
@@ -460,7 +461,7 @@ struct ConnectionAddresses {
     const asio::ip::tcp::socket& socket) {
   const auto text = [](const asio::ip::tcp::endpoint& endpoint) {
     asio::ip::address address = endpoint.address();
-    // Convert an IPv4-mapped address, which a dual-stack port reports, back to plain IPv4.
+    // Convert an IPv4-mapped address back to plain IPv4. Dual-stack ports report such addresses.
     if (address.is_v6() && address.to_v6().is_v4_mapped()) {
       address = asio::ip::make_address_v4(asio::ip::v4_mapped, address.to_v6());
     }

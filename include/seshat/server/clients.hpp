@@ -82,9 +82,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Applies the limits in `config` that can change while the node runs.
   void apply_config(const Config& config);
-  // Applies a new shard map. Until the first map arrives, the node may give clients wrong
-  // information about databases and slots. So if the first map has several shards, all clients are
-  // disconnected.
+  // Applies a new shard map. Disconnects all clients if this is the node's first map and it has
+  // several shards. Without a map, the node may have given those clients wrong information about
+  // databases and slots.
   void apply_shard_map(const Config& config, bool is_first) {
     limits_ = make_request_limits(config, store().routing_table());
     if (!is_first || store().routing_table().is_unsharded_cluster())
@@ -220,8 +220,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   using Tcp = asio::ip::tcp;
 
   static constexpr std::uint64_t kTlsHandshakeTimeoutMs = 10'000;  // measured from accept()
-  // A refused TLS client needs a handshake to receive its error. Handshakes use resources, so their
-  // number is limited.
+  // A refused TLS client gets an error reply only if fewer than this many handshakes are pending.
+  // Sending the error requires a handshake, which is expensive.
   static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
   // How long the node waits for a client to disconnect before closing the connection by force.
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
@@ -229,7 +229,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   static constexpr std::uint64_t kShutdownIdleTimeoutMs = 200;
   static constexpr std::string_view kMaxClientsError = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
-  // How long requests wait for the cluster's ACL users to arrive, once a leader is elected.
+  // How long requests wait for the cluster's ACL users to arrive. The time starts when a leader is
+  // elected.
   static constexpr std::uint64_t kAclUsersLoadTimeoutMs = 3000;
 
   // Accepting connections
@@ -239,7 +240,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     if (std::exchange(client.is_login_pending, false))
       unauthenticated_connections_.remove(client.id());
   }
-  // Starts a TLS session and its timeout; the first read performs the handshake. A refused client
+  // Starts a TLS session and its timeout. The first read performs the handshake. A refused client
   // must also send a request and read the error within this timeout.
   void start_tls_handshake(const ClientPtr& client) {
     client->tls = std::make_unique<tls::Session>(*dependencies_.credentials.client_tls_context);
@@ -298,7 +299,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     const bool is_gone = found == clients_.end() || found->second->connection.is_closing();
     return is_gone ? nullptr : &found->second->connection;
   }
-  // Wraps `text` for sending to many clients, so that the text counts only once in memory_bytes().
+  // Wraps `text` for sending to many clients. The text counts only once in memory_bytes().
   [[nodiscard]] SharedText make_shared_text(std::string text) override;
 
   // Closing connections
@@ -502,8 +503,8 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
-  // Refuse the client if the limit on clients or memory is reached. Memory can stay above its limit
-  // despite eviction, because the unfinished requests of evicted clients still hold memory.
+  // Refuse the new client if there are too many clients or they use too much memory. Eviction alone
+  // may not free enough, because an evicted client holds memory until its requests finish.
   const bool too_many = clients_.size() >= max_clients_ || !is_under_client_memory_limit();
   const bool refused = too_many || is_denied;
   if (refused) ++dependencies_.control.stats.connections_rejected;
@@ -511,7 +512,8 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
     return refuse_client(std::move(socket), thread, std::move(session),
                          too_many ? kMaxClientsError : kProtectedModeError);
   }
-  // With TLS, sending an error needs a handshake. If overloaded, just disconnect, as Redis does.
+  // If the node is overloaded, disconnect a TLS client without an error reply, as Redis does. The
+  // reply would require an expensive handshake.
   if (too_many || (refused && handshake_deadlines_.size() >= kMaxRefusedClientHandshakes)) return;
   connection_commands::reset_to_default_user(session, access_control_);
   session.uses_tls = by_tls;
@@ -744,8 +746,8 @@ inline void Clients::begin_lingering_close(const ClientPtr& client) {
   start_next_read(client);
 }
 
-// Closes the socket. Unanswered requests refer to the client, so the client stays in clients_ until
-// they finish.
+// Closes the socket. The client stays in clients_ until its requests finish, because they refer to
+// it.
 inline void Clients::close(const ClientPtr& client) {
   if (client->is_closed) return;
   client->is_closed = true;
@@ -831,9 +833,9 @@ inline void Clients::on_pause_changed() {
   });
 }
 
-// Resumes all paused clients; a request that still has to wait is paused again. The client that has
-// waited longest goes first, because there may not be room for every request, for example in the
-// Raft log.
+// Resumes all paused clients. A request that still has to wait is paused again. The client that has
+// waited longest goes first. Otherwise, it could starve when the Raft log has room for only a few
+// requests.
 inline void Clients::resume_paused_clients() {
   in_process_clients_.on_pause_changed();
   std::vector<ClientPtr> paused;

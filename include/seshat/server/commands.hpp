@@ -59,10 +59,9 @@ CommandTable all_commands() {
   return server_detail::command_index().find(args);
 }
 
-// Validates a request, and returns its command or subcommand. The command must exist, its arguments
-// must have an allowed number and size, and the client must be authenticated. Otherwise, writes an
-// error to `reply` and returns null. For a HELP subcommand, writes the help text and also returns
-// null.
+// Validates a request, and returns its command or subcommand. Checks the command name, the number
+// and size of the arguments, and authentication. If a check fails, writes an error to `reply` and
+// returns null. For a HELP subcommand, writes the help text and also returns null.
 [[nodiscard]] inline const Command* lookup_and_validate_command(Args args, const kv::Limits& limits,
                                                                 const Session& session,
                                                                 resp::Writer& reply) {

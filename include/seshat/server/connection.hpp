@@ -80,8 +80,8 @@ class Connection {
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
     }
-    // A blocking command such as BLPOP may have filled the reply queue. The parsing loop then exits
-    // without noticing that the input is used up, so check for that here.
+    // Check whether a blocked client's input is used up. The loop above may miss this, because it
+    // exits early if a command such as BLPOP fills the reply queue.
     if (is_blocked() && used == input.size()) needs_input_ = true;
     return used;
   }
@@ -89,9 +89,8 @@ class Connection {
   [[nodiscard]] bool can_process_input() const {
     return !is_closing() && !must_delay_next_request() && reply_queue_.has_room();
   }
-  // Returns whether process_input() needs more input, because it has consumed every complete
-  // request. If this returns false, call process_input() again as soon as can_process_input() is
-  // true.
+  // Returns whether process_input() has consumed every complete request. If not, call
+  // process_input() again as soon as can_process_input() is true.
   [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_sending_rdb(); }
   // Returns whether a blocking command such as BLPOP is pending. The server must keep reading from
   // a blocked client in order to notice a disconnect.
@@ -143,8 +142,8 @@ class Connection {
     }
   }
   [[nodiscard]] bool are_all_requests_answered() const { return reply_queue_.empty(); }
-  // Returns how many requests have entered the reply queue because they could not be answered at
-  // once.
+  // Returns how many requests have entered the reply queue. Requests that are answered at once
+  // bypass the queue.
   [[nodiscard]] std::uint64_t enqueued_request_count() const { return reply_queue_.added_count(); }
   // Returns how many requests have been answered and removed from the reply queue.
   [[nodiscard]] std::uint64_t answered_request_count() const {
@@ -158,8 +157,8 @@ class Connection {
   // protocol error. The caller closes the socket once are_all_requests_answered() is true and all
   // output is sent.
   [[nodiscard]] bool is_closing() const { return is_closing_ || session_.close_after_reply; }
-  // Returns whether the next request is held back until CLIENT PAUSE ends, the Raft log has room,
-  // or a leader is elected.
+  // Returns whether the next request is held back. The cause may be CLIENT PAUSE, a full Raft log,
+  // or an election.
   [[nodiscard]] bool is_paused() const { return admission_control_.is_paused(); }
   // Returns whether the client is waiting for a reply from this node.
   [[nodiscard]] bool has_unanswered_request() const {
@@ -339,7 +338,7 @@ class Connection {
     session_.current_trace =
         server_control_.tracer.maybe_begin_trace(std::exchange(session_.next_trace_id, 0));
   }
-  // Sends the messages that the client's own command has caused, after that command's reply.
+  // Sends the messages that the client's own command has caused. They follow the command's reply.
   void send_deferred_push_messages() {
     if (!reply_queue_.empty()) reply_queue_.hold_messages_behind(reply_queue_.back());
     for (SharedText& message : deferred_push_messages_)
@@ -347,7 +346,7 @@ class Connection {
     deferred_push_messages_.clear();
   }
   // Returns the error text for a request that the parser has rejected. For "request too large",
-  // adds the name of the size limit's setting. The parser itself knows nothing about settings.
+  // names the setting that limits the size.
   [[nodiscard]] std::string explain_parser_error(std::string_view parser_error) const {
     std::string text(parser_error);
     if (text != "ERR request too large") return text;

@@ -62,8 +62,8 @@ struct Session {
   bool wants_forwarding = false;
   // A bit mask of the Raft groups that this client has written to. WAIT checks these groups.
   std::uint64_t written_groups_mask = 0;
-  // Whether the node disconnects instead of sending an error when it can't tell if a write has
-  // committed (client.on_unknown_outcome = "disconnect").
+  // Whether to disconnect the client when the outcome of a write is unknown. If false, the client
+  // gets an error instead. Set by client.on_unknown_outcome.
   bool closes_on_unknown_outcome = false;
   TransactionQueue transaction;    // state of MULTI and WATCH
   bool close_after_reply = false;  // set by QUIT, for example
@@ -93,7 +93,8 @@ struct Session {
   bool can_subscribe = true;        // false for in-process clients, which can't receive messages
   ClientTracking tracking;          // state of CLIENT TRACKING
 
-  // Returns whether `command` is queued instead of executed, as most commands are after MULTI.
+  // Returns whether `command` must be queued until EXEC. After MULTI, this is true of most
+  // commands.
   [[nodiscard]] bool should_queue(const Command& command) const {
     return transaction.is_in_multi() && !command.has_flag(kNotQueuedInMulti);
   }
@@ -169,8 +170,9 @@ class ServerControl {
     for (const std::string_view name : split(master_names, ", "))
       switch_master_announcer.add_master_name(name);
   }
-  // Counts and logs a request that exceeded a configured limit, because many client libraries hide
-  // such errors. Does nothing unless the text of `error` contains the name of a limit setting.
+  // Counts and logs a request that exceeded a configured limit. Many client libraries hide such
+  // errors, so operators would otherwise miss them. Does nothing unless `error` names a limit
+  // setting.
   void record_limit_error(const Session& session, std::string_view command,
                           std::string_view error) {
     constexpr std::size_t kMaxSearchedErrorBytes = 256;
@@ -236,8 +238,8 @@ class ServerControl {
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries the command when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }
-  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if those nodes
-  // already do so. Otherwise the server retries the waiting requests once the other nodes have
+  // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they already
+  // do. Otherwise, the caller's request must wait. The server retries it once the other nodes have
   // confirmed.
   [[nodiscard]] virtual bool try_subscribe_to_peers() = 0;
   using Answers = std::vector<std::string>;
@@ -260,7 +262,7 @@ inline constexpr std::uint32_t kNoScriptLoadingStaleFlags = kNoScript | kLoading
 inline constexpr std::uint32_t kConnectionCommandFlags = kLoading | kStale | kConnectionCategory;
 inline constexpr std::uint32_t kAdminCommandFlags = kAdmin | kLoading | kStale;
 
-// Returns `argument` in quotes and truncated, for use in an error text.
+// Quotes the first 128 bytes of `argument`, for use in an error text.
 [[nodiscard]] inline std::string quote_for_error(std::string_view argument) {
   return "'" + std::string(argument.substr(0, 128)) + "'";
 }
@@ -273,8 +275,7 @@ struct LocalCall {
   ServerControl& server;
   std::string& out;  // buffer to which the reply is appended
 
-  // Returns a writer for the reply. It uses the session's current protocol, which HELLO changes
-  // before it replies.
+  // Returns a writer for the reply. It uses the session's current protocol.
   [[nodiscard]] resp::Writer reply() const { return resp::Writer(out, session.protocol); }
   // Replies with the error for a subcommand that has too many arguments.
   void reply_arity_error() const {

@@ -106,8 +106,8 @@ class EventLoop {
     post([this] { owner_.handle_pending_work(); });
   }
   // Runs one iteration with Owner::handle_pending_work() on the calling thread. If another thread
-  // is in an iteration, leaves the work to that thread. The loop's thread takes over any remaining
-  // work, so that the caller can return to its own I/O. The caller must hold no lock.
+  // is in an iteration, leaves the work to that thread. Work that arrives later goes to the loop's
+  // thread, so the caller can return to its own I/O. The caller must hold no lock.
   void run_or_delegate_iteration() {
     const bool has_more = iteration_lock_.run_or_delegate_to_holder([this] {
       if (!is_running_) return wake();
@@ -160,8 +160,8 @@ class EventLoop {
     is_loop_thread_iterating_ = true;
     record_iteration_start();
   }
-  // Ends the iteration on the loop's thread, releases the loop's lock, and runs the work that other
-  // threads have queued by then.
+  // Ends the iteration on the loop's thread and releases the lock. Then runs any work that other
+  // threads delegated during the iteration.
   void leave_iteration() {
     report_iteration_end();
     is_loop_thread_iterating_ = false;
@@ -174,16 +174,16 @@ class EventLoop {
   }
   // Ends a loop iteration: calls Owner::flush(), and adjusts the tick schedule of an idle node.
   void flush() {
-    // An idle node is woken more often by heartbeats than by the tick timer. Tick now, so that the
-    // timer does not have to wake the node again.
+    // Tick early on an idle node. The node is awake anyway, usually for a heartbeat, and ticking
+    // now saves a wake-up by the timer.
     if (is_idle() &&
         iteration_began_at_ - last_tick_at_ >= std::chrono::milliseconds(tick_interval_ms_) / 4) {
       tick();
     }
     owner_.flush();
     if (!is_idle() || owner_.tick_interval_ms() >= tick_interval_ms_) return;
-    // The owner is no longer idle, so the tick timer must fire earlier. Other threads must not
-    // reset the timer themselves, because the loop's thread may be waiting on the timer.
+    // Make the tick timer fire earlier, because the owner is no longer idle. Only the loop's thread
+    // may reset the timer, since that thread may be waiting on it.
     if (is_loop_thread_iterating_) return schedule_tick();
     tick_interval_ms_ = owner_.tick_interval_ms();
     post([this] { schedule_tick(); });
@@ -238,8 +238,8 @@ class LoopTimer {
           if (!error) loop_.wrap_in_iteration(std::move(callback))();
         });
   }
-  // Schedules `callback` after `delay`. The delay is capped, because clients choose some delays
-  // (BLPOP, CLIENT PAUSE) and could overflow the clock.
+  // Schedules `callback` after `delay`. The delay is capped. Otherwise a client could overflow the
+  // clock with a huge timeout for BLPOP or CLIENT PAUSE.
   template <class Callback>
   void start(std::chrono::milliseconds delay, Callback callback) {
     constexpr std::chrono::milliseconds kMaxDelay = std::chrono::hours(24 * 365 * 100);

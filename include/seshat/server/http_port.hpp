@@ -33,8 +33,8 @@ struct BoundHttpEndpoint {
 };
 
 // Opens the HTTP endpoint at admin.http_addr. `options` supplies the certificate and the callbacks.
-// It is not an error if the default port is taken, for example by another node or Prometheus. The
-// node then uses the next free port, unless the user has explicitly configured the default port.
+// If the default port is taken, the node uses the next free port. But if the user chose the default
+// port explicitly, the node logs a warning and runs without HTTP.
 [[nodiscard]] inline Result<BoundHttpEndpoint> open_http_port(const Config& config,
                                                               asio::io_context& context,
                                                               HttpEndpoint::Options options,

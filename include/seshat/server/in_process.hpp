@@ -46,8 +46,8 @@ class InProcessClients final : private ConnectionHost {
                          std::move(answer));
     ready_client_ids_.push_back(id);
   }
-  // Executes queued requests, and runs the callback of each submit_requests() call whose replies
-  // are complete. Call serve() at the end of each iteration of the event loop.
+  // Executes queued requests. Runs each ReplyCallback once all of its replies are complete. Call
+  // serve() at the end of each iteration of the event loop.
   void serve() {
     while (!ready_client_ids_.empty()) {
       for (const std::uint64_t id : std::exchange(ready_client_ids_, {})) serve(id);

@@ -67,8 +67,8 @@ class InvalidationSender {
         store.key_change_tracker().stop_tracking_changed_keys(shard);
       return;
     }
-    // After a change of the shard map, cached keys may be in a shard that does not report changed
-    // keys. So turn on reporting in every shard, then invalidate all keys.
+    // When the shard map changes, track key changes in every shard and invalidate all keys. A
+    // cached key may have moved to an untracked shard and changed there unnoticed.
     const auto reports = [&](GroupId shard) {
       return store.key_change_tracker().start_tracking_changed_keys(shard);
     };
@@ -157,9 +157,9 @@ class InvalidationSender {
       const auto form = is_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
       text = host_.make_shared_text(encode_invalidation(stale, form));
     }
-    // With REDIRECT, delay the invalidation until the client's pending requests are answered,
-    // because their replies may contain the old value. Don't wait for a blocked request such as
-    // BLPOP, which may never end.
+    // With REDIRECT, delay the invalidation until the client's pending requests are answered. Their
+    // replies may contain the old value. Don't wait for a blocked request such as BLPOP, which may
+    // never end.
     const bool must_hold =
         redirect != 0 && !client.are_all_requests_answered() && !client.is_oldest_request_blocked();
     if (must_hold)
@@ -196,7 +196,7 @@ class InvalidationSender {
     }
   }
 
-  // An invalidation for a REDIRECT target, delayed until the caching client has its replies.
+  // A delayed invalidation for a REDIRECT target.
   struct HeldMessage {
     std::uint64_t client;                // id of the client that caches the keys
     std::uint64_t required_reply_count;  // the message waits until `client` has this many replies

@@ -132,8 +132,8 @@ class IoThreads {
     }
   }
   [[nodiscard]] std::size_t count() const { return threads_.size(); }
-  // Picks the I/O thread for a new client, given the current number of `clients`. Returns null if
-  // the event loop should handle the socket itself.
+  // Picks the I/O thread for a new client. `clients` is the current number of clients. Returns null
+  // if the event loop should handle the socket itself.
   [[nodiscard]] IoThread* thread_for_new_client(std::size_t clients) const;
   // Returns the io_context on which to accept a socket for `thread`. If `thread` is null, returns
   // the event loop's context.
@@ -261,9 +261,9 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
 }
 
 // Returns the I/O thread with the fewest clients, or null if the event loop should serve the
-// socket. With a single I/O thread, the event loop serves half of the sockets. Otherwise the two
-// threads would mostly wait for each other. With more I/O threads, the event loop serves no
-// sockets, because executing requests keeps it busy.
+// socket. A single I/O thread gets only half of the sockets. If it had all of them, it and the
+// event loop would mostly wait for each other. Two or more I/O threads get all sockets, because
+// executing requests then keeps the event loop busy.
 inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {
   const auto least_loaded = std::min_element(
       threads_.begin(), threads_.end(),

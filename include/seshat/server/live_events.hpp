@@ -8,10 +8,10 @@
 //
 // docs/events.md describes the events. They never contain keys or values.
 //
-// Under load, a node has more events than anyone can look at. So the frequent kinds of events are
-// rate-limited. Only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All
-// nodes align these windows to the wall clock, so they report the same log entries. Events about
-// elections, members and snapshots are never dropped.
+// Frequent kinds of events are rate-limited, because a busy node has more than anyone can read.
+// Only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All nodes align
+// these windows to the wall clock, so they report the same log entries. Events about elections,
+// members and snapshots are never dropped.
 //
 // Cost:    without listeners, only a check for changed member addresses once a second.
 // Threads: the event loop.
@@ -134,8 +134,9 @@ class LiveEventPublisher final : private EventSink {
   }
 
  private:
-  // The minimum time between two periodic overviews. The goal is one overview per second. The
-  // interval is slightly shorter, because ticks are imprecise and can be a full second apart.
+  // The minimum time between two periodic overviews. It is slightly below the intended second.
+  // Ticks can be a second apart, and a tick that came a little early would otherwise skip its
+  // overview.
   static constexpr std::uint64_t kOverviewIntervalMs = 900;
   static constexpr std::uint64_t kRateLimitWindowUs = 250'000;
   // The rate limit for frequent events: at most this many of each kind per kRateLimitWindowUs.
@@ -164,7 +165,6 @@ class LiveEventPublisher final : private EventSink {
     environment_.endpoint.event_feed().write(line);
   }
 
-  // Returns whether events of this kind are so frequent that they are rate-limited.
   [[nodiscard]] static bool is_rate_limited(EventKind kind) {
     switch (kind) {
       case EventKind::kSent:
@@ -287,8 +287,8 @@ class LiveEventPublisher final : private EventSink {
   // Emits a statistics event with the request rates and latencies of the last `elapsed_ms`.
   void write_statistics_event(std::uint64_t elapsed_ms) {
     const RequestTotals before = std::exchange(baseline_totals_, request_totals());
-    // Converts two readings of a counter to a rate. The counter may have restarted at 0 in between,
-    // after CONFIG RESETSTAT.
+    // Converts two readings of a counter to a rate. CONFIG RESETSTAT may have reset the counter
+    // between the readings.
     const auto per_sec = [&](std::uint64_t now, std::uint64_t then) {
       return (now < then ? now : now - then) * 1000 / elapsed_ms;
     };

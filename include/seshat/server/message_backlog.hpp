@@ -6,9 +6,9 @@
 //        │                                              ^
 //        └── if must_queue_messages() ──> queue ──> resume_delivery()
 //
-// Every message is compared with every subscribed pattern. With many patterns, slow patterns or a
-// burst of messages, that can take minutes. So each iteration does about 10 ms of this work, and
-// the remaining messages wait in a queue.
+// Each iteration spends about 10 ms on matching messages against subscribed patterns. The remaining
+// messages wait in a queue. Without this limit, many patterns or a burst of messages could stall
+// the event loop for minutes.
 //
 // PUBLISH waits while must_queue_messages() is true, which slows publishers down. The other sources
 // of messages can't be slowed down: keyspace notifications, transactions, scripts and other nodes.
@@ -104,9 +104,9 @@ class MessageBacklog {
   [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
     return subscriptions_.subscriber_count(message.subscription_kind(), message.channel);
   }
-  // Sends the message to matching subscribers and returns their number. Each call gets the full
-  // budget of kMatchStepsPerIteration. So matching nearly always finishes here, and the reply to
-  // PUBLISH counts all receivers.
+  // Sends the message to matching subscribers and returns their number. Each call may take a full
+  // kMatchStepsPerIteration steps, regardless of earlier calls. Otherwise matching would often stop
+  // early, and PUBLISH would report too few receivers.
   [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
                                                 Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;

@@ -131,8 +131,8 @@ class RedisServer final : public Server,
   }
   void begin_shutdown();
   void tick_shutdown();
-  // Wakes the event loop no later than `until`, the deadline for sending the batched Raft
-  // proposals. If the batch is sent earlier, as is usual, the timer stays set for the next batch.
+  // Wakes the event loop in time to send the batched Raft proposals. `until` is their deadline. A
+  // timer that is already set for an earlier time is left unchanged.
   void arm_proposal_batch_timer(std::chrono::steady_clock::time_point until) {
     if (is_batch_timer_armed_ && proposal_batch_timer_.expiry() <= until) return;
     is_batch_timer_armed_ = true;
@@ -287,7 +287,7 @@ class RedisServer final : public Server,
 
   // ---- Settings
   void apply_live_settings();
-  // Loads the users of client.acl_file. The file is short, so the event loop can read it.
+  // Loads the users of client.acl_file. This blocks the event loop, but the file is short.
   [[nodiscard]] Result<void> load_acl_file_users() {
     if (startup_config_.client.acl_file.empty()) return {};
     const Result<AclFileUsers> users =
@@ -493,7 +493,8 @@ inline Result<void> RedisServer::run() {
     asio::error_code ignored;
     for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
     arm_signal_handler();
-    // Report readiness without waiting for a quorum, because the quorum may need this node.
+    // Tell systemd that the node is ready, without waiting for a quorum. The other nodes may be
+    // started only after this one is ready.
     systemd::notify_ready();
   }
   cpu_contention_detector_.emplace();
@@ -650,7 +651,7 @@ inline void RedisServer::start_accept_loop(ClientListener& listener) {
 
 // ---- Stopping -----------------------------------------------------------------------------------
 
-// Begins the shutdown, after running the requests that were already passed to execute().
+// Runs the requests that were already passed to execute(), then begins the shutdown.
 inline void RedisServer::stop() {
   loop_.post([this] {
     flush();
@@ -669,7 +670,7 @@ inline void RedisServer::begin_shutdown() {
   shutdown_deadline_ms_ = clock_ms() + kShutdownTimeoutMs;
   asio::error_code ignored;
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
-    // Accept the clients in the listen backlog: they are connected and may have sent a request.
+    // Accept the clients in the listen backlog. They are connected and may have sent a request.
     asio::error_code error;
     for (int i = 0; i < SOMAXCONN && listener->is_accepting && !error; ++i) {
       clients_->accept(*listener, listener == &tls_listener_, error);
@@ -680,9 +681,8 @@ inline void RedisServer::begin_shutdown() {
   node_->begin_shutdown();
 }
 
-// Advances the shutdown: closes client connections once the node may stop. Near the deadline, also
-// fails the requests that still wait for the disk or other nodes, so that their clients get a
-// reply.
+// Closes the client connections once the node may stop. Near the shutdown deadline, first fails all
+// pending requests. Their clients would otherwise get no reply.
 inline void RedisServer::tick_shutdown() {
   const bool is_late = now_ms() + kFinalRepliesGracePeriodMs >= shutdown_deadline_ms_;
   if (is_late) node_->fail_pending_requests();

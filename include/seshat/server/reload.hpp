@@ -71,7 +71,7 @@ inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials&
 class CertificateWatcher {
  public:
   // Starts watching if TLS is configured. The watcher's own thread calls `on_renewed` with the new
-  // credentials, which do not include the peer secrets.
+  // credentials. They do not include the peer secrets.
   CertificateWatcher(const Config& config, Logger logger,
                      std::function<void(Credentials)> on_renewed)
       : config_(config), logger_(std::move(logger)), on_renewed_(std::move(on_renewed)) {
@@ -96,9 +96,10 @@ class CertificateWatcher {
     }
     return fnv1a(text.str());
   }
-  // Reloads the certificates if their files have changed. A renewal replaces the files one by one.
-  // So the files are loaded only after two consecutive checks have seen the same contents. Invalid
-  // files are retried, because a new certificate's validity period may not have begun yet.
+  // Reloads the certificates if their files have changed. Waits until two checks in a row see the
+  // same contents. A renewal replaces the files one by one, so loading earlier could mix old and
+  // new files. Invalid files are retried, because a new certificate's validity period may not have
+  // begun yet.
   void reload_if_changed() {
     Settings settings;
     {
@@ -126,7 +127,7 @@ class CertificateWatcher {
   std::uint64_t loaded_files_hash_ = 0;
   // The hash at the previous check. Files are reloaded only after two checks see the same hash.
   std::uint64_t last_seen_files_hash_ = 0;
-  // The hash of the files that last failed to load, so that the failure is logged only once.
+  // The hash of the files that last failed to load. It prevents logging the same failure twice.
   std::uint64_t invalid_files_hash_ = 0;
   PeriodicThread thread_;  // declared last, so that it is stopped first
 };

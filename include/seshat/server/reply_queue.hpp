@@ -100,15 +100,15 @@ class ReplyQueue {
   }
 
   // ---- Messages
-  // Adds a Pub/Sub message to the output. The message overtakes incomplete replies, unless
-  // hold_messages_behind() has made messages wait for a reply.
+  // Adds a Pub/Sub message to the output. The message overtakes incomplete replies. Use
+  // hold_messages_behind() to prevent that.
   void add_push_message(SharedText message) {
     if (is_discarding_output_) return;
     if (message_barrier_ == nullptr) return append_message_to_output(std::move(message));
     shared_message_bytes_ += message->size();
     message_barrier_->trailing_messages.push_back(std::move(message));
   }
-  // Makes Pub/Sub messages added from now on wait for `reply`, which must be last in the queue.
+  // Makes all further Pub/Sub messages wait for `reply`. `reply` must be last in the queue.
   void hold_messages_behind(Reply& reply) { message_barrier_ = &reply; }
 
   // ---- Output
@@ -176,7 +176,7 @@ class ReplyQueue {
   }
   // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
   [[nodiscard]] std::size_t shared_message_bytes() const { return shared_message_bytes_; }
-  // Returns the memory used by the queue and its output, except text shared with other clients.
+  // Returns the memory used by the queue and its output. Shared messages are not counted.
   [[nodiscard]] std::size_t memory_bytes() const {
     return output_bytes() - shared_message_bytes_ + reply_memory_bytes_ + size() * sizeof(Reply) +
            output_blocks_.size() * sizeof(OutputBlock);
@@ -191,8 +191,8 @@ class ReplyQueue {
     [[nodiscard]] const std::string& bytes() const { return shared ? *shared : text; }
   };
 
-  // Moves the complete replies at the front of the queue to the output, with their Pub/Sub
-  // messages.
+  // Moves the complete replies at the front of the queue to the output. Each reply is followed by
+  // the Pub/Sub messages that waited for it.
   void move_ready_replies_to_output() {
     while (!replies_.empty() && replies_.front()->is_complete) {
       Reply& next = *replies_.front();

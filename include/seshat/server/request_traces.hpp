@@ -56,8 +56,8 @@ class RequestTracer {
   static constexpr std::uint64_t kPeerTimeoutUs = 10'000;
   // Replaces kPeerTimeoutUs for a trace that a client has requested.
   static constexpr std::uint64_t kExplicitTracePeerTimeoutUs = 1'000'000;
-  // The initial delay between checks of whether a pending trace is complete. The delay doubles each
-  // time, because a check is costly: it reads all recorded events.
+  // The initial delay before an incomplete trace is checked again. The delay doubles each time,
+  // because every check has to read all recorded events.
   static constexpr std::uint64_t kMinCompletionCheckDelayUs = 500;
 
   // Called with each complete trace.
@@ -71,7 +71,7 @@ class RequestTracer {
     const bool records_all = slow_threshold_us_ != 0;
     requests_per_sample_ = one_in;
     slow_threshold_us_ = slower_than_ms * 1000;
-    // A request is known to be slow only at its end, so recording must be on all the time.
+    // To catch slow requests, record all the time. Any request may turn out to be slow.
     if (!records_all && slow_threshold_us_ != 0) recorder_->start_recording();
     if (records_all && slow_threshold_us_ == 0) recorder_->stop_recording();
   }
@@ -82,10 +82,9 @@ class RequestTracer {
   }
   [[nodiscard]] std::uint64_t new_trace_id() { return recorder_->new_trace_id(); }
 
-  // Decides whether to trace a request, and starts recording if so. The caller must pass a started
-  // trace to on_request_answered(). Call maybe_begin_trace() for every request while is_enabled(),
-  // and for every request that a client wants traced. `requested_id` is the id from SESHAT.TRACE
-  // NEXT, or 0.
+  // Decides whether to trace a request, and starts recording if so. `requested_id` is the id from
+  // SESHAT.TRACE NEXT, or 0. The call may be skipped if that id is 0 and is_enabled() is false. The
+  // caller must pass a started trace to on_request_answered().
   [[nodiscard]] TraceHandle maybe_begin_trace(std::uint64_t requested_id) {
     const bool is_sample =
         requests_per_sample_ != 0 && ++request_count_ % requests_per_sample_ == 0;
@@ -103,7 +102,7 @@ class RequestTracer {
     recorder_->on_request_event({.kind = kind, .trace_id = traced.id});
   }
   // Ends the trace of an answered request. The trace is either discarded, or queued for
-  // finish_pending_traces() to finish later.
+  // finish_pending_traces().
   void on_request_answered(const TraceHandle& traced, const AnsweredRequest& request,
                            std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_at_us - request.began_at_us;

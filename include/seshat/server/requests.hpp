@@ -64,9 +64,9 @@
 
 namespace seshat {
 
-// The interface that a connection needs from the server. Requests in flight point to their
-// connection. So even after a disconnect, the server must keep the connection until
-// are_all_requests_answered() is true.
+// The interface that a connection needs from the server. The server must keep a connection object
+// alive until are_all_requests_answered() is true. This applies even after a disconnect, because
+// requests in flight point to the object.
 class ConnectionHost {
  public:
   virtual ~ConnectionHost() = default;
@@ -131,7 +131,7 @@ class CommandTimer {
     record_command_stats(server, session, *command_, server.now_us() - started_at_us_, reply,
                          [this] { return arguments_.format_for_log(); });
   }
-  // Ends the request's trace. Fills in the command name and the times of `request` first.
+  // Ends the request's trace. The caller need not set the command name or the times in `request`.
   void end_trace(ServerControl& server, AnsweredRequest request) const {
     request.command = command_->name;
     request.began_at_us = started_at_us_;
@@ -151,9 +151,8 @@ class CommandTimer {
 class Request;
 class InFlightRequests;
 
-// A logical timestamp (TrackedKeys::change_epoch()) taken when a script is submitted. The timestamp
-// is used to detect keys that have changed since then. The value is nullopt unless CLIENT TRACKING
-// records the client's reads.
+// The value of TrackedKeys::change_epoch() when a script was submitted. CLIENT TRACKING uses it to
+// find the keys that have changed since then. Nullopt if the client's reads are not tracked.
 using ScriptTrackingTime = std::optional<std::uint64_t>;
 
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
@@ -279,12 +278,12 @@ class Request : public Waiter, public QueuedReply {
   std::size_t reply_value_count_ = 0;    // number of stored values that the reply may contain
 };
 
-// Estimates how many bytes to reserve for each stored value in a reply, before the value is read.
-// Always reserving the maximum value size could limit a pipeline to one read at a time. So the
-// estimate follows the client's recent replies. A larger reply raises the estimate at once, and a
-// smaller reply at most halves it. The estimate never falls below 1/32 of the maximum value size.
-// That bounds the values in flight to 32 * ReplyQueue::kMaxReservedBytes, half the usual output
-// limit.
+// Estimates the size of a stored value, so that memory for a reply can be reserved before the read.
+// Reserving the maximum value size instead could limit a pipeline to one read at a time.
+//
+// The estimate follows the client's recent replies. A larger reply raises it at once, and a smaller
+// reply at most halves it. It never falls below 1/32 of the maximum value size. Values in flight
+// therefore take at most 32 * ReplyQueue::kMaxReservedBytes, which is half the usual output limit.
 class ValueSizeEstimate {
  public:
   explicit ValueSizeEstimate(std::size_t largest_bytes)
@@ -307,10 +306,10 @@ class ValueSizeEstimate {
   std::size_t estimate_bytes_;
 };
 
-// Limits a connection's writes in flight, so that slow writes don't hold up other clients. For
-// writes that may be slow, such as scripts, the limit starts at 1 and grows whenever such a write
-// finishes quickly. After any slow write, all writes run one at a time until a write finishes
-// quickly.
+// Limits a connection's writes in flight, so that slow writes don't hold up other clients.
+//  - Some commands may be slow, such as scripts. At first, only one of them may be in flight. Each
+//    one that finishes quickly raises that limit.
+//  - If any write turns out to be slow, all writes run one at a time until one finishes quickly.
 class SlowWriteLimiter {
  public:
   [[nodiscard]] static bool may_be_slow(const Command& command) {
@@ -380,7 +379,7 @@ class InFlightRequests {
   void reply_error(std::string_view text) {
     add_complete_reply([&](std::string& out) { resp::Writer(out, session.protocol).error(text); });
   }
-  // Refuses a request that would have to wait while the node is stopping. With
+  // Refuses a request because the node is stopping and the request would have to wait. With
   // client.on_unknown_outcome = "disconnect", closes the connection instead of sending an error.
   void refuse_while_stopping(resp::Writer reply) {
     if (!session.closes_on_unknown_outcome) {
@@ -415,8 +414,7 @@ class InFlightRequests {
     return host.store().format_refusal_error(route.group, slot, refusal, session.uses_tls);
   }
 
-  // Checks that all members have Lua, if operations of this `type` run scripts. If a member lacks
-  // Lua, replies with an error and returns false.
+  // Replies with an error and returns false if the operation needs Lua and a member lacks it.
   [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
 
   // ---- What later reads must see
@@ -432,7 +430,7 @@ class InFlightRequests {
     last_write_tickets_[group] = mark;
     session.written_groups_mask |= std::uint64_t{1} << group.value;
   }
-  // Forgets a write whose entry may never be committed, so that later reads do not wait for it.
+  // Stops later reads from waiting for a write. Call it if the write may never be committed.
   void forget_last_write(GroupId group, WriteTicket mark) {
     if (last_write_ticket(group) == mark) last_write_tickets_.erase(group);
   }
@@ -484,9 +482,8 @@ class InFlightRequests {
   // Records the command's keys for CLIENT TRACKING. Call it before the read, so that no change of
   // these keys is missed.
   void track_read_keys(const Command& command, Args args);
-  // Returns the current logical time of CLIENT TRACKING, or nullopt unless `command` is a script
-  // whose reads are tracked. Call it before the script runs, and pass the result to
-  // track_script_keys().
+  // Returns the timestamp to pass to track_script_keys(). Call it before the script runs. Returns
+  // nullopt if `command` is not a script, or if the client's reads are not tracked.
   [[nodiscard]] ScriptTrackingTime script_tracking_time(const Command& command) const {
     const bool is_script = command.has_flag(kScripting) && command.keys.numkeys_at != 0;
     if (!is_script || !session.tracking.should_track_read_keys()) return std::nullopt;
@@ -548,7 +545,7 @@ class InFlightRequests {
  private:
   using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
-  // How long a request may wait for a leader, excluding the duration of elections. Each retry
+  // How long a request may wait for a leader. Time during an election does not count. Each retry
   // counts as kWaitChargedPerRetryMs of waiting, regardless of its real duration.
   static constexpr std::uint64_t kMaxLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kWaitChargedPerRetryMs = 12;
@@ -567,19 +564,16 @@ class InFlightRequests {
   void retry_queued_requests();
   [[nodiscard]] bool has_running_request();
   [[nodiscard]] bool defer_retry_if_electing();
-  // Refuses the writes that wait for a leader, if a later request of the connection has already
-  // been executed in the same group.
+  // Refuses the queued writes that a later request of this connection has overtaken.
   void refuse_overtaken_writes();
-  // Records that `request` was executed, to detect whether it has overtaken an earlier request for
-  // the same shard.
+  // Records that `request` was executed. The record shows whether a queued write was overtaken.
   void record_executed_sequence(const Request& request) {
     if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
     std::uint64_t& last = last_executed_sequence_[request.route.group];
     last = std::max(last, request.sequence_number());
   }
 
-  // The receiver of the next request's reply, if mark_next_as_sub_request() has announced a
-  // sub-request.
+  // Set by mark_next_as_sub_request(), and consumed by the next add().
   SubRequestReceiver* next_reply_receiver_ = nullptr;
   std::map<GroupId, WriteTicket> last_write_tickets_;
   // For each group, the highest sequence_number() of an executed request; see
@@ -618,7 +612,7 @@ inline void Request::refuse(Refusal refusal) {
   Session& session = requests.session;
   writer().error(requests.refusal_text(route, refusal));
   refusal_reason = refusal;
-  // A stopping node can't forward requests. Disconnecting makes the client try another node.
+  // Disconnect to make the client try another node, because a stopping node can't forward requests.
   const bool must_reconnect = refusal == Refusal::kNotLeader && host.control().is_shutting_down &&
                               requests.should_forward(route);
   const bool ends_connection =
@@ -740,7 +734,7 @@ inline bool Request::try_reroute(const RouteBuilder& router) {
 }
 
 inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitReason reason) {
-  // A stopping node forwards no requests, so it does not queue them for a retry either.
+  // Don't queue a request while the node is stopping. The retry could not be forwarded to a leader.
   if (host.control().is_shutting_down || is_disconnected ||
       (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
     return false;
@@ -804,10 +798,12 @@ inline bool InFlightRequests::has_running_request() {
   return found;
 }
 
-// Refuses queued writes that a later request has overtaken, because a retry would reorder them.
-// This happens when an old leader refuses one write of a pipeline and a new leader executes a later
-// request. A write that found a key locked or moved is never overtaken, because the shard refuses
-// the later requests, too.
+// Refuses the queued writes that a later request has overtaken. For example, a client pipelines
+// writes A and B. The old leader refuses A, and the new leader executes B. Retrying A would now
+// apply the writes in the wrong order.
+//
+// Only writes that wait for a leader need this check. If a key was locked or has moved, the shard
+// refuses the later requests, too.
 inline void InFlightRequests::refuse_overtaken_writes() {
   if (blocking_request != nullptr && blocking_request->has_ever_blocked())
     record_executed_sequence(*blocking_request);

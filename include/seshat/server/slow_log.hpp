@@ -32,8 +32,8 @@
 
 namespace seshat {
 
-// Returns the arguments as the slow log shows them: at most 32, at most 128 bytes of each, and
-// without secrets.
+// Returns the arguments as the slow log shows them. Keeps at most 32 arguments and 128 bytes of
+// each. Secrets are redacted.
 [[nodiscard]] std::vector<std::string> format_arguments_for_log(
     std::span<const std::string_view> args);
 
@@ -232,7 +232,7 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
          argument_equals(args, index - 1, "client.requirepass");
 }
 
-// Returns the arguments of a request, truncated and with secrets redacted. `count` is the original
+// Truncates the arguments of a request, and redacts secrets. `count` is the original
 // number of arguments, and `size_of(i)` the original size of argument i. `args` may already be
 // truncated to the first kMaxArguments.
 template <class SizeOf>

@@ -3,10 +3,9 @@
 //
 //   sockets ──> one epoll for all of them ──> wakes the event loop ──> take_ready_sockets()
 //
-// asio tries to read from a socket before waiting for data. That read usually finds nothing,
-// because most clients wait for a reply before they send more. So asio wastes one system call per
-// request. EpollSocketPoller avoids this by registering each socket with epoll once. Systems
-// without epoll use AsioSocketPoller.
+// EpollSocketPoller uses epoll directly, which saves one system call per request. asio would try to
+// read from a socket before waiting for data. That read usually finds nothing, because most clients
+// wait for a reply before they send more. Systems without epoll use AsioSocketPoller.
 //
 // Guarantees: take_ready_sockets() reports a watched socket when that socket is ready. It may also
 //             report sockets that are not ready.

@@ -45,8 +45,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
         store_(store),
         database_count_(static_cast<std::uint32_t>(config.client.databases)),
         limits_(limits) {
-    // After an SQL transaction commits, any node may have to execute its Redis commands. So use the
-    // size limit that all nodes share.
+    // Use the size limit that all nodes share. Any node may have to execute the Redis commands of a
+    // committed SQL transaction, and must not refuse them as too large.
     limits_.max_request_size_bytes = config.cluster_max_request_bytes();
   }
 
@@ -172,8 +172,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
  private:
   // Returns the table that maps keys to outbox queues. These queues hold the Redis commands of SQL
-  // transactions. There is one queue for each of the cluster's initial shards. So the commands for
-  // a key stay in one queue, and in order, even if the key moves to another shard.
+  // transactions. There is one queue for each of the cluster's initial shards. A key keeps its
+  // queue when it moves to another shard, so its commands stay in order.
   [[nodiscard]] static RoutingTable make_outbox_routing_table(const RoutingTable& routing) {
     return RoutingTable(initial_shard_map(initial_shard_count(routing.shard_map())));
   }
@@ -258,11 +258,11 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_, outbox_routing_ and limits_, which refresh_cluster_state() changes and other
-  // threads read.
+  // Guards routing_, outbox_routing_ and limits_. The event loop writes them, and other threads
+  // read them.
   mutable std::mutex mutex_;
   RoutingTable routing_ = store_.routing_table();
-  // Maps each key to the queue for its Redis commands from SQL; see make_outbox_routing_table().
+  // Maps each key to its outbox queue; see make_outbox_routing_table().
   RoutingTable outbox_routing_ = make_outbox_routing_table(routing_);
   const std::uint32_t database_count_;
   kv::Limits limits_;

@@ -67,9 +67,8 @@ struct MemoryUse {
   std::uint64_t limit_bytes = 0;
 };
 
-// Appends this process's lines of INFO memory. Asking malloc for its free memory would stop all
-// threads for up to a second. So all memory that `use` does not account for is reported as
-// fragmentation.
+// Appends this process's lines of INFO memory. Memory that is not listed in MemoryUse is reported
+// as fragmentation. Asking malloc for the real figure would stop all threads for up to a second.
 inline void append_memory_section(std::string& out, const MemoryUse& use) {
   const ProcessMemoryUsage now = process_memory_usage();
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);
@@ -228,7 +227,7 @@ class ServerStats {
   // An optional callback that is called for each answered request.
   std::function<void(const RequestSummary&)> on_request_answered;
 
-  // Samples the rates and, once a second, the memory usage. Call this on each tick.
+  // Samples the rates. Also samples the memory usage once a second. Call this on each tick.
   void sample_rates_and_memory(std::uint64_t now_ms) {
     command_rate.sample(now_ms, commands_processed);
     input_rate.sample(now_ms, bytes_read);

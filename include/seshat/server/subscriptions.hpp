@@ -209,15 +209,15 @@ class Subscriptions {
   }
 
  private:
-  // Maps each channel or pattern to its subscribers. A hash table is avoided, because clients could
-  // choose names that collide.
+  // Maps each channel or pattern to its subscribers. It is not a hash table, because clients could
+  // slow one down with colliding names.
   using SubscribersByName = std::map<std::string, ClientIds, std::less<>>;
 
   // The estimated memory of one subscription, in addition to its name.
   static constexpr std::size_t kSubscriptionOverheadBytes = 200;
 
-  // Calls `visit` for the subscribers of one pattern if it matches the channel. Returns the work of
-  // matching, copying and delivering the message, in pattern-matching steps.
+  // Calls `visit` for the subscribers of one pattern if it matches the channel. Returns the work
+  // done, in pattern-matching steps.
   template <class Visit>
   static std::uint64_t visit_if_pattern_matches(const PublishedMessage& message,
                                                 const SubscribersByName::value_type& entry,
@@ -253,9 +253,9 @@ class Subscriptions {
 
 inline constexpr std::string_view kSwitchMasterChannel = "+switch-master";
 
-// Builds the +switch-master messages that announce a new leader to Redis Sentinel clients, such as
-// "orders 10.0.0.1 6379 10.0.0.2 6379". A client listens only for its own master name. So there is
-// one message for each name that is configured or that a client has asked for.
+// Builds the +switch-master messages that announce a new leader to Redis Sentinel clients. An
+// example is "orders 10.0.0.1 6379 10.0.0.2 6379". Each master name gets its own message, because a
+// client listens for only one name. The names come from the configuration and from client requests.
 //
 // Bounds: remembers at most kMaxMasterNames names, each at most kMaxNameSizeBytes long.
 class SwitchMasterAnnouncer {

@@ -6,8 +6,8 @@
 // Each step of a trace becomes one span. The node that served the request sends all spans. A span
 // that ran on another node carries the service.instance.id of that node.
 //
-// Guarantees: add() never waits. Traces are dropped, with a warning in the log, if the queue is
-//             full or the collector does not accept them.
+// Guarantees: add() never waits. Traces are dropped if the queue is full or the collector does not
+//             accept them. A warning is then logged.
 // Threads:    any.
 // See:        https://opentelemetry.io/docs/specs/otlp/ (JSON Protobuf Encoding)
 #ifndef SESHAT_SERVER_TRACE_EXPORTER_HPP
@@ -57,9 +57,9 @@ class TraceExporter {
   void add(RequestTrace trace);
 
  private:
-  // The time limit for a request to the collector, and for the wait until queued traces are sent.
+  // The time limit for a request to the collector. It also limits the destructor's wait.
   static constexpr std::chrono::seconds kExportTimeout{2};
-  // The interval between two requests to the collector, during which traces are batched.
+  // The interval between two requests to the collector.
   static constexpr std::chrono::seconds kExportInterval{1};
   static constexpr std::chrono::seconds kPauseAfterFailure{10};
 

@@ -6,10 +6,10 @@
 //   CLIENT TRACKING ON BCAST PREFIX a:   add_prefix()        a: ──> client 8
 //   a log entry changes a:1 and a:2      invalidate_keys()   visit([a:1, a:2], [8])
 //
-// Tracking of a key starts before the key is read, and ends when an invalidation is sent. A read in
-// flight at that time may still return the old value. So the invalidation is sent after the read's
-// reply (server/reply_queue.hpp), and the client drops the value from its cache. This also holds if
-// another node executes the read as part of a transaction.
+// Tracking of a key starts before the key is read, and ends when an invalidation is sent. The
+// invalidation waits for the replies to reads in flight (server/reply_queue.hpp). Such a reply may
+// contain the old value. If it arrived last, the client would keep that value in its cache. Reads
+// within transactions are covered too, even if another node executes them.
 //
 // Memory:  the tracked keys use at most kDefaultMaxBytes. Beyond that, keys are evicted, and the
 //          clients that cache them get invalidations.
@@ -115,8 +115,8 @@ class TrackedKeys {
   bool awaits_key_change_reports = false;
 
   // ---- Keys
-  // Records that `client` may have cached `key`, so that the client gets an invalidation when the
-  // key changes.
+  // Records that `client` may have cached `key`. The client gets an invalidation when the key
+  // changes.
   void track_key(std::uint64_t client, std::string_view key);
   // Invalidates changed keys. Calls visit(StaleKeys, ClientIds) for each changed key that is
   // tracked, and stops tracking it. Also calls `visit` for each matching BCAST prefix. `visit` must
@@ -180,16 +180,16 @@ class TrackedKeys {
   [[nodiscard]] std::size_t prefix_count() const { return clients_by_prefix_.size(); }
 
  private:
-  // Maps each key or prefix to the clients that track it. A hash table is avoided, because clients
-  // could choose names that collide.
+  // Maps each key or prefix to the clients that track it. It is not a hash table, because clients
+  // could slow one down with colliding names.
   using ClientsByName = std::map<std::string, ClientIds, std::less<>>;
 
   // The default memory limit for the tracked keys.
   static constexpr std::size_t kDefaultMaxBytes = 32 << 20;
   static constexpr std::size_t kKeyOverheadBytes = 120;  // estimated memory overhead per key
 
-  // Returns the logical time (see change_epoch()) of the last change to any key in `key`'s hash
-  // bucket.
+  // Returns the change_epoch() at which `key` last changed. The result may be too high, because
+  // keys in the same hash bucket share one value.
   [[nodiscard]] std::uint64_t& last_change_epoch_of(std::string_view key) {
     constexpr std::size_t kHashBuckets = 16'384;
     change_epoch_by_key_hash_.resize(kHashBuckets);
@@ -327,8 +327,8 @@ void TrackedKeys::invalidate_keys(const ChangedKeys& changed, Visit visit) {
   if (!clients_by_prefix_.empty()) visit_prefixes(changed, visit);
 }
 
-// Calls `visit` for each prefix that matches changed keys. Looks up either each prefix among the
-// keys, or each key among the prefixes, whichever takes fewer lookups.
+// Calls `visit` for each prefix that matches changed keys. Iterates over the prefixes or over the
+// keys, whichever takes fewer lookups.
 template <class Visit>
 void TrackedKeys::visit_prefixes(const ChangedKeys& changed, Visit& visit) const {
   if (clients_by_prefix_.size() <= changed.keys().size() * prefix_count_by_length_.size()) {
@@ -371,8 +371,8 @@ void TrackedKeys::evict_excess_keys(Visit visit) {
 
 namespace tracking_detail {
 
-// Returns a prefix in `known` that overlaps `prefix` (one begins with the other), or null. The
-// prefixes in `known` do not overlap each other, except that the empty prefix overlaps all.
+// Returns a prefix in `known` that overlaps `prefix`, or null. Two prefixes overlap if one begins
+// with the other. The non-empty prefixes in `known` must not overlap each other.
 inline const std::string* find_overlapping_prefix(std::string_view prefix,
                                                   const std::set<std::string, std::less<>>& known) {
   if (known.empty()) return nullptr;

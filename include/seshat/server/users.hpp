@@ -44,7 +44,7 @@ struct Account {
   acl::User user;
   std::shared_ptr<const Permissions> permissions;  // null: the user may do everything
   // The id of the account; 0 for the default user. A user that is deleted and created again gets a
-  // new id, so that clients of the deleted user are not logged in as the new one.
+  // new id. Otherwise clients of the deleted user would stay logged in as the new user.
   std::uint64_t id = 0;
 };
 using Accounts = std::map<std::string, Account, std::less<>>;
@@ -88,7 +88,7 @@ class Users {
         acl::default_user(), std::make_shared<const Permissions>(
                                  *Permissions::from_rules_text(kRestrictedAclRules, commands))};
   }
-  // Lifts the access restriction that applies while a new node waits for the cluster's ACL users.
+  // Undoes restrict_until_users_loaded().
   void mark_cluster_users_loaded() { restricted_default_account_.reset(); }
   // Returns whether access is restricted because this new node still waits for its cluster's users.
   [[nodiscard]] bool is_awaiting_cluster_users() const {
@@ -174,7 +174,7 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   acl::User user;
   if (const auto error =
           acl::apply_user_rules(user, views, make_command_name_validator(commands))) {
-    // Hide a rule that contains a password, because the error may be logged.
+    // Keep passwords out of the error text, because the error may be logged.
     const bool is_secret = error->rule.starts_with('>') || error->rule.starts_with('<');
     return Error{"'" + (is_secret ? "(a password)" : error->rule) +
                  "': " + std::string(error->reason)};

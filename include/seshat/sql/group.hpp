@@ -78,7 +78,7 @@ class RaftGroup {
   [[nodiscard]] virtual RaftGroupView view() const = 0;
 
   // Proposes an encoded SqlLogEntry if this node leads in `term`. `done` gets true if the entry was
-  // committed and took effect. Otherwise `done` gets false, which includes an unknown outcome.
+  // committed and took effect. It gets false if the entry failed or its outcome is unknown.
   // Callbacks may run inside this call, so hold no lock.
   virtual void propose(Term term, std::string entry, Done done) = 0;
   // Calls `done` once all currently committed entries are stored on a majority of the voters. Only
@@ -87,8 +87,8 @@ class RaftGroup {
   virtual void await_replica_majority(Term term, std::function<void()> done) = 0;
   // Tells await_replica_majority() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
-  // Reads a batch of pieces (chunks of PostgreSQL's WAL) from the Raft log, starting at number
-  // `first`. The batch is empty if the log lacks that piece. Blocks on the disk.
+  // Reads a batch of WAL pieces from the Raft log, starting at piece number `first`. The batch is
+  // empty if the log lacks that piece. Blocks on the disk.
   [[nodiscard]] virtual Result<std::vector<WalPiece>> read_wal(std::uint64_t first) = 0;
 
   // Returns whether this node leads in `term` and holds a lease. The lease guarantees that no other

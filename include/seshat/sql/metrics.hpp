@@ -29,7 +29,7 @@ struct Metrics {
   std::uint64_t replay_lag_bytes = 0;
   std::uint64_t connections = 0;
   std::uint64_t failures = 0;  // PostgreSQL failures and failed attempts to copy the database
-  // Their Redis commands have not run yet.
+  // The number of SQL transactions whose Redis commands have not run yet.
   std::uint64_t pending_outbox_transactions = 0;
   std::uint64_t outbox_executed = 0;
   std::uint64_t outbox_failed = 0;

@@ -40,7 +40,7 @@ class Postgres {
     CopyMethod method = CopyMethod::kCreate;
     Timeline timeline = {};     // the WAL timeline that the source server must be on
     bool from_replica = false;  // whether the source server is still a standby
-    // To make room for the new directory.
+    // Whether the old directory may be deleted to make room for the new one.
     bool may_delete_old_data_dir = false;
   };
   enum class FailureCause : std::uint8_t {
@@ -54,9 +54,9 @@ class Postgres {
     // Why the server or begin_database_copy() has failed. poll() reports a failure only once, in
     // the state kStopped.
     std::optional<Error> failure = {};
-    // Set once, in the state kStopped, when begin_database_copy() has finished and synced the new
-    // data directory. The directory has the WAL at least up to this position. Every change in a
-    // cloned or rewound directory is also in the Raft log.
+    // Set when begin_database_copy() has finished and synced the new data directory. The directory
+    // has the WAL at least up to this position. poll() reports it only once, in the state kStopped.
+    // Every change in a cloned or rewound directory is also in the Raft log.
     std::optional<Lsn> copied_to_lsn = {};
   };
   // The progress of a standby's WAL replay.
@@ -93,9 +93,10 @@ class Postgres {
   [[nodiscard]] virtual LocalCopyMetadata load_copy_metadata() = 0;
   // Syncs the WAL files, and then stores `copy` as the metadata of the data directory.
   [[nodiscard]] virtual Result<void> save_copy_metadata(const LocalCopyMetadata& copy) = 0;
-  // Writes a chunk of WAL to the WAL files. Writing the same chunk again is harmless.
+  // Writes `piece` to the WAL files. Writing the same piece again is harmless.
   [[nodiscard]] virtual Result<void> write_wal(const WalPiece& piece) = 0;
-  // Returns whether the stopped server is still a standby, because no promotion has taken effect.
+  // Returns whether the stopped server is still a standby. It is one until a promotion takes
+  // effect.
   [[nodiscard]] virtual bool is_still_replica() = 0;
 
   // ---- while the server is stopped
@@ -104,8 +105,8 @@ class Postgres {
   // Replaces the old data directory with the one from begin_database_copy(), and stores `copy` as
   // its metadata. After a crash, the files and the metadata are both old or both new.
   [[nodiscard]] virtual Result<void> install_database_copy(const LocalCopyMetadata& copy) = 0;
-  // Turns a primary into a standby, if the primary has shut down cleanly and all its WAL is in
-  // `log`.
+  // Turns a primary into a standby. Does nothing unless the primary has shut down cleanly and all
+  // its WAL is in `log`.
   virtual void try_demote_to_standby(const WalMetadata& log) = 0;
   // Starts the PostgreSQL server in the given role: primary or replica.
   virtual void start(LocalCopyMetadata::Kind as) = 0;

@@ -64,8 +64,8 @@ struct PostgresReport {
   // The node's Raft term if its PostgreSQL replica is ready to follow any new primary's timeline;
   // otherwise 0.
   Term replica_in = {};
-  // The Raft term in which the node is the leader and offers its PostgreSQL replica for cloning. 0
-  // if the node makes no such offer.
+  // The node's Raft term if the node is the leader and lets others clone its PostgreSQL replica;
+  // otherwise 0.
   Term source_in = {};
   // Whether the node's data directory can start as the primary without a promotion.
   bool can_resume = false;
@@ -142,8 +142,8 @@ class PostgresReportTable {
     return {};
   }
 
-  // Returns the highest number n such that a majority of the voters has synced all WAL pieces below
-  // n to PostgreSQL's files. Returns nullopt if no majority has a copy of the database.
+  // Returns how far a majority of the voters has synced the WAL to PostgreSQL's files. A result of
+  // n covers all WAL pieces below n. Returns nullopt if no majority has a copy of the database.
   [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(const RaftGroupView& view,
                                                                        std::uint64_t now_ms) const {
     std::vector<std::uint64_t> synced;

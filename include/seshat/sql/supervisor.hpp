@@ -20,8 +20,9 @@
 // 4. A copy is kept until its replacement is complete. It is deleted earlier only if the disk has
 //    no room for both, and the other nodes with a copy form a majority.
 // 5. Commits are acknowledged, and old WAL is deleted from the log, only if a majority has a copy.
-// 6. A promotion invalidates the old primary's copy, so it needs replicas on a majority of the
-//    voters. Otherwise the old primary leads again, or other nodes first clone the leader's copy.
+// 6. A server is promoted only if a majority of the voters has a replica. The old primary's copy
+//    does not count, because the promotion invalidates it. With too few replicas, the old primary
+//    leads again, or other nodes first clone the leader's copy.
 // 7. In a planned leadership transfer, the primary sends all its WAL to Raft and becomes a replica.
 //
 // Threads: one owner. The simulator runs this code with a model of PostgreSQL.
@@ -156,7 +157,7 @@ class PostgresSupervisor {
   // Starts to stream the WAL of the PostgreSQL primary into the Raft log.
   void start_wal_feed();
   // Does the primary's periodic work. Sets read-only mode if disk space is low, and trims old WAL
-  // from the Raft log. For a new database, records in the log when a majority has a copy.
+  // from the Raft log. Marks a new database as established once a majority has a copy.
   void run_primary_maintenance();
   // Measures the standby's replay lag. If WAL replay has stalled, marks the database files as
   // damaged.
@@ -233,9 +234,9 @@ class PostgresSupervisor {
   bool has_wal_to_write_ = false;
 
   LocalCopyMetadata local_copy_metadata_;  // metadata of the local database, as stored on disk
-  std::uint64_t next_wal_piece_to_write_;  // number of the next WAL chunk to write to pg_wal
+  std::uint64_t next_wal_piece_to_write_;  // number of the next WAL piece to write to pg_wal
   std::uint64_t next_progress_save_at_ms_ = 0;
-  // The number of the first WAL chunk that this node still has to archive.
+  // The number of the first WAL piece that this node still has to archive.
   std::uint64_t first_unarchived_piece_ = PostgresReport::kNoWalNeeded;
 
   // State while the local database is being created, cloned or rewound.
@@ -265,8 +266,7 @@ class PostgresSupervisor {
   bool is_serving_as_primary_ = false;
   bool is_read_only_ = false;
   std::uint64_t next_log_maintenance_at_ms_ = 0;
-  // The number of the first WAL chunk (piece) to keep. This leader has proposed to delete all
-  // earlier ones from the Raft log.
+  // This leader has proposed to delete all WAL pieces below this number from the Raft log.
   std::uint64_t proposed_first_piece_to_keep_ = 0;
   std::optional<LeadershipTransfer> leadership_transfer_;
   std::uint64_t leader_transfer_retry_at_ms_ = 0;
@@ -436,10 +436,10 @@ inline void PostgresSupervisor::step_as_leader() {
     promote_if_ready();
 }
 
-// Handles the case that too few nodes have a standby for this leader to promote its own. There are
-// three steps. First, wait, because the missing status reports are usually in flight. Second, try
-// to transfer leadership to the old primary, unless another node is already cloning this node's
-// standby. Third, if there is no transfer, let the other nodes clone this node's standby.
+// Handles a promotion that must wait because too few nodes have a replica. At first, does nothing,
+// because the missing status reports are usually in flight. Then tries to transfer leadership to
+// the old primary. If that is not possible, lets the other nodes clone this node's replica. No
+// transfer is tried while a node is cloning that replica.
 inline void PostgresSupervisor::handle_too_few_replicas() {
   if (term_as_clone_source_ != group_view_.term &&
       now_ms_ - awaiting_primary_since_ms_ < 2 * PostgresReportTable::kReportIntervalMs)
@@ -460,8 +460,6 @@ inline void PostgresSupervisor::handle_too_few_replicas() {
   awaiting_primary_since_ms_ = now_ms_;
 }
 
-// Starts a leadership transfer if one was requested or the disk is low, but only when the target
-// node could take over at once.
 inline void PostgresSupervisor::maybe_begin_leader_transfer() {
   constexpr std::uint64_t kCheckpointTimeoutMs = 12'000;
   const bool needs_disk_space =
@@ -648,7 +646,8 @@ inline void PostgresSupervisor::step_as_follower() {
 }
 
 // Writes new WAL to pg_wal, and runs PostgreSQL as a standby. PostgreSQL starts only after all
-// missing WAL is written, because after a crash the tables may be ahead of the WAL files.
+// missing WAL is written. A crash can lose WAL whose changes are already in the tables, and
+// PostgreSQL needs that WAL to recover.
 inline void PostgresSupervisor::run_replica() {
   if (now_ms_ < restart_backoff_until_ms_) return;
   if (write_next_wal_batch() && can_start_postgres()) {
@@ -734,8 +733,9 @@ inline bool PostgresSupervisor::write_next_wal_batch() {
   return next_wal_piece_to_write_ == group_view_.wal_metadata.next;
 }
 
-// Syncs the WAL files and stores the metadata `copy`. Returns false on failure. A failed fsync may
-// lose data even if the next fsync succeeds. So after a failure, the unsynced WAL is written again.
+// Syncs the WAL files and stores the metadata `copy`. Returns false on failure. After a failure,
+// the unsynced WAL is written again. Repeating only the fsync would not be safe, because the failed
+// fsync may have discarded the data.
 inline bool PostgresSupervisor::save_copy_metadata(const LocalCopyMetadata& copy) {
   const Result<void> saved = postgres_.save_copy_metadata(copy);
   if (saved) local_copy_metadata_ = copy;

@@ -124,8 +124,8 @@ struct WalMetadata {
     if (piece.number != next) return false;
     if (!piece.beginning) return piece.token == current_timeline().token && piece.offset == end;
     if (piece.beginning->parent == 0) return !is_established;
-    // A segment switch record skips the rest of its WAL file. So a new timeline may begin after
-    // `end`, but no later than the end of the current WAL file.
+    // Allow a new timeline to begin after `end`, up to the end of the current WAL file. Such a gap
+    // is valid, because PostgreSQL can skip the rest of a file (a segment switch).
     const Lsn furthest = (end + kWalSegmentBytes - 1) / kWalSegmentBytes * kWalSegmentBytes;
     return piece.beginning->database == database &&
            piece.beginning->parent == current_timeline().number &&

@@ -4,10 +4,10 @@
 //   rows in RocksDB that the batch has not changed ─┬─> scan_with_changes_applied()
 //   rows that the batch has written, sorted ────────┘
 //
-// A scan must step over deleted rows. Replicas compact those rows at different times, so the steps
-// can't count towards a script's deterministic work limit. A script could therefore rescan the same
-// deleted rows for hours. To prevent that, the scanner remembers empty ranges that were slow to
-// search, and later scans skip them. Results are not affected.
+// The scanner remembers empty key ranges that were slow to search, and later scans skip them. This
+// does not change any result. Without it, a script could step over the same deleted rows for hours.
+// The script's work limit would not stop that. The limit can't count deleted rows, because their
+// number differs between replicas.
 //
 // Threads: only the thread that applies the batch.
 #ifndef SESHAT_STORE_BATCH_SCANS_HPP

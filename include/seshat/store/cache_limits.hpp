@@ -26,8 +26,8 @@ class CacheResizer {
   CacheResizer(const StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Shrinks the caches to make room for a client write of `write_bytes`. `copies` is the number of
-  // further copies of the write that will be made in memory. Does nothing for a small write, which
+  // Shrinks the caches to make room for a client write of `write_bytes`. `copies` says how many
+  // more times the written bytes will be copied in memory. Does nothing for a small write, which
   // fits the normal budgets.
   void make_room_for_write(std::uint64_t write_bytes, std::uint64_t copies) {
     if (options_.memory_size_bytes == 0 || write_bytes < resize_step_bytes_) return;
@@ -44,8 +44,8 @@ class CacheResizer {
   void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
-    // Halve the memory set aside by make_room_for_write(). Large writes are assumed to have
-    // allocated the other half by now.
+    // Halve the memory set aside by make_room_for_write(). Assume that the writes have allocated
+    // half of it by now, so that half already counts as used memory.
     expected_allocation_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));

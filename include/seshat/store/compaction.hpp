@@ -21,8 +21,9 @@
 // Compactions drop the rows with dead numbers.
 //
 // Guarantees: A row is removed only after the effect of the FLUSHDB or FLUSHALL is durable.
-//             Otherwise a crash could bring back an older state that needs the row. Compaction
-//             filters ignore RocksDB snapshots, so a point_in_time_view() uses pause_row_cleanup().
+//             Otherwise a crash could bring back an older state that needs the row. A reader of
+//             a RocksDB snapshot must call pause_row_cleanup(), because compaction filters drop
+//             even the rows that a snapshot needs.
 // Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks.
 // Limits:     Some deleted log entries may remain on disk: up to a quarter of a write buffer, and
 //             those in the newest tables.
@@ -177,7 +178,7 @@ inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
 // Tracks which Redis databases were emptied, so that compactions can drop their old rows.
 class EmptiedDatabaseTracker {
  public:
-  // The internal numbers that identify the Redis databases in row keys, as of a durable state.
+  // The internal numbers that identify the Redis databases in row keys.
   // FLUSHDB gives a database a new number; its old number is then dead.
   struct DatabaseStorageNumbers {
     std::uint32_t next_number = 0;  // the number that the next FLUSHDB will assign
@@ -200,7 +201,7 @@ class EmptiedDatabaseTracker {
   };
 
   // Records which database numbers are in use in `state`, so that compactions can drop the rows of
-  // flushed databases. `state` must be durable. Does nothing while a token from pause_row_cleanup()
+  // emptied databases. `state` must be durable. Does nothing while a token from pause_row_cleanup()
   // exists.
   void update_from_durable_state(const MachineState& state) {
     const std::lock_guard lock(mutex_);
@@ -216,7 +217,7 @@ class EmptiedDatabaseTracker {
     });
   }
   // Returns a token that pauses the removal of dead rows. While the token exists, compactions keep
-  // the rows of databases that are flushed after this call.
+  // the rows of databases that are emptied after this call.
   [[nodiscard]] std::shared_ptr<const void> pause_row_cleanup() const {
     const std::lock_guard lock(mutex_);
     return cleanup_pause_token_;

@@ -133,8 +133,8 @@ class StoreCompactor {
   static constexpr std::chrono::seconds kPollInterval{1};
   static constexpr std::uint64_t kLevel0SlowdownTrigger =
       2 * CompactionPicker::kLevel0CompactionTrigger;
-  // The estimated cost of one Bloom filter miss, and of skipping one tombstone. The unit is the
-  // number of bytes that could be compacted in the same time.
+  // The estimated cost of one Bloom filter miss, and of skipping one tombstone. A cost of n means
+  // that the operation takes as long as compacting n bytes.
   static constexpr std::uint64_t kBloomFilterMissCostBytes = 128;
   static constexpr std::uint64_t kTombstoneSkipCostBytes = 20;
 
@@ -159,8 +159,7 @@ class StoreCompactor {
   [[nodiscard]] GroupCompactionState& compaction_state_of(const StoreGroup& group) {
     return compaction_state_by_group_[group.id.value];
   }
-  // Returns a RocksDB counter divided by the number of shards. This estimates one shard's share,
-  // because RocksDB has one counter for all column families.
+  // Estimates one shard's share of a RocksDB counter. RocksDB keeps only a total for all shards.
   [[nodiscard]] std::uint64_t ticker_count_per_shard(rocksdb::Tickers counter) const {
     return database_.ticker_count(counter) / database_.shard_count();
   }
@@ -173,8 +172,8 @@ class StoreCompactor {
   // ---- Steps
 
   // Runs one step of leveled compaction if `group` needs one, and returns whether a step ran.
-  // Nearly every lookup probes all level-0 tables. So level 0 is merged early if the data is small,
-  // or once lookups have wasted as much time as the merge would take.
+  // Level 0 may be merged before it is full, because each of its tables slows down lookups. That
+  // happens if the data is small, or once lookups have wasted as much time as the merge would take.
   bool try_leveled_compaction(StoreGroup& group) {
     constexpr std::size_t kMinTablesToMerge = 4;
     const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
@@ -290,8 +289,9 @@ class StoreCompactor {
         begin_full_compaction(group);
     }
   }
-  // Returns whether `group` should start a full compaction. Unless disk space is short, a busy node
-  // waits until a quarter of the group's bytes on disk are deleted or overwritten data.
+  // Returns whether `group` should start a full compaction. A busy node waits until a quarter of
+  // the group's bytes on disk are dead (deleted or overwritten). A node that is idle or short of
+  // disk space starts earlier.
   [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kMinBytesToFree = 16 << 20;
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.

@@ -64,9 +64,8 @@ class DataDir {
                             &DataDir::create_rocksdb_directory}) {
       if (Result<void> done = ((*dir).*step)(); !done) return done.error();
     }
-    // Restrict access to the subdirectories too. The data directory itself may be the root of a
-    // volume that another user owns. In that case, the data directory's permissions can't be
-    // changed.
+    // Restrict access to the subdirectories too, because restricting the data directory itself can
+    // fail. For example, it may be the root of a volume that another user owns.
     for (const std::string& each : {dir->path(), dir->rocksdb_path(), dir->snapshots_path()}) {
       store_detail::restrict_to_owner(env, each);
     }

@@ -141,8 +141,8 @@ class StoreDatabase {
       store_detail::ColumnFamilyIndex family) const {
     return *shared_families_[family];
   }
-  // Returns the column families that installing a snapshot never replaces: all except those with
-  // state machine data.
+  // Returns the column families that hold no state machine data. Installing a snapshot never
+  // replaces them.
   [[nodiscard]] std::vector<rocksdb::ColumnFamilyHandle*> non_data_column_families() const {
     std::vector<rocksdb::ColumnFamilyHandle*> families;
     families.reserve(kSharedColumnFamilies.size() + families_by_group_.size());
@@ -166,8 +166,8 @@ class StoreDatabase {
   // generation). Blocks on the disk. Any thread may call it.
   [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> create_data_family(GroupId group);
   // Writes `batch` to RocksDB. Any thread may call this function. The write waits while a column
-  // family is being created or dropped. The reason is that in unordered_write mode, RocksDB looks
-  // up a batch's families without a lock.
+  // family is being created or dropped. Otherwise there would be a data race, because RocksDB looks
+  // up column families without a lock in unordered_write mode.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
                                       rocksdb::WriteBatch& batch) {
     disk_space_->record_bytes_written(batch.GetDataSize());
@@ -175,7 +175,7 @@ class StoreDatabase {
     return db_->Write(options, &batch);
   }
   // Returns whether a batch of `batch_bytes` would push the memtables far beyond their budget.
-  // RocksDB limits only the number of memtables, and a memtable accepts a batch of any size.
+  // RocksDB does not prevent that, because a memtable accepts a batch of any size.
   [[nodiscard]] bool would_overfill_memtables(std::size_t batch_bytes) const {
     const rocksdb::WriteBufferManager& buffers = *db_options_.write_buffer_manager;
     const bool is_large = batch_bytes > buffers.buffer_size() / 2;
@@ -502,8 +502,8 @@ StoreDatabase::list_family_descriptors() {
 
 // Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its
 // own compaction filters, because each group numbers its Redis databases separately
-// (store/compaction.hpp). A number that FLUSHDB has abandoned in one group may still be in use in
-// another.
+// (store/compaction.hpp). With a shared filter, a FLUSHDB in one group could drop live rows of
+// another group.
 inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_families(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
   if (entry) return *entry;
@@ -670,8 +670,8 @@ inline void StoreDatabase::collect_measurements(
   store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
 }
 
-// Checks that all column families except the default one are empty, including those of groups that
-// the caller has not opened. Logs come last, because skipping their deleted entries may be slow.
+// Checks the column families of every group on disk, even if the caller has not opened that group.
+// Logs are checked last, because skipping their deleted entries may be slow.
 inline bool StoreDatabase::has_no_group_data() const {
   std::vector families = {shared_families_[store_detail::kSystemRaftState],
                           shared_families_[store_detail::kDataRaftState]};

@@ -2,8 +2,8 @@
 // seshat/store/dead_bytes.hpp - estimates how many bytes in a group's table files are dead.
 //
 // A row is dead if it was deleted or overwritten, is a tombstone, or belongs to an emptied
-// database. RocksDB counts tombstones, but a tombstone may hide ten bytes or ten megabytes. So each
-// table file samples its rows at evenly spaced offsets, and stores the samples as a property:
+// database. Counting tombstones is not enough, because one may hide ten bytes or ten megabytes.
+// Instead, each table file stores samples of its rows, taken at evenly spaced offsets:
 //
 //   table      │ a │ b       │c│d│ e               │ f │
 //   samples      ^      ^     ^      ^      ^        ^      a, b, c, e, e, f

@@ -88,8 +88,8 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
     *result = {to, done};
     return {};
   }
-  // Disables the kernel's readahead, which would otherwise run for every lookup. RocksDB does its
-  // own readahead for scans and compactions, because this class has no Prefetch().
+  // Disables the kernel's readahead, which would otherwise run for every lookup. Scans and
+  // compactions still get readahead from RocksDB itself.
   void Hint([[maybe_unused]] AccessPattern pattern) override {
 #ifdef POSIX_FADV_RANDOM
     if (pattern == kRandom) (void)::posix_fadvise(fd_, 0, 0, POSIX_FADV_RANDOM);

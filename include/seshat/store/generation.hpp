@@ -79,8 +79,6 @@ class DataGeneration {
   rocksdb::ColumnFamilyHandle& column_family_;
   mutable WriteBehindBuffer write_behind_buffer_;
   mutable RowCache row_cache_;
-  // Three views of the same data. They differ in where they may read: only memory, also the OS file
-  // cache, or also the disk.
   CachedColumnFamilyMap memory_only_view_;
   CachedColumnFamilyMap nonblocking_view_;
   CachedColumnFamilyMap blocking_disk_view_;
@@ -118,11 +116,11 @@ class CurrentGenerationView final : public OrderedMap {
   std::shared_ptr<const DataGeneration> current_generation_;
 };
 
-// Returns a point-in-time view of the data in `generation`, without the changes that are not in
-// RocksDB yet; see Store::freeze(). RocksDB keeps overwritten rows while the view exists.
-// Destroying the view may delete files, so do that on a thread that may block. `hold` is a token
-// from EmptiedDatabaseTracker::pause_row_cleanup(). The token preserves the rows of Redis databases
-// that are emptied later.
+// Returns a point-in-time view of the data in `generation`. The view omits changes that are still
+// in the write-behind buffer. RocksDB keeps overwritten rows while the view exists. Destroying the
+// view may delete files, so do that on a thread that may block. `hold` is a token from
+// EmptiedDatabaseTracker::pause_row_cleanup(). The token preserves the rows of Redis databases that
+// are emptied later.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> hold) {

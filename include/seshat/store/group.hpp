@@ -164,8 +164,8 @@ class StoreGroup {
                                                   database_.nonblocking_read_tier(),
                                                   on_corruption_);
   }
-  // Returns the size limit of the group's row cache. The limit is small for a group without keys,
-  // and for the SQL group, whose rows are read only once.
+  // Returns the size limit of the group's row cache. A group without Redis keys gets a small cache.
+  // So does the SQL group, because its rows are read only once.
   [[nodiscard]] std::size_t row_cache_limit_bytes() const {
     constexpr std::size_t kSmallRowCacheBytes = 1 << 20;
     const std::size_t share_bytes =
@@ -184,8 +184,8 @@ class StoreGroup {
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void publish_applied_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
-    // Set `applied_index` first. After on_batch_visible(), a scan must see the batch's rows. A scan
-    // waits only until RocksDB has the changes up to `applied_index`.
+    // Set `applied_index` before announcing the batch. A scan reads RocksDB, and waits only for the
+    // changes up to `applied_index`. With the old index, a scan could miss the batch's rows.
     applied_index = last.value;
     machine->on_batch_visible();
   }

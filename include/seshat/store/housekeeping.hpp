@@ -53,7 +53,7 @@ class StoreHousekeeping {
     }
   }
 
-  // Flushes all memtables, which frees their memory and the WAL, and removes deleted log entries
+  // Flushes all memtables, which frees their memory and the WAL. Then removes deleted log entries
   // from the disk. It blocks. Any thread may call it.
   void flush_and_reclaim_space() {
     std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
@@ -62,8 +62,9 @@ class StoreHousekeeping {
     release_free_memory();
   }
 
-  // Frees memory and disk space once five consecutive calls of this function have seen no log
-  // write. Otherwise memtables and malloc would keep their memory forever after a burst of writes.
+  // Frees memory and disk space when the store becomes idle. Otherwise memtables and malloc would
+  // keep their memory forever after a burst of writes. The store counts as idle after five calls in
+  // a row with no new log write.
   void reclaim_space_if_idle(const StoreStats& stats) {
     constexpr int kIdleChecksBeforeReclaim = 5;
     constexpr std::uint64_t kMinMemtableBytesToFlush = 8 << 20;

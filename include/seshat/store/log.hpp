@@ -53,10 +53,12 @@ namespace seshat::store_detail {
 //   log:00000000000000000048   48
 //   log:00000000000000000049   49 50
 //
-// RocksDB's overhead for each row is about the cost of writing a kilobyte, and entries are often
-// shorter. So entries that are written together share a row of up to 64 KB, whose key is the first
-// index. A row is valid up to the start of the next one. Replacing entries from 45 on therefore
-// leaves row 42 unchanged, and a concurrent reader still finds the committed entries in it.
+// Entries that are written together share a row of up to 64 KB. The row's key holds the index of
+// its first entry. Sharing is faster, because each row costs RocksDB about as much as writing a
+// kilobyte, and most entries are shorter.
+//
+// A row is valid only up to the start of the next row. To replace the entries from 45 on, the log
+// adds a row 45 and leaves row 42 unchanged. A concurrent reader still finds entries 42 to 44.
 
 inline constexpr std::string_view kLogKeyPrefix = "log:";
 inline constexpr std::size_t kLogIndexDigits = 20;
@@ -391,18 +393,18 @@ class StoreLog {
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
   void reclaim_disk_space(std::uint64_t min_compaction_bytes) {
-    // Drop only the RocksDB rows before the row with the last deleted entry. Dropping everything
-    // before the first live entry would be unsafe, because that entry's row may not be durable yet.
+    // Keep the row that holds the last deleted entry, and drop all earlier rows. A crash could make
+    // that row needed again, because the row after it may not be durable yet.
     advance_low_watermark(Index{durable_compacted_index_});
     store_detail::reclaim_log_space(db_, log_family_, low_watermark_->first_needed_key(),
                                     min_compaction_bytes);
   }
 
   [[nodiscard]] Result<std::optional<raft::HardState>> hard_state() const;
-  // Returns the log that Raft starts with: all entries after `applied`, and up to `tail_size_bytes`
-  // of earlier ones for followers that are slightly behind.
+  // Returns the log that Raft starts with. It contains all entries after `applied`. It also
+  // contains up to `tail_size_bytes` of earlier entries, for followers that are slightly behind.
   [[nodiscard]] Result<raft::Restored> restore(Index applied, std::size_t tail_size_bytes) const;
-  // Returns the entries from `fetch.from` on, within the limits of `fetch`, and the term of the
+  // Returns the entries that `fetch` asks for, and the term of the
   // entry before them. Returns no entries if they have been deleted.
   [[nodiscard]] Result<FetchedEntries> read_entries(const raft::Fetch& fetch) const {
     Result<FetchedEntries> fetched = read_entries_unchecked(fetch);
@@ -446,8 +448,8 @@ class StoreLog {
       if (is_new) first_entry_of_each_term_.push_back({entry.index, entry.term});
     }
   }
-  // Returns the term of entry `index`, from memory if possible: reading a large entry would delay
-  // the next log write. Only the writing thread may call it.
+  // Returns the term of entry `index`. Avoids the disk if possible, because reading a large entry
+  // would delay the next log write. Only the writing thread may call this function.
   [[nodiscard]] Result<Term> term_at_compaction_point(Index index) {
     while (first_entry_of_each_term_.size() > 1 && first_entry_of_each_term_[1].index <= index)
       first_entry_of_each_term_.pop_front();
@@ -457,9 +459,9 @@ class StoreLog {
   }
   [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
                                        rocksdb::WriteBatch& batch);
-  // Adds the record of `base`, the last deleted entry, to `batch`. `base` may be in the middle of a
-  // row. Older releases don't expect that, and would wrongly report missing entries. So the record
-  // has a format version that those releases refuse.
+  // Adds the record of `base`, the last deleted entry, to `batch`. The record has a format version
+  // that older releases refuse. Otherwise they would wrongly report missing entries whenever `base`
+  // is in the middle of a row.
   [[nodiscard]] rocksdb::Status stage_last_compacted_entry(IndexAndTerm base,
                                                            rocksdb::WriteBatch& batch) {
     std::string bytes;
@@ -476,8 +478,8 @@ class StoreLog {
     if (!entry) return entry.error();
     return entry->term;
   }
-  // Reads the entries that `fetch` asks for. Stops at its size limit, but not before the first
-  // entry.
+  // Reads the entries that `fetch` asks for. Stops at the size limit of `fetch`, but always reads
+  // at least one entry.
   [[nodiscard]] Result<FetchedEntries> read_entries_unchecked(const raft::Fetch& fetch) const;
   [[nodiscard]] Result<Index> first_index_to_preload(Index applied, std::size_t size_bytes) const;
 
@@ -605,9 +607,9 @@ inline void StoreLog::advance_low_watermark(Index index) {
   if (at->Valid()) low_watermark_->advance_to(at->key().ToString());
 }
 
-// Adds writes to `batch` that empty the log. This happens only once for each installed snapshot, so
-// a range tombstone does no harm. The tombstone covers all rows, because a row that starts before
-// `base` may contain later entries.
+// Adds writes to `batch` that empty the log. Uses a range tombstone, which is cheap enough for a
+// rare event like a snapshot installation. The range includes the rows that start before `base`,
+// because such a row may also hold entries after `base`.
 inline rocksdb::Status StoreLog::reset_to_snapshot(IndexAndTerm base, rocksdb::WriteBatch& batch) {
   rocksdb::Status status = stage_last_compacted_entry(base, batch);
   if (status.ok() && last_index_ > base.index) {

@@ -65,8 +65,9 @@ class ColumnFamilyMap final : public OrderedMap {
   // Looks up `key`, and stores RocksDB's status in `status`.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value,
                            rocksdb::Status& status) const {
-    // Work around a bug in RocksDB 7.8.3: if a memory-only read needs a table that is not open,
-    // Get() returns OK and leaves `value` unchanged. So an empty value is treated as not in memory.
+    // In a memory-only read, treat an empty value as not in memory. This works around a bug in
+    // RocksDB 7.8.3. If such a read needs a table that is not open, Get() returns OK without
+    // setting `value`.
     value.clear();
     const NonblockingReadScope scope(read_tier_ == ReadTier::kFileCache);
     status = db_->Get(read_options_, family_, to_slice(key), &value);
@@ -216,8 +217,8 @@ class CachedColumnFamilyMap final : public OrderedMap {
   ColumnFamilyMap rocksdb_map_;
 };
 
-// Reads the keys one by one, and retries if changes were applied in between, so that the result is
-// consistent.
+// Reads the keys one by one. Starts over if changes were applied during the read, so that all
+// values come from the same state.
 inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::string> keys,
                                                         const VisitRow& visit) const {
   std::vector<std::pair<Lookup, std::string>> rows(keys.size());
@@ -300,9 +301,9 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
 // batch see its own changes.
 class StoreBatch final : public Batch {
  public:
-  // Starts a batch that reads from `base_state` and commits to `buffer`, the write-behind buffer of
-  // that state. The batch collects its changes in `changes`, which must be empty. After
-  // `max_read_bytes` were read, further lookups fail with Lookup::kNotInMemory.
+  // Starts a batch that reads from `base_state` and commits to `buffer`. `buffer` must be the
+  // write-behind buffer of `base_state`. The batch collects its changes in `changes`, which must be
+  // empty. After `max_read_bytes` were read, further lookups fail with Lookup::kNotInMemory.
   StoreBatch(WriteBehindBuffer& buffer, const CachedColumnFamilyMap& base_state, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
       : write_behind_buffer_(buffer),

@@ -118,10 +118,10 @@ inline constexpr std::array<const char*, 7> kColumnFamilyNames{
   return kColumnFamilyNames[group == kSystemGroup ? kSystemData : kDataKv];
 }
 
-// A logger that discards RocksDB's info log. RocksDB writes some lines while holding a lock that
-// reads need, so a stuck disk would block the event loop. Also, Debian's RocksDB 7.8.3 fails an
-// assertion after a line did not fit on a full disk. Important errors are still returned as a
-// Status.
+// A logger that discards RocksDB's info log. RocksDB logs some lines while holding a lock that
+// readers also take. With a real log file, a stuck disk could therefore block the event loop. Also,
+// Debian's RocksDB 7.8.3 fails an assertion if it logs to a full disk. Important errors are still
+// returned as a Status.
 class NullLogger final : public rocksdb::Logger {
  public:
   using rocksdb::Logger::Logv;
@@ -156,8 +156,8 @@ template <class Open>
 }
 
 // The free disk space that is required to enable fallocate. RocksDB preallocates slightly more than
-// a write buffer for each new WAL, which could fill a nearly full disk. This is checked once at
-// startup; min_free_disk_mb covers disks that fill up later.
+// a write buffer for each new WAL, which could fill a nearly full disk. The free space is checked
+// once at startup; min_free_disk_mb covers disks that fill up later.
 inline constexpr std::uint64_t kFallocateMinFreeDiskBytes = 512u << 20;
 
 inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
@@ -175,8 +175,8 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
       kUnlimitedTrashRatio, kFileDeletionChunkBytes));
 }
 
-// Sets the rate of file deletion: unlimited while disk space is short or many files wait for
-// deletion, and throttled otherwise. Call it regularly.
+// Sets the rate of file deletion. Normally the rate is limited. The limit is lifted while disk
+// space is short or many files wait for deletion. Call this function regularly.
 inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const DiskSpace& space) {
   const std::uint64_t max_trash_bytes = std::min<std::uint64_t>(1 << 30, space.free_bytes() / 8);
   const bool is_urgent =
@@ -193,17 +193,16 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects
   // whether that loses synced data.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
-  // Flushes the recovered data before the database opens, because Raft treats its initial state as
+  // Flush the recovered data before the database opens, because Raft treats its initial state as
   // durable.
   db.avoid_flush_during_recovery = false;
 
-  // Limit the total size of all memtables (96 MB by default). The WAL can't be deleted until every
-  // column family is flushed, so all families are flushed when the WAL reaches about 48 MB. This
-  // limits disk space and recovery time.
+  // Limit the total size of all memtables (96 MB by default).
   db.write_buffer_manager = std::make_shared<rocksdb::WriteBufferManager>(
       options.write_buffer_size_bytes + options.write_buffer_size_bytes / 2);
-  // The WAL limit depends on the node id, so that nodes flush at different times. A flush delays
-  // the syncs of one node, while the others still form a majority.
+  // Limit the WAL (about 48 MB by default), to bound disk space and recovery time. At the limit,
+  // RocksDB flushes the memtables, which slows down syncs. The limit varies with the node id.
+  // Otherwise all nodes would flush at the same time, and commits would be delayed.
   db.max_total_wal_size = options.write_buffer_size_bytes / 4 * 3 -
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
@@ -278,8 +277,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
     table.partition_filters = true;
     // Use prefix compression in the index, so that more of the index fits into the block cache.
     table.index_block_restart_interval = 8;
-    // Keep the memtable's Bloom filter small: about 8 bits per 100-byte row. A full WAL forces a
-    // new memtable, and writes wait while the new memtable's filter is zeroed.
+    // Keep the memtable's Bloom filter small: about 8 bits per 100-byte row. Writes wait while the
+    // filter of each new memtable is zeroed.
     cf.memtable_prefix_bloom_size_ratio = 0.01;
     cf.memtable_whole_key_filtering = true;
   }
@@ -287,9 +286,9 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   return cf;
 }
 
-// Returns the options for the log or data column family of any shard except the first. These
-// memtables allocate small arena blocks, because RocksDB counts whole blocks against the memory
-// limit that all families share.
+// Returns the options for the log or data column family of any shard except the first. The family's
+// memtables allocate memory in small blocks. Large blocks would waste the memory budget that all
+// families share, because RocksDB counts even a nearly empty block in full.
 [[nodiscard]] inline rocksdb::ColumnFamilyOptions extra_shard_family_options(
     ColumnFamilyIndex family, StoreOptions options, const std::shared_ptr<rocksdb::Cache>& cache) {
   options.write_buffer_size_bytes /= 4;

@@ -157,7 +157,7 @@ class StorageWorkQueue {
     }
     wakeup_.wake();
   }
-  // Releases `lock` and wakes the storage thread, if log writes are queued and not held back.
+  // If log writes are queued and not held back, releases `lock` and wakes the storage thread.
   void wake_if_writes_ready(std::unique_lock<std::mutex>& lock) {
     if (are_writes_deferred_ || log_writes_.empty()) return;
     lock.unlock();

@@ -114,8 +114,6 @@ class OfflineRecovery {
     return last_ms;
   }
 
-  // Returns whether all other `members` were asked to leave. Returns false unless this node and at
-  // least one other member are voters.
   [[nodiscard]] bool is_only_surviving_member(const raft::Configuration& members) const;
 
   [[nodiscard]] Result<void> bootstrap_single_node_cluster();
@@ -135,9 +133,9 @@ class OfflineRecovery {
   NodeIdentity& identity_ = surviving_node_.identity;
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
-  // The node's subdirectory `sql`, and the names of two entries in it. One entry is the file with
-  // Seshat's metadata about PostgreSQL. The other is PostgreSQL's data directory. The names differ
-  // from these defaults if the node stopped while it was replacing PostgreSQL's files.
+  // The node's subdirectory `sql`, which holds a metadata file and PostgreSQL's data directory.
+  // Their names differ from the defaults below if the node stopped while it was replacing
+  // PostgreSQL's files.
   std::optional<postgres::Directory> sql_directory_;
   std::string sql_metadata_file_name_ = "copy";
   std::string sql_data_dir_name_ = "data";
@@ -149,8 +147,8 @@ class OfflineRecovery {
 
 namespace recovery_detail {
 
-// Returns the newest configuration in the log, committed or not, as Raft does. The result is empty
-// if none was recorded; the cluster's initial members are then the voters.
+// Returns the newest configuration in the log. As in Raft, it need not be committed. The result is
+// empty if none was recorded; the cluster's initial members are then the voters.
 [[nodiscard]] inline raft::Configuration newest_configuration(const raft::Restored& restored) {
   for (std::size_t i = restored.entries.size(); i-- > 0;) {
     if (restored.entries[i].configuration) return *restored.entries[i].configuration;
@@ -234,8 +232,8 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
       node.group_log_ends.push_back(
           {info.id, info.kind, data.last_term(), data.last_index(), written_ms});
     node.last_term = std::max(node.last_term, data.last_term());
-    // The SQL group has no keys, but add its log length too: the sums are used to find the most
-    // up-to-date surviving node.
+    // Add the SQL group's last index to the node's totals too. The totals show which surviving node
+    // is the most up to date.
     if (info.kind != GroupKind::kData) {
       for (Index* sum : {&node.last_index, &node.applied_index, &node.commit_index})
         sum->value += data.last_index().value;

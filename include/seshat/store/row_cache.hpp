@@ -75,7 +75,8 @@ class CompactRowTable {
     const std::size_t slot = rows_.empty() ? 0 : find_bucket(hash, key);
     if (rows_.empty() || rows_[slot] == nullptr) return;
     free_row(rows_[slot]);
-    // Linear probing stops at an empty bucket, so reinsert the rows that follow the erased one.
+    // Reinsert the rows that follow the erased one. Otherwise a lookup would stop at the empty
+    // bucket and miss them.
     for (std::size_t at = next_bucket(slot); rows_[at] != nullptr; at = next_bucket(at)) {
       reinsert_row(std::move(rows_[at]));
     }
@@ -190,8 +191,8 @@ class RowCache {
     Partition& shard = partition_of(hash);
     CompactRowTable evicted;
     const std::lock_guard lock(shard.mutex);
-    // Check the size again under the lock. The cache limit may have dropped to 0, and
-    // on_rows_written() would then not keep this row up to date.
+    // Check the size again under the lock. The cache may have been disabled since the first check.
+    // Writes do not update a disabled cache, so the row would go stale.
     const bool still_fits = is_cacheable_size(key.size() + value.size());
     if (still_fits && write_version_ == version) put(shard, hash, key, value, evicted);
   }
@@ -221,8 +222,8 @@ class RowCache {
 
   // Sets the memory limit, and evicts rows if the limit has dropped.
   void set_limit_bytes(std::size_t limit_bytes) {
-    // Allow only one resize at a time. With a limit of 0, on_rows_written() skips its updates, so
-    // all rows must be evicted before the limit rises again.
+    // Allow only one resize at a time. While the limit is 0, writes do not update the cached rows.
+    // If another call raised the limit before all rows were evicted, readers could get stale rows.
     const std::lock_guard lock(resize_mutex_);
     if (partition_limit_bytes_.exchange(limit_bytes / kPartitionCount) >
         limit_bytes / kPartitionCount)
@@ -241,7 +242,8 @@ class RowCache {
  private:
   // Many partitions keep each hash table small, so that growing or dropping a table is quick.
   static constexpr std::size_t kPartitionCount = 256;
-  // Rows above this size are cached when read, but not when written, because they evict many rows.
+  // A row above this size enters the cache only when it is read. Caching every large write would
+  // evict too many other rows.
   static constexpr std::size_t kMaxWriteThroughRowBytes = 16 << 10;
 
   // A partition of the cache with its own lock. Variables named `shard` refer to a Partition, not
@@ -262,8 +264,8 @@ class RowCache {
   [[nodiscard]] bool has_uncached_prefix(std::string_view key) const {
     return !key.empty() && uncached_prefixes_.find(key.front()) != std::string::npos;
   }
-  // Adds a row to `shard`, whose lock the caller holds. Evicted rows are moved to `evicted`, so
-  // that the caller can free them after unlocking.
+  // Adds a row to the partition `shard`. The caller holds its lock. Evicted rows are moved to
+  // `evicted`, so that the caller can free them after unlocking.
   void put(Partition& shard, std::uint64_t hash, std::string_view key, std::string_view value,
            CompactRowTable& evicted) {
     if (2 * shard.young_rows.size_bytes() >= partition_limit_bytes_) {

@@ -90,9 +90,9 @@ class RowTable {
     if (!row->is_tombstone()) value.assign(row->value());
     return !row->is_tombstone();
   }
-  // Returns how much memory to allocate for a row. Above 1 KB, glibc's malloc searches its free
-  // blocks one size at a time. That is slow for the rows of collections, which come in a thousand
-  // different sizes. So large sizes are rounded up.
+  // Returns how much memory to allocate for a row. Sizes above about 1 KB are rounded up, so that
+  // there are fewer distinct sizes. With many distinct sizes, glibc's malloc is slow, because it
+  // searches its large free blocks one size at a time.
   [[nodiscard]] static constexpr std::size_t rounded_allocation_size(std::size_t size_bytes) {
     return size_bytes < 1000 ? size_bytes : size_bytes | 255;
   }

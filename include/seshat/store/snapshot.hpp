@@ -561,7 +561,7 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
   return metadata;
 }
 
-// Creates a RocksDB checkpoint in `directory`, and reads the group's rows to fill in `metadata`.
+// Creates a RocksDB checkpoint in `directory`, and computes `metadata` from the group's rows.
 inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
     const std::string& directory, rocksdb::DB& db, GroupId group, const std::string& family,
     const SyncWal& sync, const std::atomic<bool>& stop, SnapshotMetadata& metadata) {
@@ -641,8 +641,8 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::un
 // ---- Receiving a snapshot -----------------------------------------------------------------------
 
 // Returns a writer for an incoming snapshot. The writer fails before the disk is full, so that the
-// node keeps running. The snapshot's compressed size is unknown in advance, so the first transfer
-// is always allowed to start.
+// node keeps running. The first transfer may always start, because the snapshot's size on disk is
+// not known yet. If it runs out of space, later transfers are refused until enough space is free.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
     DiskSpace& space) {
@@ -699,8 +699,9 @@ inline Result<void> IncomingSnapshot::finish() {
   return {};
 }
 
-// Moves the table files into `family`. The family is empty, so the rows consume no RocksDB sequence
-// numbers. That matters because store/wal.hpp treats a gap in these numbers as lost data.
+// Moves the table files into `family`. The family must be empty. Otherwise RocksDB would have to
+// give the rows a sequence number that never appears in the WAL. store/wal.hpp would mistake that
+// gap for lost data.
 inline rocksdb::Status IncomingSnapshot::ingest(rocksdb::DB& db,
                                                 rocksdb::ColumnFamilyHandle& family) {
   rocksdb::IngestExternalFileOptions options;

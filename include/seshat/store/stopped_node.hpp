@@ -5,9 +5,9 @@
 //   examine_stopped_node(dir) ──> StoppedNodeSummary; changes nothing
 //   recover_stopped_node(dir) ──> one atomic write: a new cluster id, and this node as sole member
 //
-// Recovery is for a cluster that has permanently lost a majority of its nodes. The node keeps even
-// log entries that it does not know to be committed, because clients may have seen them succeed.
-// The other nodes of the old cluster are refused, because they have the old cluster id.
+// Recovery is for a cluster that has permanently lost a majority of its nodes. The node keeps its
+// whole log. Even an entry that looks uncommitted here may have been acknowledged to a client. The
+// other nodes of the old cluster are refused, because they have the old cluster id.
 //
 // Threads: any; both functions block on the disk, and lock the directory while they run.
 // Needs:   not RocksDB. The bodies are in store/recovery.hpp, which needs RocksDB, and in

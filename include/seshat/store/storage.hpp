@@ -27,9 +27,9 @@
 
 namespace seshat {
 
-// The events that a Storage reports to its owner. The storage's threads call these functions, one
-// at a time except for on_batch_end. An implementation should only pass the event to another
-// thread.
+// The events that a Storage reports to its owner. The storage's threads call these functions one at
+// a time. Only on_batch_end() may overlap with other calls. An implementation should only pass the
+// event to another thread.
 class StoreEvents {
  public:
   virtual ~StoreEvents() = default;
@@ -85,8 +85,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Opens or creates the `groups` that are not open yet. Blocks on the disk. Any thread may call
   // this function, even after start().
   [[nodiscard]] virtual Result<void> open_groups(const std::vector<GroupInfo>& groups) = 0;
-  // Restores `machine`, which applies the group's entries from now on, and returns the state for
-  // raft::Raft. Call restore() once for each open group.
+  // Restores `machine` from disk, and returns the state for raft::Raft. From now on, `machine`
+  // applies the group's entries. Call restore() once for each open group.
   [[nodiscard]] virtual Result<raft::Restored> restore(GroupId group, StateMachine& machine) = 0;
   virtual void start(StoreEvents& events) = 0;
   // Completes all queued work and reports its results. No callback runs after stop() has returned.
@@ -104,7 +104,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   using FreezeCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
   // Calls `done`, on any thread, with an immutable view of the group's applied data. Passes nullptr
   // if the storage has failed or does not support views. Use and destroy the view on a thread that
-  // may wait for the disk, and before the storage is destroyed.
+  // may wait for the disk. The view must not outlive the storage.
   virtual void freeze(GroupId /*group*/, const FreezeCallback& done) { done(nullptr); }
 
   using CompactCallback = std::function<void(Result<void>)>;

@@ -7,12 +7,13 @@
 //   tables contain  │ record 1001..1040 │ 1041..1041 │ 1042..1100 │ damage, or the end
 //   up to 1000      │                   │            │            │ -> complete up to 1100
 //
-// RocksDB's point-in-time recovery stops at a damaged record and discards everything after it. That
-// is right for data that was never synced, but it can also silently lose synced data. Recovery also
-// skips a block of zeros without noticing missing records. So check_wal_for_gaps() first reads the
-// WAL without changing it, and returns the sequence number up to which the WAL is complete. If
-// SyncedSequenceFile has a higher number, synced data was lost, and the caller refuses to open the
-// database. The files stay unchanged, for another try or for data recovery.
+// Before the database is opened, check_wal_for_gaps() finds the sequence number up to which the WAL
+// is complete. If SyncedSequenceFile has a higher number, synced data was lost. The caller then
+// refuses to open the database, and the files stay unchanged.
+//
+// RocksDB alone would not report such a loss. Its recovery silently discards everything after a
+// damaged record, whether or not that data was synced. It also skips a block of zeros without
+// noticing that records are missing.
 //
 // Cost:    reads the log once more at the start (at most max_total_wal_size).
 // Limit:   damaged tables are detected later by RocksDB's checksums, when they are read.
@@ -154,11 +155,10 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
 //   │ records ..................... │ zeros ........... │ space preallocated by RocksDB
 //                                   ^ next record       ^ end of file
 //
-// If a file grows with each write, each fdatasync must also commit the new size to the file
-// system's journal. The journal is shared, so that commit waits for other commits, and for the data
-// of other files such as flushed tables. Reserving space with fallocate does not help, because
-// marking that space as written also changes the journal. So the code below writes
-// kZeroFillAheadBytes of zeros past the last record. Later records overwrite the zeros.
+// The code below writes kZeroFillAheadBytes of zeros past the last record. Later records overwrite
+// the zeros, so the file rarely grows. When a file grows, fdatasync must also commit the new size
+// to the file system's journal. That is slow, because the commit waits for the writes of other
+// files. fallocate does not help, because the first write to reserved space also needs a commit.
 //
 // Format:  RocksDB's records are unchanged and in the same places. Its recovery skips the zeros,
 //          one 32 KB block at a time. If zeros have replaced records, WalGapDetector notices.
@@ -199,8 +199,9 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     return disable_truncation_if_failed(
         FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
-  // Limits preallocation to kMaxPreallocationBytes. RocksDB would reserve 70 MB for each WAL file,
-  // so a full disk would seem to have room again whenever RocksDB switched to a new file.
+  // Limits preallocation to kMaxPreallocationBytes. By default, RocksDB reserves 70 MB for each WAL
+  // file, and releases the unused part when it closes the file. A full disk would then briefly seem
+  // to have room again.
   void SetPreallocationBlockSize(std::size_t size_bytes) override {
     FSWritableFileOwnerWrapper::SetPreallocationBlockSize(
         std::min(size_bytes, kMaxPreallocationBytes));
@@ -227,7 +228,8 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     if (appended_bytes_ <= zero_fill_end_offset_ || is_bulk || is_disk_full_) return Status::OK();
     const std::uint64_t end = (appended_bytes_ / kZeroFillAheadBytes + 1) * kZeroFillAheadBytes;
     while (from < end) {
-      // End the zeros at a block boundary: RocksDB reports a truncated record header as damage.
+      // End the zeros at a block boundary. Otherwise RocksDB could mistake the last few zeros for a
+      // truncated record header, and report damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
       const std::uint64_t to = (from / kZeros.size() + 1) * kZeros.size();
       const Status made = zero_fill_file_->Write(from, {kZeros.data(), to - from}, options, debug);

@@ -47,8 +47,8 @@ class WriteBehindBuffer {
     std::string value;
   };
   // Looks up all `keys` atomically. Returns false if flushed_batch_count() is not
-  // `expected_write_count`. The caller's RocksDB snapshot may then be too old, so the caller must
-  // retry with a new one.
+  // `expected_write_count`. In that case, rows have moved from the buffer to RocksDB, and an
+  // earlier RocksDB snapshot may lack them. The caller must retry with a new snapshot.
   [[nodiscard]] bool try_get_many(std::span<const std::string_view> keys,
                                   std::uint64_t expected_write_count,
                                   std::vector<LookupResult>& found) const {

@@ -67,8 +67,8 @@ class WriteBehindFlusher {
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
   void set_flush_threshold_bytes(std::size_t limit_bytes) { flush_threshold_bytes_ = limit_bytes; }
-  // Returns the value for set_flush_threshold_bytes() that keeps unwritten changes within
-  // `size_bytes` of memory, including the batch that is being written.
+  // Returns the flush threshold that keeps unwritten changes within `size_bytes` of memory. The
+  // batch that is being written counts as unwritten.
   [[nodiscard]] static constexpr std::size_t flush_threshold_for_budget(std::size_t size_bytes) {
     // The changes can fill three places at once: both tables of the WriteBehindBuffer, and a
     // WriteBatch.
@@ -126,9 +126,10 @@ class WriteBehindFlusher {
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group);
-  // Waits until all applied changes of `group` are in RocksDB, and then calls `callback` while no
-  // batch of `group` is being written. A RocksDB snapshot taken at any other time may contain part
-  // of a batch (unordered_write). Returns false if cancel_waits() ended the wait.
+  // Waits until all applied changes of `group` are in RocksDB, and then calls `callback`. No batch
+  // of `group` is written during that call, so `callback` can take a consistent RocksDB snapshot.
+  // At any other time, a snapshot may contain part of a batch. Returns false if cancel_waits()
+  // ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group, const std::function<void()>& callback);
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. The wait
   // is limited because clients may keep deleting collections. Call this function after
@@ -216,7 +217,8 @@ class WriteBehindFlusher {
 // =================================================================================================
 
 // Starts writing the buffered changes that are due. The system group's changes are due at once,
-// because they are rare, and because startup reads that group's data before replaying any log.
+// because a starting node reads that group's data before it replays any log. Such changes are rare,
+// so this costs little.
 inline WriteBehindFlusher::Clock::time_point WriteBehindFlusher::start_due_flushes(
     StoreDatabase& database, StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
@@ -332,7 +334,8 @@ inline rocksdb::Status WriteBehindFlusher::write_frozen_changes(
   options.memtable_insert_hint_per_batch = true;
   status = database.write(options, batch);
   if (!status.ok()) return status;
-  // Must run while the write-behind buffer still hides the cache's stale rows.
+  // Update the cache before the rows leave the buffer. Otherwise a reader could find their old
+  // values in the cache.
   generation.row_cache().on_rows_written(rows);
   generation.write_behind_buffer().release_frozen_rows();
   return status;

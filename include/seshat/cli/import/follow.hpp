@@ -94,9 +94,9 @@ class ContinuousImport {
     return source_.connect_to_masters(replication_positions_);
   }
 
-  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. The
-  // last batch of a killed importer may still arrive and conflict with the takeover. The takeover
-  // is then retried.
+  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. A
+  // takeover is retried after a conflict, because the previous importer's last batch may still
+  // arrive.
   [[nodiscard]] CommandOutcome start_or_take_over_import() {
     if (Result<void> opened = target_.open(); !opened) return to_outcome(opened);
     if (Result<void> empty = are_all_shards_importing() ? Result<void>() : check_target_is_empty();
@@ -181,9 +181,9 @@ class ContinuousImport {
     return to_outcome(done);
   }
 
-  // Schedules a new copy of all keys in ten seconds, because slots have moved in the source
-  // cluster. The delay lets the slot migration finish first. Otherwise each moved slot could cause
-  // another copy, and each copy makes every master write an RDB file.
+  // Schedules a new copy of all keys after slots have moved in the source cluster. The copy starts
+  // in ten seconds, so that the migration can finish first. Otherwise, each moved slot could make
+  // every master write another RDB file.
   [[nodiscard]] CommandOutcome schedule_delayed_full_copy() {
     earliest_full_copy_at_ = deadline_after_ms(10'000);
     return {kInProgress, "slots have moved"};
@@ -275,8 +275,8 @@ class ContinuousImport {
     if (!added) return Error{describe_write(words) + " can't be copied: " + added.error().text};
     return target_.is_batch_full() ? target_.flush() : added;
   }
-  // Runs a FUNCTION command on the target. Ignores "not found" errors, because every master of a
-  // Redis Cluster replicates the deletion of the same library.
+  // Runs a FUNCTION command on the target. Ignores "not found" errors. In a Redis Cluster, every
+  // master sends the same FUNCTION DELETE, and only the first of these finds the library.
   [[nodiscard]] Result<void> run_function_command(Words words) {
     if (options_.target_database) {  // other applications may use the cluster: keep their functions
       if (equals_ignoring_case(words[1], "flush")) return {};
@@ -489,8 +489,8 @@ class ContinuousImport {
 // ---- --finish -----------------------------------------------------------------------------------
 
 // Returns an error unless all masters are paused by CLIENT PAUSE WRITE. Redis does not report a
-// pause. So this function sends a harmless PFCOUNT, and checks that the command blocks. The
-// connections can't be used afterwards.
+// pause, so it is detected with PFCOUNT. That command changes nothing, but a paused master blocks
+// it like a write. The connections can't be used afterwards.
 inline Result<void> check_masters_paused(const std::vector<MasterConnection>& masters) {
   for (const MasterConnection& master : masters) {
     std::string key;
@@ -525,7 +525,7 @@ inline std::string missing_writes_reason(const ImportTarget& target,
            at.offset == master.replication_offset() && at.can_resume_from(master);
   };
   for (const ImportTarget::Shard& shard : target.shards()) {
-    // An interrupted --finish may already have deleted this shard's progress record.
+    // Skip a shard without a progress record. An interrupted --finish may have deleted it.
     if (shard.serialized_progress.empty()) continue;
     if (!shard.progress.is_copy_complete) return "the copy is not complete";
     if (!std::ranges::equal(shard.progress.positions, masters, is_at_end))
@@ -593,8 +593,9 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     has_skipped_data = has_skipped_data || shard.progress.has_skipped_data;
   }
   if (has_skipped_data) text += ", but --skip-unsupported has left some out";
-  // Delete the shards' import progress records. The --follow process may still update them, because
-  // even a paused master sends PINGs that advance the offsets. Retry after such a conflict.
+  // Delete the shards' import progress records. Retry if the --follow process has just updated a
+  // record. This can happen even while the masters are paused, because their PINGs advance the
+  // recorded offsets.
   for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
     if (!target.take_progress_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};

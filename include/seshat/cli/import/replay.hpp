@@ -29,8 +29,8 @@ struct ReplayAction {
     kSelect,
     kWrite,
     kFunctionCommand,  // a FUNCTION command that changes libraries; safe to repeat
-    // A slot has migrated between two masters. There is no ordering between the two replication
-    // streams, so the import must copy all keys again.
+    // A slot has migrated between two masters. The import must copy all keys again. The slot's
+    // writes are spread over two replication streams, and their order is unknown.
     kSlotMigration,
     kUnsupported,
   };
@@ -41,8 +41,9 @@ struct ReplayAction {
 
 namespace detail {
 
-// Removes the option `name` and the `value_count` arguments after it from `words`. The search
-// starts at index `from`, and skips each option in `skipped_options` along with its one argument.
+// Removes an option and its `value_count` arguments from `words`. The search for `name` starts at
+// index `from`. `skipped_options` lists other options that take one argument, so that such an
+// argument is not mistaken for `name`.
 inline void remove_option(Words& words, std::size_t from, std::string_view name,
                           std::size_t value_count, const Words& skipped_options) {
   for (std::size_t i = from; i + value_count < words.size(); ++i) {
@@ -111,7 +112,7 @@ inline void rewrite_as_supported_command(const std::string& name, Words& words) 
   const Words trimming = {"maxlen", "minid", "limit", "idmpauto"};
   remove_option(words, 2, "idmp", 2, trimming);
   remove_option(words, 2, "idmpauto", 1, trimming);
-  // The LIMIT option is redundant, because a master replicates the exact trimming threshold.
+  // Drop LIMIT. It is redundant, because a master replicates the exact trimming threshold.
   remove_option(words, 2, "limit", 1, trimming);
 }
 

@@ -4,8 +4,8 @@
 //   PSYNC ? -1         ──> +FULLRESYNC id offset, an RDB file, and the writes after it
 //   PSYNC id offset+1  ──> +CONTINUE id, and the writes after that offset
 //
-// An offset is a byte position in the replication stream. A master disconnects a replica that reads
-// slowly. So a receiver thread reads the stream as it arrives, and spools it to temporary files.
+// An offset is a byte position in the replication stream. A receiver thread reads the stream as
+// fast as it arrives, and spools it to temporary files. The master would disconnect a slow reader.
 //
 // Memory:  1 MB, plus twice the largest command. The RDB file and unapplied writes are on disk.
 // Threads: one owner makes all calls; the link starts its own receiver thread.
@@ -104,8 +104,8 @@ class ReplicaLink {
 
   [[nodiscard]] detail::CommandOutcome run_replication(ReplicationPosition from) {
     const bool needs_full_sync = from.replication_id.empty();
-    // Valkey sends hash fields with an expiry time only to replicas that announce version 9. Valkey
-    // 7 rejects the announcement, so this code ignores the reply.
+    // Announce version 9 to Valkey. Otherwise Valkey would not send hash fields that have an expiry
+    // time. The reply is ignored, because Valkey 7 rejects this command.
     if (!master_.info_field("valkey_version").empty())
       (void)master_.call({"REPLCONF", "version", "9.0.0"}, 3000);
     std::string line;
@@ -132,8 +132,9 @@ class ReplicaLink {
     for (detail::Deadline due; spool_input_to_disk() && receive_more_input();) {
       if (detail::SteadyClock::now() < due) continue;
       due = detail::deadline_after_ms(kAckIntervalMs);
-      // Acknowledge offset 0, only as a keepalive. With the real offset, this link would count as a
-      // replica for WAIT, and FAILOVER could choose this link as the new master.
+      // Send an ACK to keep the link alive, but always report offset 0. With the real offset, this
+      // link would count as a replica for WAIT, and FAILOVER could choose this link as the new
+      // master.
       if (!send_command({"REPLCONF", "ACK", "0"})) break;
     }
     return link_error_;
@@ -173,7 +174,7 @@ class ReplicaLink {
                                   kRefused);
   }
 
-  // Reads one reply line, skipping the empty lines that the master sends while it prepares the RDB
+  // Reads the next non-empty reply line. The master sends empty lines while it prepares the RDB
   // file. Returns false after an error reply or a broken connection.
   [[nodiscard]] bool read_line(std::string& line) {
     constexpr std::size_t kMaxLineBytes = 4096;

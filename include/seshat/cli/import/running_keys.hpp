@@ -60,8 +60,8 @@ class ServerKeyScanner final : public backup::RecordSource {
   // command succeeded or the server does not support functions.
   [[nodiscard]] const std::string& function_list_error() const { return function_list_error_; }
 
-  // Scans all keys to count them, find the largest sizes and detect unsupported types, and then
-  // rewinds. Reads the values of collections, but not those of strings.
+  // Counts all keys, finds the largest sizes and detects unsupported types. Afterwards, next()
+  // starts at the first key again. Reads the values of collections, but not those of strings.
   [[nodiscard]] Result<backup::RecordStats> collect_key_stats(ProgressLine& progress,
                                                               std::ostream& err) {
     backup::RecordStats contents;
@@ -219,8 +219,8 @@ class ServerKeyScanner final : public backup::RecordSource {
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 
-  // Reads the server's function libraries (Redis 7 and later). An error reply is recorded but does
-  // not stop the import, because the ACL user may be allowed to read keys but not functions.
+  // Reads the server's function libraries (Redis 7 and later). An error reply is recorded, and the
+  // import continues. This lets an ACL user without access to functions still copy the keys.
   [[nodiscard]] Result<void> read_function_libraries() {
     const Result<resp::Value> reply = current_master().client->call(
         {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_after_ms(reply_timeout_ms_));
@@ -243,10 +243,9 @@ class ServerKeyScanner final : public backup::RecordSource {
     return replies ? std::move(replies) : make_read_error(replies.error().text);
   }
 
-  // Returns each key's expiry time in Unix milliseconds: -1 if the key never expires,
-  // kTtlOfMissingKey if the key does not exist. Servers before Redis 7 lack PEXPIRETIME, so PTTL is
-  // used instead. The times may then be late by the duration of the request. Fails on an error
-  // reply.
+  // Returns each key's expiry time in Unix milliseconds. -1 means that the key never expires, and
+  // kTtlOfMissingKey that it does not exist. Servers before Redis 7 report only the remaining time
+  // (PTTL), so their expiry times come out slightly late.
   [[nodiscard]] Result<std::vector<std::int64_t>> fetch_expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
@@ -417,9 +416,9 @@ class ServerKeyScanner final : public backup::RecordSource {
   std::string scan_cursor_ = "0";
   // Whether a SCAN was sent. If so, cursor "0" means the end of a database instead of its start.
   bool has_scan_begun_ = false;
-  // Keys from the last SCAN whose values have not been fetched yet, consumed from the back.
+  // Keys from the last SCAN whose values have not been fetched yet.
   std::vector<ScannedKey> unfetched_keys_;
-  // Keys from the last SCAN whose values have been fetched, consumed from the back.
+  // Keys from the last SCAN whose values have been fetched.
   std::vector<ScannedKey> fetched_keys_;
   ScannedKey current_key_;
   // The parser for the current key's collection; null if no elements remain.

@@ -97,11 +97,10 @@ struct ReplicationPosition {
     return master.has_replication_id(replication_id) && offset < end &&
            offset + 1 >= master.info_field_as_number("repl_backlog_first_byte_offset");
   }
-  // Returns whether it is safe to replace the imported keys with a new copy from `master`. That is
-  // unsafe if the master has a different replication history, or has restarted from an older RDB
-  // file. Both a restart and a failover change the replication id, but the backlog shows which of
-  // the two happened. A promoted replica keeps its backlog from before the id changed. A restarted
-  // master does not.
+  // Returns whether it is safe to replace the imported keys with a new copy from `master`. It is
+  // safe after a failover. It is unsafe if the master is an unrelated server or has restarted from
+  // an older RDB file, because a new copy would then lose data. A restart is recognized by the
+  // backlog: it has nothing from before the replication id changed.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
     const std::uint64_t end = master.info_field_as_number("second_repl_offset");
     const bool is_older = replication_id == master.info_field("master_replid2") && offset >= end &&
@@ -166,8 +165,9 @@ class ImportSource {
   }
 
   // Connects to all masters of the source, and returns them in the order of their slots. `copied`
-  // holds the replication positions imported so far. Fails if one of those positions matches no
-  // master. This check detects an unrelated server that has taken over a master's address.
+  // holds the replication positions that the import has reached. Fails if one of those positions
+  // matches no master. This check detects an unrelated server that has taken over a master's
+  // address.
   [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_masters(
       const std::vector<ReplicationPosition>& copied = {}) {
     std::string problem;
@@ -194,8 +194,8 @@ class ImportSource {
   }
 
   // Returns what the operator must do before pausing `master`, or an empty string if pausing is
-  // safe. Sentinel treats a paused master as dead and promotes a replica. The import would then
-  // miss the writes to that replica.
+  // safe. Pausing is unsafe under Redis Sentinel, which treats a paused master as dead and promotes
+  // a replica. The import would then miss the writes to that replica.
   [[nodiscard]] std::string unsafe_to_pause_reason(const MasterConnection& master) const {
     if (master.info_field("cluster_enabled") == "1") return {};
     const auto listeners =
@@ -308,8 +308,8 @@ class ImportSource {
                  " knows no master for some slots: see redis-cli --cluster check"};
   }
 
-  // Connects to a master of a Redis Cluster. Fails if any of the master's slots are migrating. The
-  // check is made here because other nodes do not report that migration.
+  // Connects to a master of a Redis Cluster. Fails if any of the master's slots are migrating. Each
+  // master must be asked, because it reports only its own migrations.
   [[nodiscard]] Result<MasterConnection> connect_to_slot_owner(const HostPort& address) const {
     auto master = connect(address);
     if (!master) return Error{master.error().error_message + "; it is a master of the cluster"};

@@ -157,8 +157,8 @@ class ImportTarget {
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
-  // This can happen because the cluster allows moves until every shard has stored an import
-  // progress record.
+  // Call this after storing the first progress records. Only from then on does the cluster refuse
+  // such moves.
   [[nodiscard]] Result<void> abort_if_shard_map_changed() {
     const Result<resp::Value> shards = cluster_writer_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -188,9 +188,9 @@ class ImportTarget {
     return std::exchange(has_progress_conflict_, false);
   }
 
-  // Discards the queued commands, and stores the progress record `progress` in all shards. A record
-  // without replication positions ends the import. If `progress` is nullopt, each shard keeps its
-  // positions, but from now on refuses delayed batches of an earlier importer.
+  // Discards the queued commands, and stores `progress` in all shards. A record without replication
+  // positions ends the import. Pass nullopt to take over from an earlier importer. The shards then
+  // keep their positions, but refuse further batches from that importer.
   [[nodiscard]] Result<void> write_progress_records(const std::optional<ImportProgress>& progress) {
     std::vector<Batch> batches;
     for (Shard& shard : shards_) {
@@ -200,7 +200,7 @@ class ImportTarget {
     return send_batches(std::move(batches));
   }
 
-  // ---- Commands. Between two calls of flush(), all must come from the same master.
+  // ---- Commands. All commands of one flush() must come from the same master.
 
   // The source of a write. `replication_offset` is the master's replication offset after the write,
   // or 0 if the write belongs to the initial copy of all keys.
@@ -247,9 +247,9 @@ class ImportTarget {
     return queued_bytes_ >= kPreferredBatchBytes || queued_command_count_ >= kMaxBatchCommands;
   }
 
-  // Sends the queued commands to the shards. Each shard advances its replication position for
-  // `master` to at least `reached`. Pass a null `reached` during the initial copy, which has no
-  // positions.
+  // Sends the queued commands to the shards. `reached` is the master's replication position after
+  // these commands. Each shard records it, unless the shard is already further ahead. Pass null
+  // during the initial copy.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
                                    const ReplicationPosition* reached = nullptr) {
     queued_command_count_ = queued_bytes_ = 0;
@@ -291,7 +291,7 @@ class ImportTarget {
     std::string serialized_progress = {};  // the serialized form of `progress`
   };
 
-  // Returns the options for the target cluster, with `force` set. With --follow, requests are
+  // Returns the options for writing to the target cluster. With --follow, requests are
   // retried for a day, so that the import survives an outage of the cluster.
   [[nodiscard]] static Options make_cluster_writer_options(Options options) {
     if (options.should_follow_source) options.retry_timeout_ms = 86'400'000;
@@ -385,8 +385,8 @@ class ImportTarget {
     return batch;
   }
 
-  // Sends the batches, and removes the applied commands from the queues. A batch that is too large
-  // for one log entry stays queued, and the shard's next batch is half as large.
+  // Sends the batches, and removes the applied commands from the queues. If a batch is too large
+  // for one log entry, its commands stay queued, and the shard's batch size is halved.
   [[nodiscard]] Result<void> send_batches(std::vector<Batch> batches) {
     std::string requests;
     for (Batch& batch : batches) append_batch_request(batch, requests);

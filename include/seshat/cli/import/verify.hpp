@@ -43,8 +43,8 @@ class KeyspaceComparison {
     std::vector<std::string> examples;
   };
 
-  // Reads the records of the import's source or target (`side`), stores a digest of each key, and
-  // returns the number of keys. If `database` is set, other databases are skipped.
+  // Stores a digest of each key on one side of the import. Returns the number of keys. If
+  // `database` is set, other databases are skipped.
   [[nodiscard]] Result<std::uint64_t> collect_digests(backup::RecordSource& source, Side side,
                                                       std::optional<std::uint16_t> database,
                                                       ProgressLine& progress) {
@@ -116,8 +116,8 @@ class KeyspaceComparison {
     return item;
   }
 
-  // Adds a record to the digest of its key. The digest is a sum of element hashes, because source
-  // and target may list the elements in different orders.
+  // Adds a record to the digest of its key. The element hashes are summed, so that their order does
+  // not matter. Source and target may list the elements in different orders.
   void add_record_to_digest(const backup::Record& record) {
     const backup::RecordType type = is_hash(record.type) ? backup::RecordType::kHash : record.type;
     const auto add_bytes = [&](std::string_view bytes, std::uint64_t position) {

@@ -52,8 +52,8 @@ struct BitRange {
   std::uint64_t end = 0;
 };
 
-// Returns the 64 bits of `data` that start at `bit`, which must be a multiple of 8. The byte order
-// depends on the machine, which is harmless because callers only count or compare all bits.
+// Returns the 64 bits of `data` that start at `bit`. `bit` must be a multiple of 8. The byte order
+// depends on the machine, so callers must not rely on bit positions in the result.
 inline std::uint64_t word_at(std::string_view data, std::uint64_t bit) {
   std::uint64_t word = 0;
   std::memcpy(&word, data.data() + bit / 8, sizeof(word));
@@ -87,9 +87,8 @@ inline std::optional<std::uint64_t> find_bit(std::string_view data, BitRange ran
   return std::nullopt;
 }
 
-// Reads `range` of the string in chunks, and calls visit(data, bits, base) for each chunk until
-// `visit` returns false. `data` begins at bit `base` of the string, and `bits` is relative to
-// `base`.
+// Calls visit(data, bits, base) for each chunk of `range`. Stops if `visit` returns false. `base`
+// is the chunk's bit offset in the string, and `bits` is the range to examine within `data`.
 template <class Visit>
 void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
   constexpr std::uint64_t kChunkBits = 4 * String::kPageBytes * 8;
@@ -275,8 +274,8 @@ inline void write_bitfield(String& text, const BitfieldOperation& field, Int128 
   text.write(field.offset / 8, data);
 }
 
-// Returns `value`, wrapped or saturated if it does not fit in the field. With OVERFLOW FAIL,
-// returns nullopt in that case.
+// Makes `value` fit in the field by wrapping or saturating it. With OVERFLOW FAIL, returns nullopt
+// if it does not fit.
 inline std::optional<Int128> apply_overflow_policy(const BitfieldOperation& field, Int128 value) {
   const Int128 count = Int128{1} << field.width;
   const Int128 min_value = field.is_signed ? -count / 2 : 0;
@@ -326,9 +325,9 @@ inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
   return std::nullopt;
 }
 
-// Merges a BITOP source other than the first into `result` or `others`. For ONE, `others` collects
-// the bits that are set in several sources. For DIFF, DIFF1 and ANDOR, `others` collects the OR of
-// all sources but the first.
+// Merges the next BITOP source into `result` or `others`. `result` starts as the first source. For
+// ONE, `others` collects the bits that are set in several sources. For DIFF, DIFF1 and ANDOR,
+// `others` collects the OR of all sources but the first.
 inline void merge_bitop_source(BitOperation operation, std::string_view data, std::string& result,
                                std::string& others) {
   if (operation == BitOperation::kAnd) return combine_bytewise(result, data, std::bit_and<>());
@@ -389,7 +388,7 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
   });
 }
 
-// Answers BITPOS. If no end is given, a search for 0 may find the first bit after the string.
+// Answers BITPOS. If no end is given, the string counts as padded with zeros.
 inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
   const auto wanted = arguments::parse_integer_or_reply(reply, call.args[2]);
   if (wanted && *wanted != 0 && *wanted != 1) reply.error("ERR The bit argument must be 1 or 0.");

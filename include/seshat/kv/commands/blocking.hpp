@@ -67,7 +67,7 @@ inline void pop_from_first_nonempty_list(WriteCall& call, list_commands::ListEnd
   call.reply.raw(kNullArrayReply);
 }
 
-// Implements BZPOPMIN (if `is_lowest`) and BZPOPMAX.
+// Implements BZPOPMIN and BZPOPMAX.
 inline void pop_from_first_nonempty_zset(WriteCall& call, bool is_lowest) {
   if (!check_timeout_or_reply(call, call.args.back()) || call.is_validation_only()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {

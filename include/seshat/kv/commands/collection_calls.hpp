@@ -60,7 +60,7 @@ inline Collection& underlying_collection(collections::Stream& contents) {
   return contents.collection();
 }
 
-// Returns whether the collection's key should exist. Empty collections are deleted, except streams.
+// Returns whether the collection's key should exist. Only a stream keeps its key when it is empty.
 template <class Contents>
 bool should_keep_key(const Contents& contents) {
   return !contents.empty();
@@ -113,8 +113,8 @@ class CollectionReader {
       read_status_ = string_calls_detail::read_paged_string(call_, key, value.mod_index, value);
     return read_status_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
-  // Returns whether the command is within its memory limit, which applies both to the reply and to
-  // the buffered elements. If not, the reply is discarded, and the command should end.
+  // Returns whether the reply and the buffered elements each fit in the memory limit. If not, the
+  // reply is discarded, and the command should end.
   [[nodiscard]] bool is_within_memory_limit() const {
     const std::uint64_t max_bytes = call_.budget.max_memory_bytes;
     return buffered_bytes_ <= max_bytes && reply_.size() - reply_start_offset_ <= max_bytes;
@@ -146,8 +146,8 @@ class CollectionReader {
   }
 
   // ---- For answer_from_collections()
-  // Checks that the read was consistent. Returns kFound if the reply can be used, kAbsent if a key
-  // has changed during the read, or else why the read failed.
+  // Checks that the read was consistent. Returns kFound if the reply can be used, and kAbsent if a
+  // key has changed during the read. Any other result says why the read failed.
   [[nodiscard]] Lookup finish_and_validate();
   [[nodiscard]] bool found_wrong_type_key() const { return found_wrong_type_key_; }
 
@@ -168,16 +168,14 @@ class CollectionReader {
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   Contents<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. The key may change before the clock is read, so
-  // finish_and_validate() must recheck the key. The recheck always happens if `opened_keys_` has
-  // two or more items. The extra item that is added here for the expiry times therefore forces the
-  // recheck.
+  // Opens a hash whose fields can expire. Also adds the expiry times to `opened_keys_`. This second
+  // item makes finish_and_validate() read the key again. Otherwise a write between reading the key
+  // and reading the clock would go unnoticed.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiring_fields(std::string_view key,
                                                                      const StoredValue& value) {
     const ExpiryCheckTimes times = call_.times();
-    // Choose the time against which fields expire: the state machine's time, or the hash's
-    // timestamp if that is later. During an import, both clocks in `times` are 0, and nothing
-    // expires.
+    // Fields expire by the state machine's time or the hash's timestamp, whichever is later. During
+    // an import, both clocks in `times` are 0, and nothing expires.
     const std::uint64_t now_ms = times.leader_time_ms == 0 && times.applied_time_ms == 0
                                      ? 0
                                      : std::max(times.applied_time_ms, value.created_at_ms);
@@ -190,8 +188,8 @@ class CollectionReader {
     opened_keys_.push_back({std::string(key), value.mod_index, hash, hash->expiry_collection()});
     return hash;
   }
-  // Reads all opened keys again. Returns kFound if none has changed, kAbsent if one has, or else
-  // why the lookup failed.
+  // Reads all opened keys again. Returns kFound if none has changed, and kAbsent if one has. Any
+  // other result says why a lookup failed.
   [[nodiscard]] Lookup check_keys_unchanged() const {
     for (const OpenedKey& opened : opened_keys_) {
       StoredValue value;
@@ -257,7 +255,8 @@ class WritableCollection {
       : call_(call), key_(key) {
     open({});
   }
-  // Fails the log entry if a page of the collection was unreadable, even if nothing was changed.
+  // Fails the log entry if a page of the collection was unreadable. This covers commands that never
+  // call save().
   ~WritableCollection() { check_reads_succeeded(); }
   WritableCollection(const WritableCollection&) = delete;
   WritableCollection& operator=(const WritableCollection&) = delete;

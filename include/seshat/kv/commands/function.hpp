@@ -103,9 +103,9 @@ struct CompiledLibrary {
 
 #ifdef SESHAT_WITH_LUA
 
-// Runs a library's code to find the functions that it registers. Returns nullopt after writing an
-// error reply, or if this node can't apply the entry now. A validation-only call checks just
-// the header, and always returns nullopt.
+// Runs a library's code to find the functions that it registers. On failure, writes an error reply
+// and returns nullopt. Also returns nullopt if this node can't apply the entry now. During
+// validation, only the header is checked, and the result is always nullopt.
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::thread_local_interpreter();
   if (!lua.init_error().empty()) {
@@ -176,8 +176,8 @@ inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
   return false;
 }
 
-// Returns the code of each library in the payload of FUNCTION RESTORE. Returns nullopt after
-// writing an error reply, or if the work limit is exceeded.
+// Returns the code of each library in the payload of FUNCTION RESTORE. If the payload is invalid,
+// writes an error reply and returns nullopt. Also returns nullopt if the work limit is exceeded.
 inline std::optional<std::vector<std::string>> parse_restore_payload(const WriteCall& call) {
   constexpr std::size_t kMaxPayloadBytes = 16 << 20;  // limit for the decompressed payload
   std::vector<std::string> codes;
@@ -439,7 +439,7 @@ inline std::string_view fcall_numkeys_error(Args args) {
   return is_number ? script_commands::validate_numkeys(args) : "ERR Bad number of keys provided";
 }
 
-// Returns the error text if FCALL_RO calls a function that may write, and otherwise "".
+// Checks that FCALL_RO calls only read-only functions. Returns an error text, or "".
 inline std::string_view fcall_ro_write_error(std::string_view command,
                                              const FoundFunction& function) {
   return !function.is_read_only() && script_commands::is_read_only_variant(command)
@@ -500,8 +500,8 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Stubs for builds without Lua. A node without Lua does not announce support for scripts, so its
-// log never contains an entry that calls apply_fcall().
+// Stubs for builds without Lua. apply_fcall() is never reached, because a cluster runs scripts only
+// if all its members have Lua.
 inline void apply_fcall(WriteCall& call) { call.keys->mark_read_failed(); }
 
 inline Lookup try_fcall_as_read(const ReadCall& /*call*/, resp::Writer& reply) {

@@ -145,7 +145,8 @@ struct SeenSearchOptions {
 };
 
 // Parses one FROMMEMBER, FROMLONLAT, BYRADIUS or BYBOX option. Returns the number of arguments
-// consumed. Returns 0 for an unknown option, and after writing an error reply.
+// consumed, or 0 if the option is unknown. If its value is invalid, writes an error reply and
+// returns 0.
 inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_options, GeoQuery& query,
                                      resp::Writer& reply) {
   const std::string_view name = options[0];
@@ -174,7 +175,8 @@ inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_optio
 }
 
 // Parses one option that shapes the result, such as WITHDIST, COUNT or STORE. Returns the number of
-// arguments consumed. Returns 0 for an unknown option, and after writing an error reply.
+// arguments consumed, or 0 if the option is unknown. If its value is invalid, writes an error reply
+// and returns 0.
 inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQuery& query,
                                        resp::Writer& reply) {
   const auto is_option = [&](std::string_view name) {
@@ -297,8 +299,8 @@ inline void sort_and_limit_matches(std::vector<GeoMatch>& found, const GeoQuery&
 }
 
 // Returns the members of `set` that lie in the query's area, searching one geohash cell at a time.
-// With ANY, the search ends after COUNT matches. With COUNT but without ANY, the search saves
-// memory by periodically sorting the matches and keeping only the first COUNT.
+// With ANY, the search ends after COUNT matches. With COUNT alone, surplus matches are dropped
+// periodically to save memory.
 inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSet& set,
                                                   const GeoQuery& query) {
   // Maximum number of members to check on a thread that must not be delayed. Checking one member

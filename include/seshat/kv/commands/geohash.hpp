@@ -140,7 +140,8 @@ inline Cell cell_containing(const GeoPoint& place, int precision,
 }
 
 // Converts a sorted-set score to its geohash bits. ZADD can store scores that do not fit in a
-// uint64_t. On every machine, those scores are converted as an x86 CPU would convert them.
+// uint64_t. Casting those is undefined in C++, so this function imitates an x86 CPU. All replicas
+// then get the same result.
 inline std::uint64_t score_to_geohash_bits(double score) {
   constexpr double kTwoToThe63 = 9223372036854775808.0;
   if (score >= 0 && score < 2 * kTwoToThe63) return static_cast<std::uint64_t>(score);

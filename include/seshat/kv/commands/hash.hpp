@@ -43,7 +43,8 @@ inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply,
 }
 
 // Stores the field-value pairs of HSET or HMSET and returns the number of new fields.
-// Returns nullopt after an error reply, or if the call only checks the arguments.
+// On failure, writes an error reply and returns nullopt. During validation, the result is always
+// nullopt.
 inline std::optional<std::int64_t> try_store_field_value_pairs(WriteCall& call) {
   if (call.args.size() % 2 != 0) {
     call.reply.error(wrong_arity_error(call.name));

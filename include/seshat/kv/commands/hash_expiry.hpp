@@ -73,7 +73,7 @@ struct FieldExpiryOptions {
   std::optional<bool> fields_must_exist;
 };
 
-// Parses the options of HSETEX (if `has_values`) or HGETEX.
+// Parses the options of HSETEX or HGETEX. `has_values` is true for HSETEX.
 // On failure, writes an error reply and returns nullopt.
 inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteCall& call,
                                                                     bool has_values) {
@@ -141,8 +141,8 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Sets the expiry time of hash fields to `expires_at_ms`, or makes the fields persistent if
-// `expires_at_ms` is nullopt. A time in the past deletes the fields.
+// Changes the expiry time of hash fields. A time of nullopt makes the fields persistent. A time in
+// the past deletes the fields.
 class FieldExpiryUpdate {
  public:
   FieldExpiryUpdate(WriteCall& call, WritableHash& hash, std::optional<std::uint64_t> expires_at_ms)

@@ -213,7 +213,7 @@ inline std::uint64_t murmur_hash64a(std::string_view bytes) {
   return hash ^ hash >> kShift;
 }
 
-// The register that an element hashes to, and the value to which the element raises that register.
+// The result of hashing an element: a register, and a new minimum for its value.
 struct RegisterUpdate {
   std::size_t index;
   std::uint8_t value;
@@ -283,7 +283,7 @@ inline double tau_correction(double x) {
   }
   sum += kRegisterCount * hyperloglog_detail::sigma_correction(histogram[0] / kRegisterCount);
   const double count = std::round(kAlpha * kRegisterCount * kRegisterCount / sum);
-  // An estimate of 2^63 or more can come only from damaged registers, and is reported as 0.
+  // Report an estimate of 2^63 or more as 0. Only damaged registers produce such an estimate.
   constexpr double kTwoToThe63 = 9223372036854775808.0;
   return count < kTwoToThe63 ? static_cast<std::uint64_t>(count) : 0;
 }
@@ -324,9 +324,9 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
   }
 }
 
-// Adds `elements` to the HyperLogLog. In a large batch, most elements change no register. So each
-// element is first checked against a decoded copy of the registers, which is faster than searching
-// the sparse encoding.
+// Adds `elements` to the HyperLogLog. For a large batch, the registers are first decoded into an
+// array. Most elements change no register, and the array shows this without a slow search of the
+// sparse encoding.
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
   // The minimum number of elements for which decoding a copy of the registers pays off.
   constexpr std::size_t kMinElementsForRegisterCopy = 100;
@@ -378,8 +378,8 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t i
   return UpdateResult::kChanged;
 }
 
-// Raises register `index` to `value` in the sparse encoding, by splitting the run that contains the
-// register into up to three runs. Converts to the dense encoding if the result does not fit.
+// Raises register `index` to `value` in the sparse encoding. This splits the register's run into up
+// to three runs. Converts to the dense encoding if the result does not fit.
 inline HyperLogLog::UpdateResult HyperLogLog::raise_sparse_register(std::size_t index,
                                                                     std::uint8_t value,
                                                                     SparseRunCursor& start) {

@@ -6,10 +6,10 @@
 // the batch only if the stored mark equals the expected mark. So it is safe to send a batch twice,
 // and a delayed batch from a killed import does no harm.
 //
-// The imported commands may be old: a key may look expired although a later command extends its
-// time to live. So expired keys and fields are not removed during an import. As on a Redis replica,
-// they are hidden from clients, but imported commands still see them. Other clients can't write
-// during an import. With APPLYDB, these rules apply to one database; the others work as usual.
+// Expired keys and fields are not removed during an import. The import lags behind its source, so a
+// command that has not arrived yet may extend their time to live. As on a Redis replica, they are
+// hidden from clients, but imported commands still see them. Other clients can't write during an
+// import. With APPLYDB, these rules apply to one database; the others work as usual.
 //
 // Threads: MARK may run on any thread. APPLY runs on the thread that applies entries.
 #ifndef SESHAT_KV_COMMANDS_IMPORT_HPP
@@ -46,8 +46,8 @@ inline std::string validate_or_run_batch(WriteCall& call,
     const std::uint32_t database = in.take_database_index();
     const Args args = in.take_arguments(in.take_number());
     const Command* command = in.failed() ? nullptr : kv::find(args);
-    // A command that is newer than the cluster's version counts as unknown, as it does on nodes
-    // that run an older release.
+    // Treat a command as unknown if it is newer than the cluster's version. Nodes of an older
+    // release do not know it, and all replicas must agree.
     if (command != nullptr && !call.is_validation_only() &&
         command->min_cluster_version > call.keys->cluster_version())
       command = nullptr;

@@ -192,8 +192,8 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
 }
 
 // Returns the reason why a large collection could not be read. If the key changed during the read,
-// intact pages can look damaged. In that case the function returns
-// kNotInMemory, which makes the caller retry the command.
+// returns kNotInMemory so that the command is retried. Such a change can make intact pages look
+// damaged.
 inline Lookup classify_read_failure(const Collection& collection, const ReadCall& call,
                                     std::string_view key, Index mod_index) {
   if (collection.read_status() != Lookup::kFailed) return collection.read_status();
@@ -455,8 +455,8 @@ inline void swapdb(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// Validates the arguments of FLUSHDB or FLUSHALL and returns whether to flush now.
-// Returns false after an error reply, or if the call only checks the arguments.
+// Returns whether FLUSHDB or FLUSHALL should flush now. If the arguments are invalid, writes an
+// error reply and returns false. During validation, the result is always false.
 inline bool check_flush_can_run(const WriteCall& call) {
   const bool is_option = call.args.size() == 2 && (equals_ignoring_case(call.args[1], "async") ||
                                                    equals_ignoring_case(call.args[1], "sync"));

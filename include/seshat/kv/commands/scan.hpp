@@ -3,8 +3,8 @@
 //
 // Replies and errors are those of Redis 7.4.
 //
-// When a scan runs in a log entry, every replica must compute the same reply and charge the same
-// work. Replicas compact deleted rows at different times, so such a scan counts only live rows.
+// A scan in a log entry counts only live rows. Replicas compact deleted rows at different times, so
+// counting those would give each replica a different reply or a different amount of work.
 //
 // Threads: scans may wait for the disk, so they run in the thread pool or on an apply thread.
 #ifndef SESHAT_KV_COMMANDS_SCAN_HPP
@@ -96,18 +96,16 @@ inline DecodedCursor decode_cursor(std::uint64_t cursor) {
   return {cursor, 0};
 }
 
-// Returns which part `key` belongs to when its bucket is too large for one
-// SCAN reply. The part comes from a second hash function, which usually separates keys whose first
-// hashes collide by accident or by attack.
+// Assigns `key` to one part of an oversized bucket. Uses a second hash function, because all keys
+// of the bucket may have the same key_hash().
 inline std::uint64_t bucket_part_of_key(std::string_view key) {
   const std::uint64_t hash = fnv1a(key, kSplitmix64Step);
   return ((hash ^ hash >> 32) * kSplitmix64Step) >> (64 - kBucketPartBits);
 }
 
 // Selects the storage rows of one database during a scan. Row keys identify the database by a
-// storage number (format/databases.hpp). SWAPDB or FLUSHDB may have changed this number since the
-// request arrived. So the scan first reads the number from the stored MachineState, in the same
-// snapshot as the other rows.
+// storage number (format/databases.hpp). The scan reads this number from the same snapshot as the
+// rows. A number that was read earlier could be out of date after SWAPDB or FLUSHDB.
 class DatabaseRowFilter {
  public:
   DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
@@ -146,8 +144,8 @@ class DatabaseRowFilter {
     return RowKind::kSkip;
   }
 
-  // Returns a lower bound for the positions (slot and hash) of the keys that the scan can still
-  // find after reaching `row`. Returns nullopt if no bound is known.
+  // Returns the position (slot and hash) that the scan has reached at `row`. No remaining key has a
+  // lower position. Returns nullopt if the position is unknown.
   [[nodiscard]] std::optional<std::uint64_t> min_remaining_scan_position(
       std::string_view row) const {
     const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
@@ -276,8 +274,8 @@ inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply
   for (const std::string& key : keys) reply.bulk(key);
 }
 
-// Matches keys against the glob pattern of KEYS or SCAN. To stop pathological patterns, matching
-// may take only about as long as reading the keys.
+// Matches keys against the glob pattern of KEYS or SCAN. Matching is limited to about the time it
+// takes to read the keys. This limit stops pathological patterns.
 class KeyPatternFilter {
  public:
   explicit KeyPatternFilter(std::string_view pattern) : pattern_(pattern) {}
@@ -348,7 +346,7 @@ struct ScanPage {
 };
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
-// full. The scan stops only between buckets (groups of keys that share a slot and a hash prefix).
+// full. The scan never stops inside a bucket.
 // If the first bucket exceeds kMaxUnsplitBucketRows, no keys are added and `needs_parts` is set.
 // The caller must then use scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
@@ -431,8 +429,8 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   return lookup;
 }
 
-// Implements SCAN. The cursor is a position in the key order, so a cursor is valid on every
-// replica, even while keys are added and removed. As in Redis, a key may be returned twice.
+// Implements SCAN. A cursor is valid on every replica, because it is a position in the key order.
+// It stays valid while keys are added and removed. As in Redis, a key may be returned twice.
 inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
   if (!parse_scan_arguments(call, reply, options)) return Lookup::kFound;

@@ -79,7 +79,7 @@ inline ReadOnlyScriptCache& read_only_script_cache() {
 // Cost of computing a script's SHA-1, per byte. It counts towards the log entry's work limit.
 inline constexpr std::uint64_t kWorkPerHashedByte = 8;
 
-// Sets `body` and `sha1` to the source and digest of the script that an EVAL or EVALSHA call runs.
+// Finds the script for an EVAL or EVALSHA. Sets `body` to its source and `sha1` to its digest.
 // On failure, reports the error through `call` and returns false.
 inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   if (!is_evalsha(call.name)) {
@@ -140,8 +140,7 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
 }
 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
-// through the log. That is the case, for example, if the script writes or if EVAL must store it
-// first.
+// through the log. Examples are a script that writes, and a new script that EVAL has to store.
 inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   const bool only_reads = is_read_only_variant(call.args[0]);
   const bool has_sha1 = is_evalsha(call.args[0]);
@@ -174,8 +173,8 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
 
 #else
 
-// Stubs for builds without Lua. apply_eval() is never called, because a node without Lua does not
-// announce support for scripts to the other nodes.
+// Stubs for builds without Lua. apply_eval() is never called: a cluster accepts scripts only if
+// every node supports Lua.
 inline void apply_eval(WriteCall& call) { call.keys->mark_read_failed(); }
 inline bool compile_script(WriteCall& call, std::string_view /*body*/, std::string& /*sha1*/) {
   call.keys->mark_read_failed();
@@ -246,8 +245,8 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// SCRIPT KILL always fails with NOTBUSY. An instruction limit stops runaway scripts instead, so
-// that a script ends at the same Lua instruction on every node.
+// SCRIPT KILL always fails with NOTBUSY. Runaway scripts are stopped by an instruction limit
+// instead. Unlike a kill, the limit stops a script at the same point on every node.
 inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;

@@ -76,13 +76,12 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
   return true;
 }
 
-// Looks up the value that a BY or GET pattern names, with `element` in place of `*`. The value is a
-// string or a hash field. Returns nullopt if it is missing or its key has the wrong type.
+// Replaces the `*` in a BY or GET pattern with `element`, and reads the resulting string key or
+// hash field. Returns nullopt if the value is missing or the key has the wrong type.
 inline std::optional<std::string> lookup_by_pattern(CollectionReader& in, std::string_view pattern,
                                                     std::string_view element) {
   if (pattern == "#") return std::string(element);
-  // The reader `in` keeps the name of every key that it looks up. Count the name towards the
-  // command's memory limit.
+  // Count the key name towards the memory limit, because the reader stores every name it looks up.
   if (!in.charge_buffered_element(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
   if (star == pattern.npos || !in.charge_read_bytes(pattern.size())) return std::nullopt;
@@ -175,8 +174,8 @@ inline std::optional<std::vector<std::optional<std::string>>> run_sort_query(Col
                                                                              std::string_view key,
                                                                              SortQuery query,
                                                                              resp::Writer& reply) {
-  // A set has no order of its own, so sort it alphabetically even if BY disables sorting.
-  // Redis does the same in scripts and with STORE, and otherwise leaves the order unspecified.
+  // Sort a set alphabetically even if BY disables sorting, because a set has no order of its own.
+  // Redis does this only in scripts and with STORE.
   if (query.skips_sorting() && in.type_of(key) == ValueType::kSet) {
     query.by_pattern.reset();
     query.is_alphabetic = true;

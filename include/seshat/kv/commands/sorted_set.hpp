@@ -184,9 +184,7 @@ inline std::uint64_t rank_of_score_bound(SortedSet& set, const RangeBound& bound
                                       : set.count_scores_at_most(bound.score);
 }
 
-// Converts a BYLEX bound to a rank, assuming that all members have the same score. For a lower
-// bound, returns the rank of the first member in the range. For an upper bound (`is_end`), returns
-// the rank just past the last member in the range.
+// Like rank_of_score_bound(), but for a BYLEX bound. Assumes that all members have the same score.
 inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, bool is_end) {
   if (bound.infinity_sign != 0) return bound.infinity_sign < 0 ? 0 : set.size();
   double score = 0;
@@ -195,7 +193,7 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, 
     return false;
   });
   std::string member(bound.member);
-  // Appending a zero byte gives the next larger string, so that `bound.member` itself is counted.
+  // To include `bound.member` in the count, append a zero byte. That gives the next larger string.
   if (bound.is_exclusive != is_end) member += '\0';
   return set.count_scores_below(score, member);
 }
@@ -429,8 +427,8 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
 
 // ---- ZPOPMIN and others
 
-// Removes and returns up to `count` members: the lowest-scored if `is_min`, else the
-// highest-scored.
+// Removes and returns up to `count` members. Takes the lowest scores if `is_min` is true, and the
+// highest otherwise.
 inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& set, bool is_min,
                                              std::uint64_t count) {
   std::vector<ScoredMember> popped;

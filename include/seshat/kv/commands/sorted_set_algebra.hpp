@@ -127,8 +127,8 @@ struct InputSet {
     if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
-  // Calls visit(member, score) for each member. A large set is visited in hash order. Other large
-  // sets are stored in the same order, so looking up each member in them is fast.
+  // Calls visit(member, score) for each member. A large set is visited in hash order. All large
+  // sets are stored in that order, which speeds up lookups in the other inputs.
   template <class Visit>
   void visit_members(Visit visit) const {
     if (sorted_set != nullptr) sorted_set->visit_unordered(visit);
@@ -150,9 +150,9 @@ inline double aggregate_scores(AggregateFunction operation, double total, double
   return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
 
-// Opens the input sets and returns them smallest first (for ZDIFF: in argument order).
-// The order affects the floating-point rounding of summed scores.
-// A key that is repeated with the same weight is skipped, unless scores are summed.
+// Opens the input sets and returns them, smallest first. The order matters for the rounding of
+// summed scores. ZDIFF keeps the argument order instead. Skips a repeated key if it cannot change
+// the result.
 inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOperationQuery& query) {
   std::vector<InputSet> sources;
   const bool is_difference = query.operation == SetOperation::kDifference;
@@ -286,8 +286,8 @@ inline void store_set_operation_result(WriteCall& call, SetOperation operation) 
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   SetOperationQuery query;
   query.operation = SetOperation::kIntersection;
-  // ZINTERCARD ignores scores. Aggregating by MIN rather than SUM lets open_input_sets() skip
-  // repeated keys.
+  // Aggregate by MIN, because with SUM a repeated key could not be skipped. The scores do not
+  // matter to ZINTERCARD.
   query.aggregate = AggregateFunction::kMin;
   Args options;
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {

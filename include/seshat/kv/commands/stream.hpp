@@ -80,16 +80,16 @@ struct XreadArguments {
   Args ids = {};  // one id for each key
 };
 
-// Parses the time or the sequence number of a stream id. Also accepts " 5", "+5" and "007", because
-// Redis uses strtoull().
+// Parses the time or the sequence number of a stream id. Like Redis, also accepts " 5", "+5" and
+// "007".
 inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
   text.remove_prefix(std::min(text.find_first_not_of(" \t\n\v\f\r"), text.size()));
   if (text.starts_with('+')) text.remove_prefix(1);
   return seshat::parse_number<std::uint64_t>(text);
 }
 
-// Parses a stream id such as "5-1". `sequence` is the default for an id without a sequence number,
-// such as "5". Returns nullopt if `text` is not a valid id.
+// Parses a stream id such as "5-1". If the part after the dash is omitted, as in "5", it defaults
+// to `sequence`. Returns nullopt if `text` is not a valid id.
 [[nodiscard]] inline std::optional<StreamId> parse_id(std::string_view text,
                                                       std::uint64_t sequence = 0) {
   constexpr std::size_t kMaxIdTextBytes = 127;
@@ -186,7 +186,7 @@ inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
                  ids.push_back(id);
                  return ids.size() < count;
                });
-  // Trimming must not change the highest deleted id, so restore it after the erase() calls.
+  // Save max_deleted_id and restore it below. erase() updates it, but trimming must not.
   const StreamId deleted_id = stream.metadata().max_deleted_id;
   for (std::size_t i = 0; i < ids.size() && !stream.failed(); ++i) {
     for (collections::ConsumerGroup& group : groups) group.acknowledge(ids[i]);
@@ -211,8 +211,8 @@ class TrimOptionsParser {
   }
 
   // Parses the trimming option at argument index `at` and advances `at` past it. Returns false if
-  // the argument is not a trimming option. Returns true even if the option's value is invalid, so
-  // the caller must check failed().
+  // the argument is not a trimming option. An invalid value is reported through failed(), not
+  // through the return value.
   [[nodiscard]] bool parse_option(std::size_t& at) {
     constexpr std::array kReferencePolicyNames = {"keepref", "delref", "acked"};
     for (std::size_t i = 0; i < kReferencePolicyNames.size() && !options_.reference_policy; ++i) {
@@ -297,8 +297,8 @@ class TrimOptionsParser {
       ++at;
     } else {
       const std::string_view id = args[at];
-      // Seshat 1.0 accepts the malformed id `5-3-*` as `5-*`. All nodes must agree, so the id is
-      // rejected only once the cluster's version is at least 1.1.
+      // Reject a malformed id such as `5-3-*` only from cluster version 1.1 on. Nodes that run 1.0
+      // accept it as `5-*`, so rejecting it earlier would make the replicas diverge.
       const bool is_strict =
           !call.is_validation_only() && call.keys->cluster_version() >= ClusterVersion::k1_1;
       xadd_arguments.has_explicit_sequence =
@@ -533,7 +533,8 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
   return std::nullopt;
 }
 
-// Returns the arguments with which a blocked XREAD is retried: "$" is replaced by its resolved id.
+// Returns the arguments for retrying a blocked XREAD. Replaces the request's ids with the resolved
+// `ids`, so that "$" keeps its original meaning.
 inline std::vector<std::string> xread_retry_args(Args args, const std::vector<StreamId>& ids) {
   std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
   for (const StreamId& id : ids) next.push_back(format_stream_id(id));

@@ -63,9 +63,10 @@ inline std::optional<DeletionArguments> parse_deletion_arguments(Args args, resp
   return deletion;
 }
 
-// Implements XACKDEL (if `is_xackdel`) and XDELEX. The reply for each id is 1 if the entry was
-// deleted, or 2 if a consumer group still needs the entry. The reply is -1 if the entry does not
-// exist (XDELEX) or is not pending (XACKDEL).
+// Implements XACKDEL (if `is_xackdel`) and XDELEX. Replies with one number for each id:
+//    1  the entry was deleted
+//    2  a consumer group still needs the entry
+//   -1  the entry does not exist (XDELEX) or is not pending (XACKDEL)
 inline void delete_entries(WriteCall& call, bool is_xackdel) {
   const auto deletion = parse_deletion_arguments(call.args.subspan(is_xackdel ? 3 : 2), call.reply);
   if (!deletion || call.is_validation_only()) return;

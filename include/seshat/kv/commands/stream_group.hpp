@@ -150,8 +150,7 @@ struct XgroupTarget {
   }
 
   WritableStream stream;
-  // The consumer group that the command names, or nullopt if the key holds no stream. In that case,
-  // the constructor has written an error reply.
+  // nullopt if the key holds no stream. The constructor has then written an error reply.
   std::optional<ConsumerGroup> group;
 };
 
@@ -267,14 +266,15 @@ inline std::optional<ConsumerGroup> open_group_for_read(
   return group;
 }
 
-// Returns the id after which XREADGROUP redelivers pending entries, or nullopt if the client wants
-// new entries (">"). As in Redis, the highest possible id means the same as ">".
+// Parses an id argument of XREADGROUP. Pending entries after that id are to be redelivered. Returns
+// nullopt for ">", which requests new entries instead. As in Redis, the highest possible id means
+// the same as ">".
 inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
   const std::optional<StreamId> id = stream_arguments::parse_id(text);
   return id == kMaxStreamId ? std::nullopt : id;
 }
 
-// Updates `read`, a consumer group's entries-read counter, when entry `id` is delivered.
+// Counts the delivery of entry `id` in a consumer group's entries-read counter.
 // As in Redis, the counter may become unknown (nullopt) after XDEL.
 inline void update_entries_read(Stream& stream, const StreamId& id,
                                 ConsumerGroup::EntriesRead& read) {
@@ -316,7 +316,7 @@ inline void redeliver_pending_entries(WriteCall& call,
                                       ConsumerGroup& group, ArrayReplyBuffer& entries) {
   const std::uint64_t now_ms = call.keys->now_ms();
   const std::uint32_t consumer = group.add_or_touch_consumer(xread_arguments.consumer, now_ms);
-  // `after_id` always has a successor: redelivery_start_id() never returns the highest possible id.
+  // A next id always exists, because the caller never passes the highest possible id.
   const std::optional<StreamId> first = next_stream_id(after_id);
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
   const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
@@ -513,7 +513,7 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimAr
     if (*number >= 0) parsed.options.delivery_count = static_cast<std::uint64_t>(*number);
     return true;
   }
-  // The client's clock may be ahead, so replace a future delivery time with the current time.
+  // Replace a future delivery time with the current time, because the client's clock may be ahead.
   // Commands from `seshat import` are exempt: they keep the times of the source server.
   std::int64_t delivered_ms = *number;
   if (is_option("idle") && __builtin_sub_overflow(now_ms, *number, &delivered_ms))
@@ -626,8 +626,7 @@ inline void xautoclaim(WriteCall& call) {
         read_pending_entries_from(*group, *start_id, std::min(attempts, kBatchSize));
     start_id.reset();
     for (const auto& [id, entry] : pending) {
-      // read_pending_entries_from() returns one entry more than a full batch. Leave that entry for
-      // the next batch.
+      // `pending` may end with one extra entry, which marks where the next batch starts.
       const bool starts_next_batch = &id == &pending.back().first && pending.size() > kBatchSize;
       if (starts_next_batch || !may_continue()) {
         start_id = id;

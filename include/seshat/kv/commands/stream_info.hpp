@@ -67,7 +67,7 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   return query;
 }
 
-// Looks up a consumer's name by the consumer number that a pending entry stores. Caches the most
+// Translates consumer numbers to names. Caches the most
 // recent name, because consecutive pending entries often have the same consumer.
 class ConsumerNameCache {
  public:
@@ -177,8 +177,8 @@ inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Wr
   reply.integer(static_cast<std::int64_t>(added - *read));
 }
 
-// Writes the fields that XINFO STREAM and XINFO STREAM FULL have in common. Seshat has no radix
-// tree, so the radix-tree fields are estimates of what Redis would report for small entries.
+// Writes the fields that XINFO STREAM and XINFO STREAM FULL have in common. The radix-tree fields
+// only estimate what Redis would report, because Seshat has no radix tree.
 inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
   const Stream::Metadata& head = stream.metadata();
   const std::uint64_t nodes =

@@ -171,9 +171,8 @@ struct SetOptions {
 // Selects which command's options parse_set_options() accepts.
 enum class SetOrGetex : std::uint8_t { kSet, kGetex };
 
-// Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error. As
-// in Redis, an expiry time, KEEPTTL and PERSIST are mutually exclusive. NX, XX, IFEQ and IFNE are
-// also mutually exclusive.
+// Parses the options of SET or GETEX, starting at `args[from]`. Returns false on a syntax error.
+// Conflicting options, such as NX with XX or EX with KEEPTTL, are a syntax error.
 inline bool parse_set_options(Args args, std::size_t from, SetOrGetex syntax, SetOptions& options) {
   const bool is_set = syntax == SetOrGetex::kSet;
   for (std::size_t i = from; i < args.size(); ++i) {
@@ -596,8 +595,8 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
         texts.emplace_back(value != nullptr ? value->data : std::string_view());
         return true;
       });
-  // visit_string_values() stops early if the enclosing transaction exceeds its limit. The reply is
-  // not used in that case, so do not write it.
+  // Write no reply unless both strings were read. Reading stops early if the enclosing transaction
+  // exceeds its limit, and the reply would then be discarded.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
   if (call.budget.must_finish_quickly &&
       !LongestCommonSubsequence::is_quick_to_compute(texts[0], texts[1]))
@@ -613,8 +612,8 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
     return Lookup::kNotInMemory;
   } else {
     const LongestCommonSubsequence common(texts[0], texts[1]);
-    // Filling the LCS table takes about as long as reading the same number of bytes. Count the
-    // table towards the read limit of the enclosing transaction or script.
+    // Count the LCS table towards the read limit of the enclosing transaction or script. Computing
+    // the table takes about as long as reading that many bytes.
     call.scratch.read_bytes += LongestCommonSubsequence::table_bytes(texts[0], texts[1]);
     if (options.with_match_positions) {
       reply_lcs_matches(common, options, reply);

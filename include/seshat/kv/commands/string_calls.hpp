@@ -34,8 +34,8 @@ using collections::String;
 
 namespace string_calls_detail {
 
-// Reads the row of a key again. Returns kNotInMemory if the key has changed since its write at log
-// index `mod_index`.
+// Reads the row of a key again. Returns kNotInMemory if the key was changed after log index
+// `mod_index`.
 [[nodiscard]] inline Lookup read_if_unchanged(const ReadCall& call, std::string_view key,
                                               Index mod_index, StoredValue& value) {
   const Lookup lookup =
@@ -45,8 +45,8 @@ namespace string_calls_detail {
   return has_changed ? Lookup::kNotInMemory : lookup;
 }
 
-// Checks that `key` was not changed while `text` read its pages (stored chunks). `mod_index` is the
-// log index of the key's last write before the read. Returns kFound if the key is unchanged.
+// Checks that `key` did not change while its pages were being read, and returns kFound if so.
+// `mod_index` is the version that the key had at the start.
 [[nodiscard]] inline Lookup verify_key_unchanged(const ReadCall& call, std::string_view key,
                                                  Index mod_index, const String& text) {
   call.scratch.read_bytes += text.bytes_read();
@@ -71,8 +71,8 @@ namespace string_calls_detail {
 
 }  // namespace string_calls_detail
 
-// Calls answer(&text) to write the reply, where `text` is the string in `value`. The caller has
-// read `value` from the key args[1]. Replies WRONGTYPE if `value` is not a string.
+// Passes the string in `value` to answer(), which writes the reply. `value` must come from the key
+// args[1]. Replies WRONGTYPE if `value` is not a string.
 template <class Answer>
 [[nodiscard]] Lookup answer_from_string(const ReadCall& call, resp::Writer& reply,
                                         const StoredValue& value, Answer answer) {
@@ -103,8 +103,9 @@ template <class Answer>
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
-  // Pages can't be read during get_all(). From the first paged string onwards, the callback only
-  // records each key's version. The loop below then reads their values.
+  // Visit the keys in two passes, because pages can't be read during get_all(). The first pass
+  // visits the keys before the first paged string, and records the versions of the rest. The second
+  // pass reads and visits the rest.
   std::size_t next = 0;
   std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {
@@ -161,8 +162,9 @@ class WritableString {
     const std::uint64_t min_written_bytes =
         keyspace_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string data = string_->write_pages_and_encode(keyspace_.rows());
-    // Pages of zeros take no storage, but they do take space in backups. Charge all growth of the
-    // string to the log entry's memory limit. Otherwise one script could create terabytes of zeros.
+    // Charge all growth of the string to the log entry's memory limit, even pages of zeros. Such
+    // pages take no storage, but they do take space in backups. Without the charge, one script
+    // could add terabytes to a backup.
     if (string_->is_paged()) keyspace_.raise_written_bytes_to(min_written_bytes);
     keyspace_.put(key_, data, expires_at_ms_,
                   string_->is_paged() ? ValueType::kPagedString : ValueType::kString);

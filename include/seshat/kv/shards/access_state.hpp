@@ -6,8 +6,8 @@
 //                                                    ├─> kWait:    a lock or a move blocks a key
 //                                                    └─> kMoved:   the request must be routed again
 //
-// Only the shard's own log changes its ShardAccessState. A request that was routed by a stale shard
-// map is therefore detected and retried, and never gets a wrong answer.
+// A request that was routed by a stale shard map is detected here and retried. The check is
+// reliable because ownership is recorded in the shard's own log, in order with the writes.
 //
 //   row key (hex)      value
 //   7a                 Ownership (format/shard_steps.hpp)
@@ -86,8 +86,8 @@ struct ReadWriteSet {
   }
 };
 
-// A multi-shard transaction that is prepared in this shard, or whose commit decision this shard
-// stores.
+// A shard's record of a multi-shard transaction: either a prepared transaction or a commit
+// decision.
 struct OpenTransaction {
   // The two-phase commit step that prepared or committed the transaction.
   CommitStep step;
@@ -103,7 +103,7 @@ struct ShardAccessState {
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
   // The number of buckets into which `last_refused_index` groups the client connections.
   static constexpr std::uint32_t kConnectionBucketCount = 64;
-  // A log index above all real ones. Pass it to is_locked() as `last` to check all locks.
+  // A log index above all real ones. With this index, is_locked() checks all locks.
   static constexpr Index kMaxLogIndex{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();
@@ -169,10 +169,10 @@ struct ShardAccessState {
   }
 };
 
-// Passes a ShardAccessState from the thread that applies entries to
-// readers. A reader calls current() before it reads rows, and checks afterwards whether its keys
-// were locked or moved in between. The writer announces a change before the changed rows become
-// visible, and publishes the new state afterwards.
+// Shares a ShardAccessState between its writer (the thread that applies entries) and its readers.
+//
+//   writer:  announce a change ──> make the changed rows visible ──> publish() the new state
+//   reader:  current() ──> read the rows ──> check that its keys were not locked or moved since
 class PublishedAccessState {
  public:
   // ---- Called on the event loop
@@ -180,16 +180,15 @@ class PublishedAccessState {
     if (published_version_ != event_loop_state_->version) refresh_event_loop_state();
     return event_loop_state_;
   }
-  // Returns whether any keys were locked or moved since the state `guard` was read.
+  // Returns whether any keys were locked or moved since current() returned `guard`.
   [[nodiscard]] bool has_changed_since(const ShardAccessState& guard) const {
     return last_change_version_ > guard.version;
   }
-  // Returns whether a change of the shard's key ownership was announced since the state `guard` was
-  // read.
+  // Returns whether key ownership may have changed since current() returned `guard`.
   [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& guard) const {
     return last_ownership_change_version_ > guard.version;
   }
-  // Returns whether a key in `used` may have been locked since the state `guard` was read.
+  // Returns whether a key in `used` may have been locked since current() returned `guard`.
   [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& guard,
                                               const ReadWriteSet& used) const {
     return std::ranges::any_of(used.keys, [&](ReadWriteSet::LockId key) {
@@ -202,13 +201,14 @@ class PublishedAccessState {
   void announce_ownership_change(std::uint64_t version) {
     last_ownership_change_version_ = last_change_version_ = version;
   }
-  // Tells readers that the state with this `version` will change the locks on the keys in `locks`.
+  // Warns readers that the keys in `locks` are about to be locked. `version` is the new state's
+  // version.
   void announce_lock_change(const ReadWriteSet& locks, std::uint64_t version) {
     for (const ReadWriteSet::LockId key : locks.keys)
       last_lock_version_by_bucket_[key.unit % last_lock_version_by_bucket_.size()] = version;
     last_change_version_ = version;
   }
-  // Makes `guard`, the shard's key ownership and locks, visible to other threads.
+  // Makes a new state visible to other threads.
   void publish(const std::shared_ptr<const ShardAccessState>& guard) {
     if (published_version_ == guard->version) return;
     const std::lock_guard lock(mutex_);

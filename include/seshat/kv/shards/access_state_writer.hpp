@@ -85,8 +85,7 @@ class AccessStateWriter {
         add_transaction_to_state(mutable_state(), step, operation, index).locks;
     if (locks.may_write) published_state_.announce_lock_change(locks, last_state_version_);
   }
-  // Deletes the records of these prepared or committed transactions, which releases any key locks
-  // that they hold.
+  // Deletes the records of these transactions and releases their key locks.
   void erase_open_transactions(std::span<const TransactionId> ids, Batch& rows) {
     const auto is_closed = [&](const auto& each) {
       return std::ranges::find(ids, each->step.id) != ids.end();

@@ -11,8 +11,8 @@
 //
 //   home          kAbort     replies 1 if the transaction has committed; else aborts it, replying 0
 //
-// kFinish reuses the time, cluster version and random numbers of kPrepare, and the keys were locked
-// in between. So the commands give the same replies as in the dry run, and stay within the limits.
+// The commands give the same results in kFinish as in the dry run. Their keys stay locked in
+// between, and kFinish reuses the time, cluster version and random numbers of kPrepare.
 //
 // Invariants:
 // 1. No two prepared transactions have conflicting locks.
@@ -69,8 +69,7 @@ class DryRunBatch final : public Batch {
 
 // Applies one log entry of a two-phase commit.
 struct CommitStepApplier {
-  // This limit exists because every log entry is
-  // checked against the locks of all prepared transactions.
+  // Bounds the cost of lock checks: every log entry is checked against all prepared transactions.
   static constexpr std::size_t kMaxPreparedTransactions = 1024;
 
   Keyspace& keys;
@@ -130,9 +129,9 @@ struct CommitStepApplier {
            std::ranges::none_of(kv::keys_of(part.commands[0].args), exists);
   }
 
-  // Returns the operation with each EVALSHA replaced by EVAL. Stored scripts are not locked, so
-  // they could otherwise change between prepare and commit. An unknown SHA-1 is replaced by a name
-  // that no script can have.
+  // Returns a copy of the operation in which each EVALSHA is an EVAL. Otherwise the stored script
+  // could be deleted between prepare and commit. An unknown SHA-1 is replaced by an invalid one, so
+  // that the call fails in both phases.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
                                                const DecodedTransaction& part, Scripts& scripts) {
     Operation inlined = operation;
@@ -183,8 +182,8 @@ struct CommitStepApplier {
     return outcome;
   }
 
-  // Runs this shard's commands of a multi-shard transaction, and stores the decision to commit if
-  // they succeed. Returns kRetry if the transaction was already aborted.
+  // Runs this shard's part of a multi-shard transaction. On success, stores the commit decision.
+  // Returns kRetry if the transaction was already aborted.
   [[nodiscard]] Result<Outcome> commit_transaction(const CommitStep& step,
                                                    const Operation& operation,
                                                    const DecodedTransaction& part) {
@@ -203,8 +202,7 @@ struct CommitStepApplier {
     return outcome;
   }
 
-  // Aborts a transaction unless it has committed. The outcome is 1 if it has committed, otherwise
-  // 0.
+  // Returns 1 if the transaction has committed. Otherwise aborts it and returns 0.
   [[nodiscard]] Outcome abort_unless_committed(TransactionId id) {
     if (ShardAccessState::find_transaction(access_state_writer->committed, id) != nullptr)
       return {Outcome::Kind::kInteger, 1};
@@ -229,9 +227,9 @@ struct CommitStepApplier {
     return Outcome{};
   }
 
-  // Executes a prepared transaction after its commit. The transaction must not fail now, so its
-  // limits are raised. It can need more work than in the prepare phase, because scripts deleted
-  // since then must be stored again.
+  // Executes a prepared transaction after its commit. Raises the limits first, because a committed
+  // transaction must not fail. This run can cost more than the dry run: EVAL may have to store a
+  // script again after SCRIPT FLUSH.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
     constexpr std::uint64_t kBudgetHeadroomFactor = 64;
     std::string bytes;

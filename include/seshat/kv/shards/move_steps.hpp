@@ -83,8 +83,8 @@ class MoveStepApplier {
     if (step.kind == Kind::kClose &&
         access_state_writer_->is_locked(read_write_set_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
-    // Wait until a prepared FLUSHALL has finished in this target shard. Otherwise the FLUSHALL
-    // would delete moved keys that were written after the source shard was flushed.
+    // Do not complete the move while a FLUSHALL is still pending in this shard. The source shard
+    // may have flushed already and accepted new keys. The late flush here would delete those keys.
     if (step.kind == Kind::kComplete && machine_state_.cluster_version >= ClusterVersion::k1_1 &&
         access_state_writer_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
@@ -192,7 +192,7 @@ class MoveStepApplier {
     build_expiry_row_key(expiry_index_time_ms(value), key, row);
     change > 0 ? rows_.put(row, {}) : rows_.erase(row);
   }
-  // Returns the value's data with the database number in its collection headers set to `number`.
+  // Copies the value's data and replaces the database number in its collection headers.
   // Returns nullopt for a plain string, which has no header.
   [[nodiscard]] static std::optional<std::string> data_with_database_number(
       const StoredValue& value, std::uint32_t number) {
@@ -262,8 +262,8 @@ class MoveStepApplier {
     keyspace_.report_all_keys_changed();
     if (is_source) return;
     keyspace_.schedule_expiry_scan(0);
-    // Restart the record of deleted keys that WATCH relies on. A key that was absent at WATCH may
-    // have been created and deleted in the source shard. This shard has no record of that.
+    // Invalidate earlier WATCHes of absent keys. Such a key may have been created and deleted in
+    // the source shard, and EXEC could not detect that here.
     if (machine_state_.removals_since != Index{})
       machine_state_.removals_since = keyspace_.entry_index();
   }
@@ -275,8 +275,8 @@ class MoveStepApplier {
     return kStepDone;
   }
 
-  // Starts deleting the rows of the keys that this shard does not own after the move. A database
-  // without remaining keys just gets a new internal number, and compactions drop its rows.
+  // Starts deleting the rows that the move has left behind in this shard. A database that is now
+  // empty is simply flushed. Other databases are purged row by row.
   void start_deleting_unowned_rows() {
     for (const KeyCount& count : ownership_.counts) {
       if (database_state_of(machine_state_, count.database).key_count != 0) {

@@ -116,8 +116,8 @@ class MovedRowScanner {
     return static_cast<std::uint32_t>(100 - 100 * (all >> (place->slot_and_hash >> 48)).count() /
                                                 all.count());
   }
-  // Queues the pages of a renamed collection for reading, because the scan may already have passed
-  // the collection's new name.
+  // Queues the pages of a renamed collection for reading. The scan may already have passed the new
+  // name, and would then miss the pages.
   void queue_renamed_collection(const std::string& collection) {
     if (renamed_collections_.insert(collection).second)
       unread_collection_prefixes_.push_back(collection);
@@ -142,8 +142,8 @@ class MovedRowScanner {
     }
     return true;
   }
-  // For each collection that occurs in `pages`, reads the lists of pages that await deletion.
-  // Appends those lists to `rows`. Returns false if `map` can't be read.
+  // Appends to `rows` the deletion lists of the collections in `pages`. A deletion list names the
+  // obsolete pages of a collection. Returns false if `map` can't be read.
   [[nodiscard]] bool read_page_deletion_lists(const OrderedMap& map, const MovedRows& pages,
                                               MovedRows& rows) {
     std::string last;
@@ -170,7 +170,7 @@ class MovedRowScanner {
     rows.push_back({std::string(row), std::string(value), database});
     remaining_chunk_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
   }
-  // Returns the first row key to scan at or after `slot` and the internal database `number`. The
+  // Returns the first row key to scan, starting at the given slot and database number. The
   // rows of database number 0 come first, sorted by slot. All other rows follow, sorted by slot and
   // then by database number.
   [[nodiscard]] std::string first_row_key_to_scan(KeyUnit slot, std::uint32_t number) const {
@@ -283,8 +283,8 @@ class LeftoverRowScanner {
   MovedRows value_rows_to_delete_last_;
 };
 
-// Reads the stored scripts and functions, to send them to another shard. A scan returns those that
-// exist when the scan starts, and skips any that an earlier scan has returned.
+// Reads the stored scripts and functions, to send them to another shard. A scan covers those that
+// exist when it starts. It skips any that an earlier scan has returned.
 class ScriptAndFunctionScanner {
  public:
   explicit ScriptAndFunctionScanner(bool with_functions) : includes_functions_(with_functions) {}
@@ -348,8 +348,8 @@ class ScriptAndFunctionScanner {
 };
 
 // A Batch wrapper that records changes to the keys that are moving to another shard. It keeps
-// only the last value of each row. The move fails at kMaxRecordedBytes of changes, but the sender
-// blocks access to the keys long before that.
+// only the last value of each row. The move fails if the changes exceed kMaxRecordedBytes. To
+// prevent that, the source shard blocks access to the keys much earlier.
 class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
  public:
   // The size limit for recorded changes. The key move fails if they exceed it.
@@ -440,9 +440,9 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   }
 
  private:
-  // Records a changed row, or drops it if this batch has exceeded its size limit. The limit exists
-  // because one write can change pages millions of times. After a drop, the move copies the keys
-  // again.
+  // Records a changed row. Drops the row if this batch has already recorded too much; the move must
+  // then copy the keys again. Without this limit, a write that changes millions of pages could
+  // exhaust memory.
   void record_changed_row(MovedRow row) {
     has_dropped_rows_ = unpublished_bytes_ > 4 * kMaxRecordedBytes;
     if (has_dropped_rows_) return;
@@ -456,8 +456,8 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     size_bytes_ = 0;
   }
   // Returns the database of a row that moves, or nullopt if the row does not move. A collection's
-  // page is assumed to belong to the key that was accessed last. The assumption is safe, because no
-  // command may carry a value between a slot that moves and one that does not.
+  // page is assumed to belong to the key that was accessed last. That is safe, because no command
+  // may transfer a value between a moving and a non-moving slot.
   [[nodiscard]] std::optional<std::uint32_t> find_database_of_moving_row(
       std::string_view row) const {
     if (row[0] == outbox::kProgressKeyPrefix)

@@ -42,8 +42,8 @@ inline void add_whole_database(ReadWriteSet& used, std::uint32_t database) {
   database == 0 ? void(used.uses_all_keys = true) : used.keys.push_back({key_unit_of(database, 0)});
 }
 
-// Adds the keys of a command to `used`. A script may use keys that it does not declare. For a
-// script, this function therefore adds the whole accessible slot, database or shard.
+// Adds the keys of a command to `used`. For a script, adds its whole slot, database or shard,
+// because a script may use undeclared keys.
 inline void add_command_keys(ReadWriteSet& used, const Command& command, Args args,
                              std::uint32_t database, KeyScope scope) {
   used.may_write = used.may_write || command.is_write();
@@ -80,7 +80,8 @@ inline void add_transaction_keys(ReadWriteSet& used, Args arguments, KeyScope sc
     add_command_keys(used, args, database, scope);
 }
 
-// Adds to `used` the keys of an outbox operation: the Redis commands that SQL transactions queued.
+// Adds the keys of an outbox operation to `used`. Such an operation holds Redis commands queued by
+// SQL transactions.
 inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
   const outbox::CommandBatch record =
       outbox::decode_command_batch(operation.arguments).value_or(outbox::CommandBatch{});

@@ -106,7 +106,8 @@ class ShardReconciler {
 
   // Records what a two-phase commit entry in the log of shard `id` reveals about its transaction.
   void record_commit_step(GroupId id, const Operation& operation);
-  // Records a committed multi-shard transaction as partly lost if a shard has lost its part.
+  // Adds the transaction to the reported losses if it committed but is missing from one of its
+  // shards.
   void record_if_partly_lost(const RecoveredTransaction& transaction);
   // Computes which slots and databases the shard stores, and which it serves.
   [[nodiscard]] Result<void> find_stored_and_served_keys(GroupId id, ShardWorkingCopy& shard);
@@ -150,9 +151,9 @@ inline Result<void> ShardReconciler::load_and_replay_shard(GroupId id,
 
 // ---- Transactions -------------------------------------------------------------------------------
 
-// Records what a log entry of the shard `id` reveals about a multi-shard transaction. The stored
-// commit decision is deleted when all shards have finished, so the logs may be the only evidence of
-// a commit.
+// Records what a log entry of the shard `id` reveals about a multi-shard transaction. The logs may
+// be the only evidence of a commit, because the stored decision is deleted once all shards have
+// finished.
 inline void ShardReconciler::record_commit_step(GroupId id, const Operation& operation) {
   const std::optional<CommitStep> step = decode_commit_step(operation);
   if (!step) return;
@@ -263,10 +264,9 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
   return {};
 }
 
-// Returns the shard with the newest complete copy of the slot or database `unit`, or null. Only one
-// move runs at a time, so the shard with the later move has the newer copy. Within one move, the
-// target shard wins once it has received all rows. The exception is a move that the source shard
-// knows was cancelled.
+// If several shards have a copy of `unit`, picks the shard that took part in the latest move.
+// Between the source and the target of one move, picks the target if it has received all rows. But
+// if the source has recorded that the move was cancelled, picks the source.
 inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   ShardWorkingCopy* newest = nullptr;
@@ -286,8 +286,8 @@ inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_cop
   return newest;
 }
 
-// Returns whether the slot or database `unit` was empty when it moved to the shard `owner`. Before
-// version 1.1, moving an empty slot or database left no trace in the receiving shard.
+// Tells an empty slot or database from a lost one. The two look alike after a move in version 1.0,
+// because the target shard did not record what it had received.
 inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& ownership = shards_.at(owner).ownership;

@@ -21,8 +21,8 @@
 namespace seshat::versioned_read {
 
 // Computes a version number that changes whenever one of the command's keys changes. For an absent
-// key, the version includes the index of the last removal. That index is read after the key, so
-// that no earlier removal is missed.
+// key, the version includes the index of the last removal. That index is read after the key. In the
+// opposite order, a removal between the two reads would be missed.
 [[nodiscard]] inline Lookup compute_version_of_keys(const ReadCall& call, std::uint64_t& version) {
   const auto add = [&](std::uint64_t number) {
     version += number;
@@ -51,8 +51,8 @@ namespace seshat::versioned_read {
   return Lookup::kFound;
 }
 
-// Executes SESHAT.VERSIONED. The reply is an array that starts with the version. If the wrapped
-// command reads each key independently, as MGET does, that command's reply follows the version.
+// Executes SESHAT.VERSIONED. Replies with an array of the version and the wrapped command's reply.
+// Only per-key reads such as MGET are run. For any other command, the array holds just the version.
 inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
   if (const Lookup lookup = compute_version_of_keys(call, version); lookup != Lookup::kFound)

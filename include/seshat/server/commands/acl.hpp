@@ -40,7 +40,7 @@ inline void reject_user_change(const LocalCall& call) {
   call.reply().error("ERR users can't be changed here");
 }
 
-// Translates ACL SETUSER or DELUSER into the `arguments` of a log entry, with passwords replaced by
+// Translates ACL SETUSER or DELUSER into the `arguments` of a log entry. Replaces passwords with
 // their hashes. Returns an error message, or "" on success.
 //
 // The ACL rules are first tried on this node's copy of the user. An invalid rule thus gets the
@@ -299,9 +299,9 @@ inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
       server, session, denial_reason_name(verdict.denial_reason), object, session.user, context);
 }
 
-// Adds an entry to ACL LOG if a script failed for lack of permission. Only the replicas that ran
-// the script know which call was denied. So the entry names the command that started the script,
-// such as EVAL.
+// Adds an entry to ACL LOG if a script failed for lack of permission. The entry names the command
+// that started the script, such as EVAL. It can't name the denied command, which only the replicas
+// that ran the script know.
 inline void log_if_script_was_denied(ServerControl& server, const Session& session,
                                      const Command& command, std::string_view error) {
   const DenialReason denial = script_commands::denial_reason_from_error(error);

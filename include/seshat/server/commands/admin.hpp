@@ -67,8 +67,8 @@ inline void write_boolean_field(resp::Writer& reply, std::string_view name, bool
 
 // ---- MEMBERS ------------------------------------------------------------------------------------
 
-// Handles SESHAT.MEMBERS: replies with one map for each member. The incarnation (the random id of
-// the member's data directory) has 16 hex digits. Times are Unix times in milliseconds.
+// Handles SESHAT.MEMBERS: replies with one map for each member. "incarnation" is the random id of
+// the member's data directory. Times are Unix times in milliseconds.
 inline void members(const LocalCall& call) {
   const ClusterStatus cluster = call.server.cluster_status();
   resp::Writer reply = call.reply();
@@ -213,8 +213,8 @@ inline std::vector<StatusRow> make_status_rows(const ClusterStatus& cluster) {
     if (!member.status) continue;
     for (const GroupStatus& status : member.status->groups) commits[status.group] = {};
   }
-  // If no node has reported its groups yet, list the system group and the first data group, so that
-  // every member appears in the table.
+  // If no node has reported its groups yet, list the system group and the first data group.
+  // Otherwise, the table would be empty.
   if (commits.empty()) commits = {{kSystemGroup, {}}, {kFirstDataGroup, {}}};
   for (auto& [group, commit] : commits) commit = detail::group_commit_index(cluster, group);
   std::vector<StatusRow> rows;
@@ -479,7 +479,7 @@ inline std::optional<std::string> check_admin_access(const Command& command,
 }
 
 // Writes the cluster's response to an admin request as a RESP reply. INPROGRESS means that the
-// change may still happen; after any other error, nothing was changed.
+// change may still happen. After any other error, nothing was changed.
 inline void write_admin_reply(const CallReply& reply, resp::Writer& writer) {
   switch (reply.status) {
     case CallStatus::kAccepted:

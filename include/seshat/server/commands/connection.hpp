@@ -107,8 +107,9 @@ inline bool try_refresh_permissions(Session& session, const AccessControl& acces
 }
 
 // Rechecks a client's login once the node has loaded the cluster's ACL users. Users from
-// client.acl_file stay logged in. Any other client is switched to the default user. If that user
-// needs a password, only a client that has already given client.requirepass stays authenticated.
+// client.acl_file stay logged in. Any other client is switched to the default user. If the default
+// user needs a password, the client must log in again. Clients that have already given
+// client.requirepass are exempt.
 inline void recheck_login_after_acl_load(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
   const bool knows_password = session.gave_password && !access.default_user_password.empty() &&
@@ -135,8 +136,8 @@ inline void log_in_as(Session& session, const AccessControl& access, std::string
   session.permissions = account.permissions;
 }
 
-// Returns the error for a failed login. Also records the failure in ACL LOG, unless the node has
-// not loaded the users yet.
+// Returns the error for a failed login. If the node has loaded its users, also records the failure
+// in ACL LOG.
 inline std::string_view record_failed_login(const LocalCall& call, std::string_view user) {
   if (call.server.access.users.is_awaiting_cluster_users()) return kUsersNotLoadedError;
   add_denial_to_acl_log(call.server, call.session, "auth", call.args[0], user);

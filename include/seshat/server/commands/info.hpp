@@ -332,10 +332,9 @@ inline void cluster_slots(const LocalCall& call) {
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable_nodes_of_shard(topology, *shard);
-    // List the master as its own replica, because phpredis would otherwise wait forever for a
-    // replica to read from. However, the duplicate makes node-redis lose track of the master. Newer
-    // libraries need no replica, so omit the duplicate for them. They are recognized by having sent
-    // CLIENT SETINFO.
+    // For older client libraries, list the master as its own replica. phpredis would otherwise wait
+    // forever for a replica to read from. Newer libraries identify themselves with CLIENT SETINFO.
+    // They get no duplicate, because it makes node-redis lose track of the master.
     if (shard->is_on_selected_nodes && call.session.lib_name.empty())
       nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());

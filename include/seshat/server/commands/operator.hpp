@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/commands/operator.hpp - CONFIG, SLOWLOG, LATENCY, MONITOR, BGSAVE and others.
 //
-// Replies and errors are those of Redis 7.4. If Seshat can't do what Redis does, the reply is an
-// error instead of OK (CONFIG REWRITE, SHUTDOWN ABORT).
+// Replies and errors are those of Redis 7.4. Unsupported operations, such as CONFIG REWRITE and
+// SHUTDOWN ABORT, reply with an error.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_OPERATOR_HPP
@@ -232,8 +232,8 @@ inline void time(const LocalCall& call) {
 
 // Returns how many followers have all committed entries, for WAIT. With several shards, returns the
 // minimum over the shards that the client has written to. If the client has written nothing, all
-// shards are included. Only a shard's leader knows the count, so a bare majority is assumed for
-// shards led by other nodes. Returns nullopt on a follower of an unsharded cluster.
+// shards are included. If another node leads a shard, assumes that a bare majority has the entries.
+// Only the leader knows the exact count. Returns nullopt on a follower of an unsharded cluster.
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
@@ -294,9 +294,9 @@ inline void wait_aof(const LocalCall& call) {
 
 inline void module_list(const LocalCall& call) { call.reply().array(0); }
 
-// Handles SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], and SHUTDOWN ABORT. The options have no effect,
-// because acknowledged writes are already on disk and requests in flight are always finished. As in
-// Redis, success has no reply: the connection closes when the node stops.
+// Handles SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], and SHUTDOWN ABORT. The options in brackets have
+// no effect. Acknowledged writes are already on disk, and requests in flight are always finished.
+// As in Redis, success has no reply: the connection closes when the node stops.
 inline void shutdown(const LocalCall& call) {
   bool save = false;
   bool no_save = false;
@@ -324,8 +324,7 @@ inline void shutdown(const LocalCall& call) {
 
 // ---- BGSAVE, SYNC -------------------------------------------------------------------------------
 
-// Handles BGSAVE [SCHEDULE]. In Redis, SCHEDULE waits until no other child process writes a file.
-// Seshat saves without child processes, so a save always begins at once.
+// Handles BGSAVE [SCHEDULE]. SCHEDULE has no effect: a save always begins at once.
 inline void save_in_background(const LocalCall& call) {
   if (call.args.size() > 2 ||
       (call.args.size() == 2 && !equals_ignoring_case(call.args[1], "schedule"))) {

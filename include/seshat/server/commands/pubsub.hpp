@@ -8,8 +8,8 @@
 //
 // Messages never enter the Raft log, so they reach only the clients that are subscribed at that
 // time (docs/consistency.md). Replies and errors are those of Redis 7.4. As in Redis Cluster,
-// PUBLISH counts only this node's subscribers. PUBSUB does the same for cluster clients, which add
-// up the counts of all nodes themselves. For other clients, PUBSUB counts the whole cluster.
+// PUBLISH counts only this node's subscribers. PUBSUB normally counts the subscribers of all nodes.
+// Cluster clients get only this node's count, because they query every node themselves.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_PUBSUB_HPP
@@ -200,8 +200,7 @@ inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptio
   };
   if (query->takes_glob_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
-    // The glob matcher's work limit grows by this much per name. Listing a name costs about as
-    // much.
+    // The work that the glob matcher may do per name. This is about what it costs to list a name.
     constexpr std::uint64_t kGlobStepsPerName = 128;
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
                      kGlobStepsPerName * subscriptions.subscribed_name_count(query->kind));

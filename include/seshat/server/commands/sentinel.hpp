@@ -52,8 +52,8 @@ inline const ClusterShard& shard_for_master_name(const LocalCall& call, const To
   return found == topology.shards.end() ? kNone : *found;
 }
 
-// Returns the shard's leader or, during an election, its previous leader. Returns nullptr if the
-// leader or its address is unknown.
+// Returns the shard's leader. During an election, returns the previous leader. Returns nullptr if
+// the leader or its address is unknown.
 inline const ClusterNode* last_known_leader(const Topology& topology, const ClusterShard& shard) {
   const ClusterNode* node = topology.find_node(shard.leader);
   return node == nullptr || node->host.empty() ? nullptr : node;

@@ -77,7 +77,7 @@ class AdmissionControl {
   // Returns the reply to a request that decide_admission() has refused: an error, or a HELP text.
   [[nodiscard]] const std::string& refusal_reply() const { return refusal_reply_; }
 
-  // Returns whether the last request for which decide_admission() returned kWait must still wait.
+  // Returns whether the request must still wait. Call it after decide_admission() returned kWait.
   [[nodiscard]] bool must_wait() const {
     switch (delay_reason_) {
       case DelayReason::kNothing:
@@ -102,8 +102,8 @@ class AdmissionControl {
   // The reason why the connection's next request is held back.
   enum class DelayReason : std::uint8_t { kNothing, kReads, kReplies, kSlowWrites, kPause };
 
-  // Refuses a paused request during shutdown, because the pause might outlast this node. The client
-  // has to use another node.
+  // Refuses a paused request during shutdown. The node might exit before the pause ends, and the
+  // client would then get no reply.
   [[nodiscard]] Decision refuse_while_stopping() {
     delay_reason_ = DelayReason::kNothing;
     admitted_command_ = nullptr;
@@ -118,7 +118,8 @@ class AdmissionControl {
     if (depends_on_reply) return DelayReason::kReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
     if (requests_.reads_in_flight > 0) {
-      // A read waits for an earlier WATCH, so that the read can't return older data than WATCH saw.
+      // A read waits for an earlier WATCH. Otherwise a key could change between the read and the
+      // WATCH, and EXEC would not notice.
       const bool follows_watch = command.is_read() && requests_.watches_in_flight > 0;
       if (may_write || command.has_flag(kClearsWatches) || follows_watch)
         return DelayReason::kReads;

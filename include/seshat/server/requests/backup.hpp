@@ -58,8 +58,8 @@ class SyncRdbEncoder {
   }
 
  private:
-  // The end-of-file marker. A stored value that contained the marker would make the file appear to
-  // end early, so the marker is random.
+  // The end-of-file marker. It is random, so that no stored value contains it. Such a value would
+  // make the file appear to end early.
   const std::string eof_marker_ = random_id();
   std::string pending_output_;  // output that encode_records() has not returned yet
   backup::RdbWriter rdb_writer_;
@@ -68,8 +68,8 @@ class SyncRdbEncoder {
 // Executes SESHAT.BACKUP and SYNC for one connection.
 class BackupSession {
  public:
-  // A callback that runs when a reply is complete, possibly synchronously. The caller must keep the
-  // QueuedReply alive until the callback has run.
+  // A callback that runs when a reply is complete. It may run synchronously. The caller must keep
+  // the QueuedReply alive until the callback has run.
   using Done = std::function<void()>;
 
   explicit BackupSession(ReplicatedStore& store) : store_(store) {}

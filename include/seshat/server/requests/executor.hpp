@@ -284,8 +284,8 @@ class RequestExecutor {
         .add<MultiShardRequest>(&command, TransactionQueue::command_size_bytes(args), 0, run_part)
         .begin(args, replaced);
   }
-  // Answers a PUBSUB query with the totals of all nodes, for a client that sees the cluster as one
-  // server.
+  // Answers a PUBSUB query with the totals of all nodes. Used for clients that see the cluster as
+  // one server.
   void run_pubsub_query(const Command& command, Args args) {
     Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
     request.args.assign(args.begin(), args.end());

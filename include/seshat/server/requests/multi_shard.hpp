@@ -4,14 +4,13 @@
 // kv/shards/split_command.hpp splits the command into one sub-request per shard, and merges the
 // replies. If one sub-request would have to wait, the whole request waits and then restarts.
 //
-// MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). If all keys were
-// unlocked and unchanged, all values were current at one moment between the two rounds. Otherwise
-// the request locks the keys and reads them again.
+// MGET, EXISTS and TOUCH read each shard twice (kv/shards/versioned_read.hpp). The result is
+// consistent if no key was locked and none changed between the two rounds. Otherwise the request
+// locks the keys and reads them again.
 //
-// Multi-shard writes such as MSET run as transactions instead (node/coordinator.hpp). This file
-// handles only the broadcast writes for which RouteBuilder::atomic_broadcast_route() returns
-// nullopt. If such a write fails in only some of the shards, the client gets an "outcome unknown"
-// error.
+// Multi-shard writes such as MSET run as transactions instead (node/coordinator.hpp). The only
+// writes in this file are those that go to every shard and can't run as a transaction. If such a
+// write fails in only some of the shards, the client gets an "outcome unknown" error.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP
@@ -55,9 +54,9 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     if (is_watch_command()) ++requests.watches_in_flight;
   }
 
-  // Starts the request. `replaced` is null, or points to an earlier request whose keys now span
-  // several shards. This request then runs in place of the earlier one and supplies its reply. This
-  // object may be deleted before the call returns.
+  // Starts the request. If `replaced` is not null, the reply is passed to that request. This is
+  // used when resharding has split the keys of `replaced` among shards. The call may delete this
+  // object.
   void begin(Args words, Request* replaced);
 
   // ---- Request
@@ -113,8 +112,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   }
 
   [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
-  // Returns whether each shard must also return a version of the keys that it reads, so that
-  // concurrent changes can be detected (kv/shards/versioned_read.hpp).
+  // Returns whether each shard must also return a version of the keys that it reads. The version
+  // reveals concurrent changes (kv/shards/versioned_read.hpp).
   [[nodiscard]] bool is_versioned_read() const {
     return command->access_scope == AccessScope::kEachKey;
   }
@@ -124,8 +123,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // ---- Dividing
 
   // Returns whether the request covers only the shards that this node leads. This applies to
-  // database-wide reads by Redis Cluster clients, which query every master. Writes go to all
-  // shards, because the client could miss a shard whose leader is changing.
+  // database-wide reads by Redis Cluster clients. Such a client sends the command to every master.
+  // Writes always cover all shards. Otherwise a write could miss a shard whose leader is changing.
   [[nodiscard]] bool targets_only_shards_we_lead() const {
     return command->access_scope == AccessScope::kDatabase && command->is_read() &&
            !requests.should_forward();
@@ -152,7 +151,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   // Counts one shard's sub-request as finished. After the last one, merges the replies or handles
   // the most severe refusal.
   void on_sub_request_done();
-  // Queues the whole request for a retry, or fails it, after a shard has refused a sub-request.
+  // Handles refused sub-requests. Either queues the whole request for a retry, or fails it.
   // `worst` is the sub-request with the most severe refusal.
   void retry_or_refuse(const SubRequest& worst);
   // Checks that no shard has changed between the two rounds of a multi-shard read.
@@ -229,8 +228,7 @@ inline void MultiShardRequest::run_sub_requests() {
     const SplitCommand::Words& part_words = split_command_->commands_by_shard().at(each.group);
     std::vector<std::string_view> words(part_words.begin(), part_words.end());
     const Slot slot = key_scope::can_split_by_shard(*command) ? slot_of(words[1]) : 0;
-    // A versioned read runs twice. The second round needs only the version of the keys, so clear
-    // the command name.
+    // Clear the command name in the second round. That round needs only the version of the keys.
     if (!first_round_replies_.empty()) words[0] = "";
     if (is_versioned_read())
       words.insert(words.begin(), versioned_read::kVersionedReadCommand.name);
@@ -257,9 +255,8 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
 }
 
 // Returns the groups to which the request is broadcast. SCAN also covers shards that this node led
-// until recently. Otherwise the client could miss such a shard. The client may have already scanned
-// the new leader, or may not know that node. The overlap is safe, because SCAN may return a key
-// twice.
+// until recently. The client may have already scanned the new leader, or may not know it. The
+// client would then miss the shard. The overlap is safe, because SCAN may return a key twice.
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
@@ -276,9 +273,9 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   return shards;
 }
 
-// Returns the shard in which SCAN continues (none if no slot is left), and sets scan_end_slot_.
-// SCAN finishes a slot range that it has begun, even if the shard's leader has changed. The cursor
-// is validated later, by the shard.
+// Returns the shard in which SCAN continues, and sets scan_end_slot_. The result is empty if no
+// slot is left. SCAN finishes a slot range that it has begun, even if the shard's leader has
+// changed. The cursor is validated later, by the shard.
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
   const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
   const std::uint64_t at =
@@ -373,10 +370,10 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst) {
   refuse(keys_by_written_shard_.empty() ? *worst.refusal : Refusal::kOutcomeUnknown);
 }
 
-// A multi-shard read such as MGET runs in two rounds, and this function is called after each. After
-// round one, it starts round two. After round two, it merges the values if no shard's version has
-// changed, and otherwise locks the keys. A shard replies with [version, command's reply] in round
-// one, and with [version] in round two.
+// Continues a read such as MGET after all shards have replied. The read has two rounds:
+//  1. Each shard replies with [version, values]. This function then starts round 2.
+//  2. Each shard replies with [version]. If no version has changed, the values are merged.
+//     Otherwise the keys are locked and read again.
 inline void MultiShardRequest::continue_versioned_read() {
   const auto take_version = [](std::string_view& array) {
     SplitCommand::take_leading_number(array);
@@ -404,9 +401,9 @@ inline void MultiShardRequest::continue_versioned_read() {
                                       {OperationType::kTrackRemovals, 0, {}}, *this);
 }
 
-// Merges the replies of all shards and finishes the request. FUNCTION DELETE is a special case: an
-// earlier attempt or another master may already have deleted the library. If that is possible, the
-// error "not found" becomes OK.
+// Merges the replies of all shards and finishes the request. FUNCTION DELETE replies OK instead of
+// "not found" if the request may be a duplicate. An earlier attempt or another master may already
+// have deleted the library.
 inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
   resp::Writer to = writer();
   split_command_->merge_replies(std::move(replies), to);

@@ -43,7 +43,7 @@
 
 namespace seshat {
 
-// A read that a node without a replica sends to the leader.
+// A read that is forwarded to the leader. Nodes without a replica of the shard send it.
 struct RemoteRead {
   std::string command;  // full name of the command
   std::vector<std::string> args;
@@ -60,8 +60,8 @@ struct RemoteRead {
   // Whether to report the keys that a script reads, for CLIENT TRACKING.
   bool tracks_keys = false;
 };
-// The leader's answer to a RemoteRead. If `reply` is empty, a blocking read has found nothing, and
-// must use `args` for its next attempt.
+// The leader's answer to a RemoteRead. An empty `reply` means that a blocking read has found
+// nothing. `args` then holds the arguments for the next attempt.
 struct RemoteReply {
   std::string reply;
   std::vector<std::string> args;
@@ -112,8 +112,8 @@ inline void propose_read_through_log(Request& request) {
 
 // Replies to a read that was executed through the Raft log.
 inline void finish_read_through_log(Request& request, const Outcome& outcome) {
-  // Retry unless the outcome is a valid reply. A retry helps even if the read was too large for the
-  // Raft log: once its keys are unlocked, the read no longer needs the log.
+  // Retry unless the outcome is a valid reply. This includes a read that was too large for the Raft
+  // log. Its keys may be unlocked by the next attempt, and then it needs no log entry.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
     return request.on_failed(Refusal::kRetry);
   resp::Writer to = request.writer();
@@ -129,10 +129,11 @@ class ReadExecutor {
   // Executes a read command: at once if possible, and otherwise as a queued ReadRequest.
   void run(const Command& command, Args args, const Route& to);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
-  // kNotInMemory, because running it on the event loop would delay heartbeats. For a script,
-  // `report` receives the called commands and their keys. A blocking command may store the
-  // arguments for its retry in `retry_args`. `has_waited` is true during that retry. `is_fresh`
-  // means that a log entry has advanced the shard's clock since the request arrived.
+  // kNotInMemory, because running it on the event loop would delay heartbeats.
+  //   retry_args  may receive the arguments for the next attempt of a blocking command
+  //   has_waited  true if the command has already blocked
+  //   is_fresh    true if a log entry has advanced the shard's clock since the request arrived
+  //   report      receives the commands that a script calls, and their keys
   [[nodiscard]] Lookup try_read_from_memory(const Command& command, const Route& route, Args args,
                                             resp::Writer& reply,
                                             std::vector<std::string>* retry_args = nullptr,
@@ -154,8 +155,7 @@ class ReadExecutor {
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
   // Returns the storage numbers of the group's databases. A storage number identifies a database in
-  // the keys of stored rows. Also switches the other cached pointers, such as key_access_times(),
-  // to this group.
+  // the keys of stored rows. After this call, key_access_times() refers to `group`.
   [[nodiscard]] const DatabaseStorageNumbers& load_storage_numbers(GroupId group);
   // Returns the key access times (OBJECT IDLETIME) of the group last passed to
   // load_storage_numbers(). Returns null if access times are not recorded.
@@ -203,8 +203,8 @@ class ReadRequest : public Request {
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
   void advance_clock_and_retry(OperationType type = OperationType::kAdvanceClock);
 
-  // Asks the store to report keys that gain elements, so that a blocking read can be woken. If
-  // reporting was off until now, the store may miss keys until the next log entry has been applied.
+  // Asks the store to report keys that gain elements, so that a blocking read can be woken.
+  // Reporting may take effect only after the next log entry has been applied.
   void start_tracking_ready_keys() {
     may_have_missed_wakeup_ =
         !requests.host.store().key_change_tracker().start_tracking_ready_keys(route.group) ||
@@ -250,9 +250,10 @@ class ReadRequest : public Request {
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
-  // Blocks a read that has found nothing. If the store does not report key changes yet, the read
-  // could miss its wake-up. In that case, commits a log entry and repeats the read. The first
-  // attempt can't wait for such an entry, because XREAD must resolve the id "$" without delay.
+  // Blocks a read that has found nothing. If the read may have missed a wake-up, commits a log
+  // entry and repeats the read instead. Wake-ups are reliable once that entry is applied.
+  //
+  // The entry is not committed up front, because XREAD must resolve the id "$" without delay.
   void block_on_empty_result() {
     may_have_missed_wakeup_ ? advance_clock_and_retry() : block_on_keys();
   }
@@ -287,12 +288,13 @@ class ReadRequest : public Request {
 
   ReadExecutor& read_executor_;
   std::vector<std::string> retry_args_;  // arguments for the next attempt of a blocking read
-  // Taken when the disk read began.
+  // The value of replica_generation() when the disk read began.
   std::uint64_t replica_generation_at_read_ = 0;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
-  // The id of a key migration whose target shard was not serving the keys when this read began.
+  // The id of a key migration. Set once a probe shows that the target shard does not serve the keys
+  // yet.
   std::uint64_t unfinished_move_id_ = 0;
 
   std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
@@ -300,7 +302,7 @@ class ReadRequest : public Request {
   Index max_relevant_lock_index_ = ShardAccessState::kMaxLogIndex;
   int lock_wait_count_ = 0;
   std::uint64_t lock_wait_deadline_ms_ = 0;
-  // Since the request arrived.
+  // Whether a log entry has advanced the shard's clock since the request arrived.
   bool has_shard_clock_advanced_ = false;
   // Whether this blocking read may have missed a notification that a key has gained elements. If
   // so, the read runs again before it blocks.
@@ -316,8 +318,8 @@ namespace read_detail {
 // The maximum number of bytes that a request may read or return on the event loop (a few
 // milliseconds of work). Larger reads run on the thread pool.
 inline constexpr std::size_t kMaxEventLoopReadBytes = 1 << 20;
-// The maximum bytes that a read may process on the thread pool, unless Limits::max_steps_per_read
-// allows more. A read of this size can delay other reads for a second or two.
+// The maximum bytes that a read may process on the thread pool. A read of this size can delay other
+// reads for a second or two. Limits::max_steps_per_read can raise the limit.
 inline constexpr std::uint64_t kMaxThreadPoolReadBytes = 2ULL << 30;
 
 // Frees a large buffer, so that a connection does not keep it forever after reading one large
@@ -563,9 +565,9 @@ inline void ReadRequest::on_read_allowed() {
   finish_or_block();
 }
 
-// Returns true if the read may run now: its keys are in this shard and unlocked, and no earlier
-// request of the connection awaits a retry. The last check matters during a leadership transfer.
-// The leader then refuses writes but still serves reads, so a read could overtake a write.
+// Also makes the read wait if an earlier request of the connection is queued for a retry. During a
+// leadership transfer, the leader refuses writes but still serves reads. Without this check, a read
+// could overtake a write.
 inline bool ReadRequest::check_keys_available() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
@@ -590,12 +592,12 @@ inline bool ReadRequest::check_keys_available() {
   return false;
 }
 
-// Lets the first attempt of a blocking read use keys that are frozen for migration to another
-// shard. Returns false if the read has to wait instead.
+// Reads keys that are frozen for migration to another shard. Returns false if the read has to wait.
+// Only the first attempt of a blocking read may do this. XREAD must resolve the id "$" at once, or
+// it would miss entries.
 //
-// XREAD must resolve the id "$" at once, or it would miss entries. Frozen keys are identical in
-// both shards until the target shard starts serving them. To probe the target, this function sends
-// it an empty batch of migrated rows. A target that already serves the keys refuses the batch.
+// The frozen keys are current until the target shard starts serving them. To check for that, this
+// function sends the target an empty batch of rows. A target that serves the keys refuses it.
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   const Ownership& own = *access_state_->ownership;
   const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
@@ -667,13 +669,11 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
 }
 
-// Executes the read on a thread of the store. A large collection that keeps changing during the
-// read is read again from a snapshot.
-//
-// The read restarts if FLUSHDB, SWAPDB or a snapshot installation intervened. `version` is taken
-// before `map` is chosen, so no such change is missed. Scans need no restart, because they locate
-// their rows themselves. The read also restarts if the replica has left this node, because `map`
-// may then have been empty.
+// Executes the read on a thread of the store. The read is repeated in these cases:
+//  - A large collection kept changing during the read. The next attempt uses a snapshot.
+//  - FLUSHDB, SWAPDB or a snapshot installation intervened. `version` detects this, and must be
+//    taken before `map` is chosen. Scans are exempt, because they locate their rows themselves.
+//  - The replica has left this node. `map` may then have been empty.
 inline void ReadRequest::read_from_disk(DiskReadKind view) {
   if (replica_generation() == 0) return read_remotely();
   if (access_state_ == nullptr && !check_keys_available()) return;

@@ -9,8 +9,8 @@
 // "In parts" means that the request is split among shards. If such a request writes keys,
 // node/coordinator.hpp executes it. server/requests/multi_shard.hpp executes the others.
 //
-// Redis Cluster clients know only the slots of database 0. A MOVED reply to a request outside these
-// slots would corrupt the client's slot map. So nodes forward such requests to the leader.
+// A request that belongs to no slot of database 0 is forwarded to the leader, never redirected.
+// Redis Cluster clients know only those slots, so a MOVED reply would corrupt their slot map.
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_REQUESTS_ROUTING_HPP
@@ -64,8 +64,7 @@ class RouteBuilder {
   RouteBuilder(const RoutingTable& routing, const Session& session, std::uint32_t database)
       : routing_(routing), session_(session), database_(database) {}
 
-  // Returns whether every shard gets a copy of the request, in which case no RouteBuilder is
-  // needed.
+  // Returns whether every shard gets a copy of the request. If so, no RouteBuilder is needed.
   [[nodiscard]] static bool must_broadcast_to_shards(const RoutingTable& routing,
                                                      const Command& command,
                                                      std::uint32_t database) {
@@ -76,9 +75,8 @@ class RouteBuilder {
            (command.access_scope == AccessScope::kStoredScripts && command.is_write());
   }
 
-  // Returns the route that runs a broadcast write, such as FLUSHALL, as one transaction over all
-  // shards. Returns nullopt if each shard runs the command separately. For example, SCRIPT LOAD is
-  // frequent and idempotent, so it runs separately and takes no locks.
+  // Returns a route for running the command as one transaction over all shards. FLUSHALL runs this
+  // way. Returns nullopt if each shard runs the command separately, as for SCRIPT LOAD.
   [[nodiscard]] static std::optional<Route> atomic_broadcast_route(const ReplicatedStore& store,
                                                                    const Command& command) {
     if (!command.is_write() || command.access_scope == AccessScope::kStoredScripts ||
@@ -169,7 +167,7 @@ class RouteBuilder {
     add_keys(command, args, false);
     add_command_access_scope(command, args);
   }
-  // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI: within a
+  // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI. Within a
   // transaction, one shard can't know whether the keys in the other shards exist.
   void add_keys(const Command& command, Args args, bool is_outside_multi) {
     std::optional<Slot> first;
@@ -182,8 +180,8 @@ class RouteBuilder {
         cross_slot_error_ = key_scope::kCrossSlotError;
     });
   }
-  // Records the slot that the command names, if any, and the errors that the command would cause in
-  // a sharded cluster.
+  // Records the errors that the command would cause in a sharded cluster. If the command takes a
+  // slot number, also records that slot.
   void add_command_access_scope(const Command& command, Args args) {
     if (command.access_scope == AccessScope::kSlot) add_slot_from_text(args[2]);
     if (const auto why = key_scope::find_cross_shard_error(command, args, true); !why.empty())

@@ -44,15 +44,15 @@ class TransactionRequest final : public ReplicatedRequest {
       : ReplicatedRequest(connection_requests, exec),
         commands_(std::move(commands)),
         may_change_session_(std::ranges::any_of(commands_, [](const auto& queued) {
-          // AUTH and HELLO, which change the session, are recognized by their flag kNoAuth.
+          // The flag kNoAuth identifies AUTH and HELLO.
           return (queued.command->flags & (kSelectsDatabase | kNoAuth | kRepliesWithPush)) != 0;
         })) {
     if (may_change_session_) ++requests.session_changes_in_flight;
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
-  // Records the shard of each watched key. The version that WATCH saw is valid only in that shard,
-  // so a key that moves to another shard counts as changed.
+  // Records the shard of each watched key. A key that moves to another shard counts as changed,
+  // because versions from different shards can't be compared.
   void record_watched_key_shards(const std::vector<WatchedKey>& watched) {
     for (const auto& [key, token, group] : watched)
       watched_key_shards_.emplace_back(key_unit_of(token.database, slot_of(key)), group);
@@ -136,7 +136,8 @@ class TransactionRequest final : public ReplicatedRequest {
   void run_local_command(const Command& queued, const TransactionQueue::Words& words) {
     Session& session = requests.session;
     const std::vector<std::string_view> arguments(words.begin(), words.end());
-    // Check the permission again, because a subscription outlives the transaction.
+    // Check the permission again, in case it was revoked while EXEC was in flight. Otherwise the
+    // client would keep a forbidden subscription.
     if (queued.has_flag(kSubscribes) && session.permissions) {
       const AclCheckResult verdict = session.permissions->check(queued, arguments);
       if (!verdict.is_allowed()) {

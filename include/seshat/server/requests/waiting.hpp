@@ -150,9 +150,9 @@ class BlockingRequest final : public Type, private BlockedRequest {
   bool has_ever_blocked_ = false;
 };
 
-// Invalidations do not wait for the reply to a blocking read (XREAD). So the invalidation of a
-// value may arrive before the value itself, and the client would then keep a stale value cached. To
-// prevent that, this function invalidates the read's keys right after the reply.
+// Invalidates the keys of a blocking read (XREAD) right after its reply. Ordinary invalidations do
+// not wait for such a reply, so one may arrive before the value that it invalidates. The client
+// would then keep the stale value in its cache.
 template <class Type>
 void BlockingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;

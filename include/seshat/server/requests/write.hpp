@@ -150,8 +150,8 @@ class ReplicatedRequest : public Request {
   virtual void on_replies_discarded() {}
 
  private:
-  // Saves the operation for a retry if it may be forwarded, because the receiver may no longer be
-  // the leader. Large operations are not saved.
+  // Saves a copy of an operation that may be forwarded. The copy allows a retry if the receiver is
+  // no longer the leader. Large operations are not saved.
   void maybe_save_for_retry(const Operation& operation) {
     constexpr std::size_t kMaxSavedOperationBytes = 1 << 20;
     if (!requests.should_forward(route)) return;
@@ -246,8 +246,8 @@ class WriteRequest : public ReplicatedRequest {
                command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&
                !requests.should_forward() &&
                SplitCommand::is_library_not_found_reply(outcome.reply)) {
-      // A Redis Cluster client sends FUNCTION DELETE to every master. The first master deletes the
-      // library in all shards, so "not found" counts as success.
+      // Treat "not found" as success. A Redis Cluster client sends FUNCTION DELETE to every master.
+      // The first master deletes the library in all shards, so the others no longer find it.
       writer().simple_string("OK");
     } else {
       resp::Writer to = writer();
@@ -288,9 +288,9 @@ class WriteExecutor {
   }
 
  private:
-  // Returns whether all keys of a blocking write (BLPOP) are absent, in which case the write can
-  // block without a log entry. Returns false if the store was not yet reporting key changes,
-  // because the client could then miss its wake-up.
+  // Returns whether a write such as BLPOP can block without a log entry. All of its keys must be
+  // absent. The store must also be reporting key changes already, or the client could miss its
+  // wake-up.
   [[nodiscard]] bool can_block_without_log_entry(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
@@ -301,8 +301,8 @@ class WriteExecutor {
            is_reported && store.can_read_now(group, requests_.last_write_ticket(group), false) &&
            read_executor_.are_keys_absent(request.route, keys_to_block_on(*request.command, words));
   }
-  // Wakes clients that are blocked on keys to which the command may add elements. String commands
-  // are skipped, because the woken clients would only get WRONGTYPE.
+  // If the command may add elements, wakes the clients that are blocked on its keys. String
+  // commands are skipped, because the woken clients would only get WRONGTYPE.
   void wake_blocked_clients(const Command& command, Args args) {
     BlockedClients* clients = requests_.host.blocked_clients();
     if (clients == nullptr || clients->blocked_request_count() == 0 || !command.has_flag(kDenyOom))

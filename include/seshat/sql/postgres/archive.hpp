@@ -59,7 +59,6 @@ class WalArchiver {
     const std::lock_guard lock(mutex_);
     last_error_ = done ? "" : "the WAL can't be archived in sql.archive_dir: " + done.error().text;
   }
-  // Returns the sequence number of the next WAL chunk to archive.
   [[nodiscard]] std::uint64_t next_piece_to_archive() const { return next_piece_to_archive_; }
   // Returns how long the oldest unarchived WAL has been waiting.
   [[nodiscard]] std::uint64_t lag_secs() const {
@@ -121,7 +120,6 @@ class WalArchiver {
   const std::string directory_;
   sql::RaftGroup& group_;
   const Logger logger_;
-  // The sequence number of the next WAL chunk to archive.
   std::atomic<std::uint64_t> next_piece_to_archive_;
   const BootClock clock_{};
   std::atomic<std::uint64_t> lagging_since_ms_{0};  // 0 if all WAL is archived

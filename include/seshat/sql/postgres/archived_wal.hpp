@@ -70,11 +70,11 @@ class WalArchiveReader {
   // Returns whether the archive extends past the unreadable record at `position`. If so, the record
   // is damaged or missing, and is not just the unfinished end of the WAL.
   [[nodiscard]] bool has_wal_after(Lsn position);
-  // Assembles the WAL file that begins at `start`, taking each record from the folder where
+  // Assembles the WAL file that begins at `start`. Each record comes from the folder where
   // read_record() found it.
   [[nodiscard]] std::string assemble_segment(Lsn start);
-  // Returns the files whose bytes between `begin` and `end` differ from the records that
-  // read_record() found.
+  // Returns the files that are damaged between `begin` and `end`. Each file is compared with the
+  // valid records that read_record() found.
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
@@ -144,8 +144,8 @@ class WalArchiveReader {
 // Bodies
 // =================================================================================================
 
-// Indexes the WAL files in `folders`. Timeline history files have no checksum, so the content that
-// most folders agree on is used.
+// Indexes the WAL files in `folders`. If the copies of a timeline history file differ, the most
+// common one wins. These files have no checksum that could identify a damaged copy.
 inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::string>& folders) {
   WalArchiveReader wal;
   std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> histories;
@@ -258,8 +258,8 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
   return record;
 }
 
-// Fills in `record` from `head`, the first bytes of a WAL record. In a commit record, the commit
-// time directly follows a few short headers, because there are no block references.
+// Sets the fields of `record` that depend on its type. `head` holds the first bytes of the WAL
+// record. These bytes include the time of a commit, which follows a few short headers.
 inline void WalArchiveReader::parse_record_head(std::string_view head, Record& record) {
   constexpr std::uint64_t kPostgresEpochUs = 946'684'800'000'000;
   enum : std::uint8_t { kXlog = 0, kTransaction = 1 };
@@ -293,9 +293,9 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn
 }
 
 // Searches page by page for the first readable record after `position`. Stops at
-// archive_end_position_, because later WAL may have been archived during the read. Only the first
-// page that a node archived can lack a header. On such a page, the search starts at the first
-// nonzero byte.
+// archive_end_position_, because nodes may still be writing beyond it. A page lacks its header if a
+// node began archiving in the middle of that page. The search then starts at the first nonzero
+// byte.
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_after(Lsn position) {
   for (const Lsn start : segment_start_lsns_) {
     for (Lsn at = std::max(start, position - position % kWalPageBytes);

@@ -94,7 +94,7 @@ class BaseBackup {
     return piece;
   }
 
-  // Pauses the outbox (Redis commands queued by SQL), and records the current WAL position as the
+  // Pauses the outbox, and records the current WAL position as the
   // end of the backup.
   [[nodiscard]] Result<void> pause_outbox_and_mark_end(const PostgresHome& home) {
     auto paused =
@@ -106,7 +106,7 @@ class BaseBackup {
     end_lsn_ = parse_lsn(now->front());
     return primary_connection_->await_wal_in_raft_log();
   }
-  // Resumes the outbox (Redis commands queued by SQL) after pause_outbox_and_mark_end(). Fails if
+  // Resumes the outbox after pause_outbox_and_mark_end(). Fails if
   // the pause ended early because its connection broke.
   [[nodiscard]] Result<void> resume_outbox() {
     const std::unique_ptr<Connection> paused = std::move(outbox_pause_connection_);
@@ -146,8 +146,8 @@ class BaseBackup {
     return {};
   }
 
-  // Reads the next WAL file into pending_output_. The base backup begins with a checkpoint, so the
-  // backup needs no WAL from before begin().
+  // Reads the next WAL file into pending_output_. WAL from before begin() is not needed, because
+  // pg_basebackup starts with a checkpoint.
   [[nodiscard]] Result<void> read_next_wal_segment() {
     const auto flushed = primary_connection_->query_row("SELECT pg_current_wal_flush_lsn()");
     if (!flushed) return flushed.error();

@@ -28,7 +28,7 @@
 
 namespace seshat::postgres {
 
-// The PostgreSQL superuser that Seshat connects as. This user needs no password: only the node can
+// The PostgreSQL superuser that Seshat connects as. This user needs no password. Only the node can
 // reach the socket, and the node refuses clients that use this name.
 inline constexpr std::string_view kSuperuserName = "seshat_admin";
 
@@ -124,7 +124,7 @@ class Connection {
     std::uint32_t major_version = 0;  // the server's major version; required for user databases
   };
 
-  // Connects as the superuser, overriding any session defaults that the database's owner has set.
+  // Connects as the superuser. Overrides any session defaults that the database's owner has set.
   // `code` receives the SQLSTATE if the server refuses.
   [[nodiscard]] static Result<std::unique_ptr<Connection>> open(const PostgresHome& home,
                                                                 const Options& options,

@@ -7,9 +7,9 @@
 //
 // The new copy is made in sql/next, so an interruption leaves the old copy intact.
 //
-// The primary's files may contain changes whose WAL is not in the Raft log yet. So after copying,
-// the builder commits a dummy transaction on the primary, and waits until that commit is in the
-// Raft log. One connection stays open throughout, which proves that the primary has not changed.
+// After copying, the builder waits until the Raft log has all of the primary's WAL. Otherwise the
+// copy could contain changes that a failover later undoes. One connection stays open throughout,
+// which proves that the primary has not changed.
 //
 // Threads: a thread of its own does the work.
 #ifndef SESHAT_SQL_POSTGRES_DATA_DIRECTORY_BUILDER_HPP
@@ -227,8 +227,8 @@ class DataDirectoryBuilder {
   }
 
   // Copies the WAL files that the clone needs from the PostgreSQL standby on the Raft leader.
-  // Streaming is not enough, because a standby streams only complete records that it has replayed.
-  // The Raft log may end in the middle of a record.
+  // Streaming could miss the last bytes. The Raft log may end in the middle of a WAL record, and a
+  // standby streams only complete records.
   [[nodiscard]] Result<void> fetch_wal_from_standby() {
     const auto segment_suffix = [](Lsn position) {
       return quote_sql(segment_file_name(0, position).substr(8));
@@ -301,8 +301,8 @@ class DataDirectoryBuilder {
   }
 
   // Runs pg_rewind on a duplicate of the old data directory. First forces a checkpoint on the
-  // primary, so that pg_rewind sees the new timeline. pg_rewind does not check that the copied WAL
-  // reaches back far enough, so this function checks that afterwards.
+  // primary, so that pg_rewind sees the new timeline. Afterwards, checks that the copy has all WAL
+  // that its recovery needs. pg_rewind does not check this.
   [[nodiscard]] Result<Lsn> rewind_data_directory() {
     Result<void> done = duplicate_data_directory();
     home_.remove_all("next/postmaster.pid");

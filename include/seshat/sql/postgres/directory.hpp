@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/directory.hpp - the files in a directory that may belong to another user.
 //
-// The directory's owner could replace any file with a link to a file that only root may access. So
-// a node that runs as root accesses the directory only with the owner's permissions.
+// A node that runs as root accesses the directory with the permissions of the directory's owner.
+// Otherwise the owner could plant a link, and trick the node into opening one of root's files.
 //
 // Threads: any. Every function blocks on the disk.
 #ifndef SESHAT_SQL_POSTGRES_DIRECTORY_HPP
@@ -63,7 +63,7 @@ class ScopedFilesystemUser {
 // Gives access to the files of a directory that may belong to another OS user.
 class Directory {
  public:
-  // Opens the directory, creating it if necessary, and makes `account` its owner.
+  // Opens or creates the directory, and makes `account` its owner.
   [[nodiscard]] static Result<Directory> open(const std::filesystem::path& path,
                                               std::optional<OsAccount> account = {}) {
     Directory opened;
@@ -90,8 +90,8 @@ class Directory {
   [[nodiscard]] std::string absolute_path(std::string_view file) const {
     return absolute_path_ + "/" += file;
   }
-  // Returns the path by which this process opens `file`. Use the path only while the object that
-  // impersonate_owner() returns is alive.
+  // Returns the path by which this process opens `file`. Hold the guard from impersonate_owner()
+  // while using the path.
   [[nodiscard]] std::string syscall_path(std::string_view file) const {
     return syscall_path_ + "/" += file;
   }
@@ -116,7 +116,7 @@ class Directory {
     struct ::stat status{};
     return ::lstat(syscall_path(file).c_str(), &status) == 0;
   }
-  // Returns the contents of `file`, at most its last 16 MB. Returns "" if it can't be read.
+  // Returns the contents of `file`, or "" if it can't be read. Reads at most the last 16 MB.
   [[nodiscard]] std::string read_file_or_empty(std::string_view file) const {
     const FileHandle in = open_file(file, O_RDONLY);
     const off_t end = ::lseek(in.fd(), 0, SEEK_END);
@@ -177,7 +177,7 @@ class Directory {
     if (sync == Sync::kNo) return {};
     return backup::sync_directory(std::filesystem::path(syscall_path(to)).parent_path());
   }
-  // Writes `file` atomically, through a temporary file, and pads the contents with zeros to
+  // Writes `file` atomically through a temporary file. Pads the contents with zeros to
   // `size_bytes`.
   [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
                                                    std::string_view contents, Sync sync,

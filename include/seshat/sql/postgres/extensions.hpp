@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/extensions.hpp - manages extensions that need the superuser.
 //
-// An extension's script runs as the superuser. The script looks up names in the extension's schema,
-// and in the schemas of required extensions. A user who could write to one of these schemas could
-// hijack the script. So the script runs in the protected schema `extensions`. Afterwards,
-// relocatable extensions move to `public`, where dumps expect them.
+// Extensions are installed in the schema `extensions`, which users can't write to. An extension's
+// script runs as the superuser, and looks up names in its schema. A user who could create objects
+// there could hijack the script. Afterwards, relocatable extensions move to `public`, where dumps
+// expect them.
 //
 // The database's owner becomes the owner of the extension, but not of the objects in it. That lets
 // the owner restore a dump with COMMENT ON EXTENSION. It also lets the owner add objects to the
@@ -23,8 +23,8 @@
 namespace seshat::postgres {
 
 // SQL script that installs or updates an extension, and installs the extensions that it requires.
-// The script must fail if a user gets ahead of it and creates an extension or schema of the same
-// name. So it avoids CASCADE and IF NOT EXISTS.
+// It avoids CASCADE and CREATE ... IF NOT EXISTS. Both would silently accept an extension or schema
+// that a user has just created under the same name.
 inline constexpr std::string_view kInstallExtensionSql = R"sql(DO $$
 DECLARE each record; place name; moves text := '';
   wanted name := current_setting('seshat.extension');

@@ -76,8 +76,8 @@ class PostgresHome : public Directory {
     return connect_unix_socket(syscall_path(socket_file_name(port)));
   }
 
-  // Tries to lock the directory. Child programs inherit the lock, so this returns false while a
-  // program of an earlier node process still runs.
+  // Tries to lock the directory. Returns false if another process holds the lock. That may be a
+  // PostgreSQL program left over from an earlier run, because child processes inherit the lock.
   [[nodiscard]] bool try_lock() {
     if (lock_file_.fd() >= 0) return true;
     FileHandle file(::open(syscall_path("lock").c_str(),
@@ -96,7 +96,7 @@ class PostgresHome : public Directory {
 
   // The path by which child processes (PostgreSQL's programs) reach this directory.
   std::string path_for_subprocess_;
-  // The file on which this process holds an exclusive flock(), once it has locked the directory.
+  // Holds the exclusive flock() after try_lock() has succeeded.
   FileHandle lock_file_;
 };
 

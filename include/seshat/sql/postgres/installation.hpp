@@ -141,8 +141,8 @@ namespace detail {
   return detail::parse_leading_number(read_file_or_empty(directory + "/PG_VERSION"));
 }
 
-// Finds a usable PostgreSQL in `bin` (sql.postgres_dir), or in the usual directories if `bin` is
-// empty. `major` is the required version; 0 accepts any that is new enough.
+// Finds a usable PostgreSQL in `bin` (sql.postgres_dir). If `bin` is empty, searches the usual
+// directories. `major` is the required version; 0 accepts any that is new enough.
 [[nodiscard]] inline Result<Installation> find_installation(const std::string& bin,
                                                             std::uint32_t major) {
   std::string problem;
@@ -191,9 +191,9 @@ namespace detail {
   return normal;
 }
 
-// Returns the OS account under which to run PostgreSQL, which refuses to run as root. `name` is the
-// setting sql.user. Returns nullopt if this process is not root. PostgreSQL then runs under this
-// process's account.
+// Returns the OS account for running PostgreSQL. `name` is the setting sql.user. PostgreSQL refuses
+// to run as root. If this process is not root, no other account is needed, and the result is
+// nullopt.
 [[nodiscard]] inline Result<std::optional<OsAccount>> find_postgres_account(
     const std::string& name) {
   if (::geteuid() != 0) return std::optional<OsAccount>();

@@ -3,11 +3,12 @@
 //
 //   @4711|57P01|client backend|FATAL:  terminating connection due to administrator command
 //
-// A message may contain text that a client has chosen, so only the beginning of a line can be
-// trusted. A client can't forge that beginning, because PostgreSQL indents continuation lines.
+// Only the beginning of a line can be trusted. The rest may contain text that a client has chosen.
+// A client can't forge a beginning with a line break, because PostgreSQL indents continuation
+// lines.
 //
-// One process may write into the middle of another's long message. So kLogLinePrefix begins with a
-// line break, which puts every prefix at the beginning of a line.
+// kLogLinePrefix begins with a line break, so that every message starts a new line. Otherwise a
+// message could land in the middle of another process's long line, and would not be recognized.
 //
 // Threads: any.
 #ifndef SESHAT_SQL_POSTGRES_LOG_LINE_HPP

@@ -4,10 +4,9 @@
 //   at_commit() ── register_call() ──> the worker of its database ──> OutboxDelivery
 //   COMMIT ────── await_commands() <──────────────┘
 //
-// The outbox runs on the primary's node. A database must not be dropped while it has queued
-// commands. Each database is served by a worker thread, and DROP DATABASE waits while that worker
-// is connected. So a worker stays connected from a call of at_commit() until the database's outbox
-// is empty.
+// The outbox runs on the primary's node. Each database is served by a worker thread. The worker
+// stays connected from a call of at_commit() until the database's outbox is empty. This connection
+// blocks DROP DATABASE, which would otherwise destroy the queued commands.
 //
 // An initial scan starts a worker for every database, to run the commands left over from the
 // previous primary. A client's DROP DATABASE is delayed until this scan has ended.
@@ -50,8 +49,8 @@ namespace seshat::postgres {
 using Oid = std::uint64_t;  // object id of a database
 using Pid = std::uint64_t;  // process id of a session's backend
 
-// A transactional outbox: runs the Redis commands that SQL transactions have queued with
-// at_commit(), once those transactions have committed.
+// A transactional outbox. SQL transactions queue Redis commands with at_commit(), and this class
+// runs the commands after the commit.
 class Outbox {
  public:
   // The numbers of at_commit commands that have succeeded and failed, for metrics.
@@ -109,8 +108,8 @@ class Outbox {
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     return !is_stopping_;
   }
-  // Connects a worker to the database `oid` now, unless the initial scan of all databases has
-  // already done so. Connecting also upgrades Seshat's schema in that database.
+  // Connects a worker to the database `oid`. Does nothing if the initial scan has already covered
+  // it. Connecting also upgrades Seshat's schema in that database.
   [[nodiscard]] Result<void> scan_for_pending_commands(Oid oid) {
     std::unique_lock lock(mutex_);
     return unscanned_databases_.contains(oid) ? ensure_worker_connected(lock, oid) : Result<void>();
@@ -142,7 +141,7 @@ class Outbox {
     for (const auto& [oid, worker] : workers_) count += worker->committed_xids.size();
     return count;
   }
-  // Returns the error of one of the per-database worker threads, or "" if none is failing.
+  // Returns the error of any failing worker, or "" if none is failing.
   [[nodiscard]] std::string any_worker_error() const {
     const std::lock_guard lock(mutex_);
     return errors_by_database_.empty() ? "" : errors_by_database_.begin()->second;
@@ -260,7 +259,7 @@ inline void Outbox::stop() {
 }
 
 // Starts a worker for each database, to deliver the commands that the previous primary has left in
-// the outbox. A database that can't be opened is retried until it opens or is dropped.
+// the outbox. Keeps retrying any database that can't be opened.
 inline void Outbox::scan_for_pending_commands() {
   name_this_thread("seshat-outbox");
   for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
@@ -318,8 +317,8 @@ inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid oid, const A
                                                  : "the node can't connect to this database"};
 }
 
-// Waits until the committed at_commit commands of a session have run. Gives up with a warning if
-// none of the shards involved completes a batch for kShardProgressTimeoutMs.
+// Waits until the committed at_commit commands of a session have run. Gives up with a warning after
+// kShardProgressTimeoutMs without progress.
 inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
@@ -436,8 +435,8 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker
 }
 
 // Finds the transactions in `worker.open_xids` that have ended, and queues their outbox rows. The
-// PostgreSQL snapshot is taken before `worker.open_xids` is read. In this order, the set can't miss
-// a transaction that the snapshot shows as ended.
+// PostgreSQL snapshot must be taken before the set is read. Otherwise a transaction could begin and
+// end between the two steps, and would be missed.
 inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
                                                      OutboxDelivery& delivery) {
   if (worker.open_xids.empty()) return {};

@@ -14,9 +14,8 @@
 // number in seshat.commits. This places the transaction after all others that it has seen or waited
 // for.
 //
-// Only load_pending_xids() scans the table. Later queries look rows up by transaction id. So
-// deleted rows don't slow those queries down, even if an old snapshot keeps VACUUM from removing
-// these rows.
+// Only load_pending_xids() scans the table. Later queries look rows up by transaction id. Scans can
+// be slow, because deleted rows pile up while an old snapshot holds back VACUUM.
 //
 // Threads: one owner; every function blocks on the server. After an error, make a new object.
 #ifndef SESHAT_SQL_POSTGRES_OUTBOX_DELIVERY_HPP
@@ -97,9 +96,8 @@ class OutboxDelivery {
       snapshot.running_xids.insert(parse_uint_or_zero(numbers[i]));
     return snapshot;
   }
-  // Appends the outbox rows of the `ended` transactions to the queues of their shards. To keep the
-  // commit order, make one call per snapshot, with all transactions that the snapshot shows as
-  // ended.
+  // Appends the outbox rows of the `ended` transactions to the queues of their shards. Pass all
+  // newly ended transactions of a snapshot in one call. Separate calls would lose the commit order.
   [[nodiscard]] Result<void> enqueue_transactions(const std::vector<Xid>& ended);
   // Groups queued outbox rows into batches, sends the batches to their shards, and deletes
   // executed rows. Does not wait for any shard. Forms new batches only if `may_claim` is
@@ -123,7 +121,7 @@ class OutboxDelivery {
   static constexpr std::string_view kOutboxColumnsSql =
       " shard, batch, part, id, xid, database, seshat.encoded(command) ";
 
-  // The outbox rows that one transaction has for one shard, and that are not in a batch yet.
+  // One transaction's outbox rows for one shard. They are not in a batch yet.
   struct QueuedRows {
     Xid xid;
     std::uint64_t rows;
@@ -180,7 +178,8 @@ class OutboxDelivery {
   // Adds outbox rows that already have a batch number to the batches of their shards.
   void add_claimed_rows(const Connection::Rows& rows);
   void receive_reply(ShardDelivery& shard);
-  // Sends the next unexecuted outbox rows to the shard, unless a reply or a retry delay is pending.
+  // Sends the next unexecuted outbox rows to the shard. Does nothing while waiting for a reply or a
+  // retry.
   void send_batch(raft::GroupId id, ShardDelivery& shard);
   [[nodiscard]] std::string complete_batch(raft::GroupId id, ShardDelivery& shard);
 
@@ -190,7 +189,8 @@ class OutboxDelivery {
   std::map<raft::GroupId, ShardDelivery> deliveries_by_shard_;
   // For each transaction, the number of its outbox rows that are not delivered yet.
   std::map<Xid, std::uint64_t> pending_row_count_by_xid_;
-  // Whether load_pending_xids() has found batches whose commit may not be in the Raft log yet.
+  // Whether load_pending_xids() has found existing batches. Their batch numbers may not be in the
+  // Raft log yet.
   bool may_have_unreplicated_batch_ = false;
   // The progress that the next advance_batches() will return.
   Progress unreported_progress_;
@@ -200,9 +200,9 @@ class OutboxDelivery {
 // Bodies
 // =================================================================================================
 
-// Scans the outbox table, and returns the pending transactions. CREATE DATABASE may have copied
-// pending rows from a template database. Such rows are deleted first, because the template's own
-// outbox executes them.
+// Scans the outbox table, and returns the pending transactions. First deletes any pending rows that
+// CREATE DATABASE copied from a template. The template's own outbox executes those rows, so they
+// would run twice.
 inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   const auto prepared = connection_.query(
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "

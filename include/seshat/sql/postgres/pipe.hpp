@@ -36,8 +36,8 @@ using backup::FileHandle;
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 
-// The callbacks of Pipe::notify_when_ready(). Each call of that function triggers exactly one
-// callback, possibly before the call returns.
+// The callbacks of Pipe::notify_when_ready(). That function triggers exactly one callback, possibly
+// before it returns.
 class PipeWatcher {
  public:
   // Asks the watcher to poll the file descriptor `socket` for the given event. The pipe is ready

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/probe.hpp - a health check of this node's PostgreSQL primary.
 //
-// A probe opens a new connection, commits, and expects that commit to reach the Raft log. An
-// overloaded server still counts as healthy. So the probe tolerates errors such as "too many
-// clients". The probe's commit may also be slow, as long as other WAL reaches the Raft log.
+// A probe opens a new connection, commits, and expects that commit to reach the Raft log. The probe
+// tolerates errors such as "too many clients", because an overloaded server still counts as
+// healthy. The probe's commit may also be slow, as long as other WAL reaches the Raft log.
 //
 // Threads: one thread calls run(), which may block while the server hangs. Any may call the rest.
 #ifndef SESHAT_SQL_POSTGRES_PROBE_HPP
@@ -45,9 +45,9 @@ class HealthProbe {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
     }
-    // Records that PostgreSQL has made progress. Stops the timer, or restarts it if the probe is
-    // still blocked. No new probe starts while this one is blocked, so only the timer could detect
-    // a later hang.
+    // Records that PostgreSQL has made progress. Normally this stops the timer. If the probe is
+    // still blocked, the timer restarts instead. A blocked probe can't start the timer again, so a
+    // later hang would go unnoticed.
     void record_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
@@ -126,9 +126,7 @@ class HealthProbe {
   const Clock& clock_;
   std::atomic<bool> is_lock_table_full_{false};
   std::mutex mutex_;  // guards the members below
-  // Measures how long the health check has been waiting for a connection.
   HangTimer connect_timer_;
-  // Measures how long the health check has been waiting for a commit.
   HangTimer commit_timer_;
   // The highest WAL position that is known to be in the Raft log.
   sql::Lsn replicated_wal_end_ = 0;

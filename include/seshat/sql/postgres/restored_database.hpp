@@ -60,8 +60,8 @@ class DatabaseRestorer {
                                                             std::optional<std::uint64_t> until_us,
                                                             bool force);
 
-  // Returns the names of the databases that replay_wal_and_finish(), called with `force`, could not
-  // open.
+  // Returns the names of the databases that could not be opened. Only a restore with `force` leaves
+  // any.
   [[nodiscard]] const std::vector<std::string>& unusable_databases() const {
     return unusable_databases_;
   }
@@ -71,7 +71,7 @@ class DatabaseRestorer {
   [[nodiscard]] Result<void> end_unpacking();
   [[nodiscard]] Result<void> open_archive();
   [[nodiscard]] Result<void> find_target_commit(std::uint64_t until_us);
-  // Runs PostgreSQL's recovery, which replays the WAL up to `target_commit_` if that is set.
+  // Runs PostgreSQL's recovery. If `target_commit_` is set, the replay stops there.
   [[nodiscard]] Result<void> replay_wal();
   [[nodiscard]] Result<bool> fetch_wal_file(const std::string& name);
   // Checks that each restored database can be opened. With `force`, an unusable database is not an
@@ -104,8 +104,7 @@ class DatabaseRestorer {
   std::optional<WalArchiveReader> archive_reader_;
   Lsn backup_end_lsn_ = 0;
   WalArchiveReader::Record target_commit_;  // the last commit to replay from the archive, if any
-  // Whether replayed WAL files are kept, because PostgreSQL rereads prepared transactions from
-  // them.
+  // True if the WAL contains a prepared transaction. PostgreSQL may then reread earlier WAL files.
   bool must_keep_replayed_wal_ = false;
 };
 
@@ -200,8 +199,8 @@ inline Result<void> DatabaseRestorer::open_archive() {
 }
 
 // Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's
-// recovery_target_time is not used, because it replays until just before the next commit. If that
-// next commit is a DROP DATABASE, the database's files would already be deleted.
+// recovery_target_time would replay too far: up to just before the following commit. If that
+// transaction is a DROP DATABASE, the replay would delete the database's files.
 inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us) {
   Lsn position = backup_end_lsn_;
   std::uint64_t newest_us = 0;

@@ -11,8 +11,9 @@
 //   seshat_nobody     has no rights, and gets the objects that users have given to seshat_keys
 //
 // The schema's functions reach the key-value store through the dblink library, which comes with
-// PostgreSQL (sql/server/key_queries.hpp). The functions are members of the extension plpgsql,
-// which every database has. So pg_dump leaves them out, and a dump can be restored anywhere.
+// PostgreSQL (sql/server/key_queries.hpp). The functions are registered as members of the built-in
+// extension plpgsql. pg_dump omits the members of extensions, so a dump can be restored without
+// Seshat.
 //
 // The schema's version is stored with COMMENT ON SCHEMA. To change the schema, add a step to
 // kSchemaMigrations, and raise kGlobalObjectsVersion. A primary upgrades each database before it
@@ -95,11 +96,13 @@ CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFE
 )sql"};
 inline constexpr std::uint64_t kSchemaVersion = kSchemaMigrations.size();
 
-// SQL script that defines the functions of the schema `seshat`. Each upgrade runs this script after
-// the migrations. The script qualifies variable types with their schema, because PL/pgSQL may
-// compile a function with a search_path that a user has chosen. Only seshat.connect() runs as the
-// superuser, which dblink requires. That is safe, because the function takes no input. Also, the
-// names in its body are resolved once, when the function is created.
+// SQL script that defines the functions of the schema `seshat`. It runs after the migrations.
+//
+// Variable types are written with their schema, as in pg_catalog.text. Otherwise a user could
+// substitute another type through search_path.
+//
+// Only seshat.connect() runs as the superuser, because dblink requires that. Users can't influence
+// this function. It takes no input, and the names in its body are resolved when it is created.
 inline constexpr std::string_view kCreateFunctionsSql =
     R"sql(CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -218,9 +221,10 @@ inline constexpr std::string_view kAdjustPrivilegesSql = R"sql(DO $$ DECLARE id 
 END $$;
 )sql";
 
-// Subquery that lists the stand-in roles. A stand-in role replaces an operator's role in a user's
-// database, and has only the owner's rights (sql/server/logins.hpp). Each row has three oids: the
-// stand-in role, the operator, and the database's owner.
+// Subquery that lists the stand-in roles. When an operator connects to a user's database, the
+// session runs under a stand-in role. That role has only the rights of the database's owner
+// (sql/server/logins.hpp). Each row has three oids: the stand-in role, the operator, and the
+// database's owner.
 inline constexpr std::string_view kStandInRolesQuery = R"sql((
   SELECT member AS id, oids[1]::int8 AS operator, oids[2]::int8 AS owner
   FROM pg_auth_members, regexp_match(pg_get_userbyid(member), '^seshat_(\d{1,10})_(\d{1,10})$') AS oids
@@ -238,10 +242,11 @@ inline constexpr std::string_view kManagedRolesQuery =
     "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
     "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
 
-// Returns an SQL condition that is true if a session (a row of pg_stat_get_activity()) may stay
-// connected. From PostgreSQL 16 on, users can create roles. Such a role may stay connected only
-// while its creator is allowed to connect. The creator is the member to which the superuser (oid
-// 10) has granted the role's ADMIN option.
+// Returns an SQL condition that is true if a session may stay connected. The session is a row of
+// pg_stat_get_activity().
+//
+// From PostgreSQL 16 on, users can create roles. Such a role may stay connected only while its
+// creator may connect. The creator is recognized by an ADMIN grant from the superuser (oid 10).
 [[nodiscard]] inline std::string allowed_session_condition_sql() {
   return login_role_oid_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "
@@ -272,9 +277,9 @@ inline constexpr std::string_view kGlobalObjectsVersionQuery =
 }
 
 // Returns the last SQL statements of an upgrade to kGlobalObjectsVersion. They restrict access and
-// record the version. The database `keys` only reserves its name, and refuses connections so that
-// tools skip it. Users may create nothing in the database `postgres`, where operators have their
-// full rights.
+// record the version. The database `keys` is a placeholder. It refuses connections, so that tools
+// skip it. Users may create nothing in the database `postgres`. Operators have their full rights
+// there, and a user's object could abuse them.
 [[nodiscard]] inline std::string global_upgrade_epilogue_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "

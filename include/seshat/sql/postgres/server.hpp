@@ -51,7 +51,7 @@ class Server final : public sql::Postgres {
         group_(group),
         early_commit_counter_(early_commits),
         logger_(std::move(logger)) {}
-  // Stops PostgreSQL, cleanly if possible, so that the next start needs no crash recovery.
+  // Stops PostgreSQL. Tries a clean shutdown first, so that the next start needs no crash recovery.
   ~Server() override {
     early_commit_counter_.watch_server_log(nullptr);
     data_dir_builder_.reset();
@@ -100,7 +100,7 @@ class Server final : public sql::Postgres {
   [[nodiscard]] Result<void> write_wal(const sql::WalPiece& piece) override {
     return wal_files_.write(piece);
   }
-  // Returns whether the stopped server is still a replica, that is, whether standby.signal exists.
+  // Returns whether the stopped server is still a replica. A replica has the file standby.signal.
   // A promotion removes that file before writing any WAL.
   [[nodiscard]] bool is_still_replica() override {
     if (!home_.contains("data/standby.signal")) return false;
@@ -212,7 +212,7 @@ class Server final : public sql::Postgres {
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
-  // PostgreSQL's major version in the data directory when this node started. This version selects
+  // The data directory's PostgreSQL major version, read at startup. This version selects
   // the installation if the Raft log records no version yet, for example after a restore.
   const std::uint32_t initial_major_version_ =
       detail::parse_leading_number(home_.read_file_or_empty("data/PG_VERSION"));
@@ -229,7 +229,7 @@ class Server final : public sql::Postgres {
   MinimumSettings replica_minimum_settings_;
   std::string last_wal_wait_message_;             // the server's last "waiting for WAL" log line
   std::atomic<int> wal_wait_message_repeats_{0};  // repetitions of `last_wal_wait_message_`
-  // Whether the remaining lines of the current log message are dropped: they may contain a
+  // Whether the remaining lines of the current log message are dropped. They may contain a
   // password.
   bool is_redacting_message_ = false;
   std::atomic<FailureCause> failure_cause_{FailureCause::kOther};
@@ -296,9 +296,9 @@ inline Server::Status Server::poll() {
   return {state_};
 }
 
-// Starts PostgreSQL as a primary or a replica. First removes stale lock files. If their owner is a
-// zombie process, PostgreSQL would otherwise think that a server still runs. On a replica, also
-// removes the replication slot, which would retain WAL forever.
+// Starts PostgreSQL as a primary or a replica. First removes stale lock files. Such a file may name
+// a zombie process, which PostgreSQL would mistake for a running server. On a replica, also removes
+// the replication slot, which would retain WAL forever.
 inline void Server::start(sql::LocalCopyMetadata::Kind as) {
   for (const std::string& file :
        {std::string("data/postmaster.pid"),
@@ -352,8 +352,8 @@ inline void Server::handle_log_line(std::string_view line) {
   logger_.log(log_level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
 }
 
-// Replaces the data directory with the new one in sql/next, if install_database_copy() has marked
-// the new one as complete. The function can be repeated after a crash at any point.
+// Replaces the data directory with sql/next. Does so only after install_database_copy() has marked
+// sql/next as complete. The function can be repeated after a crash at any point.
 inline Result<void> Server::swap_in_new_data_dir() {
   if (old_data_deletion_.valid() && !home_.contains("next-copy")) return {};
   Result<void> done;
@@ -367,8 +367,8 @@ inline Result<void> Server::swap_in_new_data_dir() {
   return done;
 }
 
-// Turns a stopped primary into a replica. This requires a clean shutdown, and `log` must contain
-// the primary's last WAL record, the shutdown checkpoint. Otherwise the call does nothing.
+// Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and `log`
+// contains the shutdown checkpoint. That checkpoint is the primary's last WAL record.
 inline void Server::try_demote_to_standby(const sql::WalMetadata& log) {
   auto control = read_control_file();
   const Lsn last = parse_lsn(control["Latest checkpoint location"]);

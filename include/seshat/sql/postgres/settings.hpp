@@ -24,8 +24,8 @@ namespace seshat::postgres {
 // The PostgreSQL role for clients on the node's own machine. The role is used only while no SQL
 // user has a password.
 inline constexpr std::string_view kPasswordlessLocalRole = "seshat_local";
-// The database that the role kPasswordlessLocalRole owns. `seshat sql user app` renames that role
-// to "app", and gives the role a password.
+// The initial database, owned by the role kPasswordlessLocalRole. `seshat sql user app` renames
+// that role to "app", and gives the role a password.
 inline constexpr std::string_view kDefaultDatabase = "app";
 // The pseudo-database in which SQL clients send Redis commands.
 inline constexpr std::string_view kRedisPseudoDatabase = "keys";
@@ -38,15 +38,15 @@ inline constexpr std::uint64_t kExtraLoginConnections = 16;
 
 using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
 
-// Returns the text of postgresql.conf. Later lines win, so Seshat's defaults come first, then
-// sql.settings, and then the settings that must not change.
+// Returns the text of postgresql.conf. Later lines override earlier ones. Seshat's defaults come
+// first, then sql.settings, and last the settings that users can't change.
 [[nodiscard]] inline std::string postgresql_conf_text(const Config::Sql& sql,
                                                       const PostgresHome& home,
                                                       const MinimumSettings& minimums,
                                                       bool is_read_only) {
-  // The node enforces sql.max_connections itself, so PostgreSQL's limit is higher. Each client may
-  // need a second connection, for the outbox worker of its database. The reserved connections are
-  // for the node, and for processes that are exiting.
+  // Give PostgreSQL a higher limit than sql.max_connections, which the node enforces itself. Each
+  // client counts twice, because its database may need a connection for an outbox worker. The
+  // reserved connections are for the node, and for processes that are exiting.
   constexpr std::uint64_t kReservedConnections = 16;
   const std::uint64_t connections = 2 * (sql.max_connections + kFairShareExtraConnections) +
                                     kExtraLoginConnections + 3 * kReservedConnections;

@@ -69,7 +69,7 @@ class Subprocess {
   Subprocess(const Subprocess&) = delete;
   Subprocess& operator=(const Subprocess&) = delete;
 
-  // Sends `signal` to the program, after waiting for it to start.
+  // Waits for the program to start, then sends it `signal`.
   void send_signal(int signal) {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [this] { return pid_ != 0 || exit_result_; });
@@ -148,7 +148,7 @@ class Subprocess {
                             (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr,
-              0);  // reap last, or send_signal() could hit a reused pid
+              0);  // reap last: the pid can then be reused
   }
   void set_exit_result(Result<void> result) {
     const std::lock_guard lock(mutex_);
@@ -164,7 +164,7 @@ class Subprocess {
       if (read_output_chunk() == 0) return;
     }
   }
-  // Reads a chunk of output, and handles its complete lines, truncating long ones. Returns the
+  // Reads a chunk of output, and handles its complete lines. Long lines are truncated. Returns the
   // result of read(2).
   int read_output_chunk() {
     constexpr std::size_t kMaxLineBytes = 2000;
@@ -268,8 +268,8 @@ class Subprocess {
     for (int fd = first; fd < end; ++fd) ::close(fd);
   }
   // Switches the child to `plan.account`. On Linux, also arranges for the child to get SIGQUIT when
-  // the parent dies. The Linux code makes raw system calls, because after vfork() the C library
-  // would switch the account of all threads of the parent.
+  // the parent dies. The Linux code uses raw system calls. After vfork(), the C library's wrappers
+  // would also switch the account of the parent's threads.
   [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
     const std::optional<OsAccount>& to = plan.account;
 #ifdef __linux__

@@ -64,12 +64,13 @@ using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
   return forks;
 }
 
-// Returns `position`, moved past the page header if a page begins there.
+// If `position` is the start of a page, returns the end of the page header. Otherwise returns
+// `position`.
 [[nodiscard]] constexpr Lsn skip_page_header(Lsn position) {
   if (position % kWalPageBytes != 0) return position;
   return position + (position % kWalSegmentBytes == 0 ? 40 : 24);
 }
-// Returns the end of a record of `length` bytes that begins at `position`, without its padding.
+// Returns where a record ends, given its start and its length in bytes. Padding is not included.
 [[nodiscard]] constexpr Lsn wal_record_end_lsn(Lsn position, std::uint64_t length) {
   while (length > 0) {
     position = skip_page_header(position);
@@ -199,8 +200,8 @@ class WalFiles {
 
   // Creates the first WAL file and the history file of the timeline that `piece` begins. The
   // history file comes last, because PostgreSQL switches timelines as soon as it sees that file.
-  // The new WAL file begins with the parent timeline's WAL, unless PostgreSQL has already
-  // replayed and removed the parent's file.
+  // The new WAL file begins with a copy of the parent timeline's WAL. That part stays zero if
+  // PostgreSQL has already replayed and removed the parent's file.
   [[nodiscard]] Result<void> create_timeline_files(const sql::WalPiece& piece) {
     const std::string name = segment_path(piece.timeline, piece.offset);
     if (!base_directory_.contains(name)) {

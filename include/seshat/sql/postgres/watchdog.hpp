@@ -63,9 +63,9 @@ class SessionWatchdog {
     return false;
   }
 
-  // Ends the sessions of users who have lost access to the Redis keys. A session that has used SET
-  // ROLE would otherwise keep that access. Call this function before end_offending_sessions() if
-  // PostgreSQL is a replica.
+  // Ends the sessions of users who have lost access to the Redis keys. Otherwise a session that has
+  // used SET ROLE would keep that access. On a replica, call this function before
+  // end_offending_sessions().
   void enforce_redis_key_access() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < next_check_at_ms_) return;
@@ -126,9 +126,9 @@ class SessionWatchdog {
   static constexpr std::string_view kTopLockHolderQuery = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
-  // Selects the sessions that hold more than max_locks_per_transaction locks and whose user is over
-  // quota. A user's quota is the size of the lock table. Advisory locks count twice, and other
-  // locks count only in idle sessions.
+  // Selects the sessions that hoard locks. Such a session holds more than max_locks_per_transaction
+  // locks, and its user is over quota. The quota is the size of the lock table. An advisory lock
+  // counts twice towards it. Any other lock counts only if its session is idle.
   static constexpr std::string_view kLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,
@@ -145,8 +145,8 @@ SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY usesysid) AS held,
   int8(current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) AS size
 WHERE total > 0.75 * size)sql";
-  // Selects a replica's sessions that hold more than max_locks_per_transaction locks while the lock
-  // table is over 75% full.
+  // Selects a replica's sessions that hold more than max_locks_per_transaction locks. Selects none
+  // unless the lock table is over 75% full.
   static constexpr std::string_view kReplicaLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own, sum(count(*)) OVER () AS total FROM pg_lock_status() GROUP BY pid) AS held,
@@ -172,8 +172,8 @@ WHERE total > 0.75 * size)sql";
   }
   // Ends sessions that fill the disk. When free space nears `min_free_disk_bytes_`, the session
   // with the largest temporary files is ended. If the disk keeps filling, all writing sessions are
-  // ended. Read-only mode alone is not enough, because clients may override it in order to delete
-  // data.
+  // ended. Making the database read-only would not stop all writes, because clients can override
+  // that setting.
   void end_disk_filling_sessions() {
     const std::uint64_t free_bytes = home_.free_disk_bytes();
     if (free_bytes < min_free_disk_bytes_ + min_free_disk_bytes_ / 2) {

@@ -251,10 +251,10 @@ inline Result<std::string> AdminCommands::change_extension(Words words,
   return "the database " + database + " has the extension " + name + ", version " + *version;
 }
 
-// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. The last
-// record may be incomplete, so a failure is ignored once pg_waldump has printed any record. The WAL
-// files are named explicitly. Otherwise pg_waldump first opens an arbitrary file, and fails if that
-// file is empty.
+// Returns the last `count` WAL records, as pg_waldump prints them from this node's files. A failure
+// of pg_waldump is ignored if any record was printed, because the last record may just be
+// incomplete. The command line names the WAL files. Otherwise pg_waldump would open an arbitrary
+// file first, and fail if that file is empty.
 inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count,
                                                            const ServiceStatus& now) const {
   constexpr sql::Lsn kWalLookBackBytes = 1 << 20;
@@ -265,8 +265,8 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
     return Error{"this node has no copy of the database: ask another one"};
   const sql::WalMetadata& log = now.view.wal_metadata;
   const postgres::WalFiles files(environment_.home);
-  // Start reading at the beginning of a WAL file, because the end of a file may hold no records
-  // after a segment switch.
+  // Start reading at the beginning of a WAL file. PostgreSQL may switch to the next file early, so
+  // the end of a file may hold no records.
   const auto file_before = [&](sql::Lsn distance) {
     const sql::Lsn position = log.end - std::min(log.end, distance);
     return std::max(log.current_timeline().begins_at, position - position % sql::kWalSegmentBytes);

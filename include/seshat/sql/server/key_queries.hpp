@@ -136,8 +136,8 @@ class RedisQueryHandler {
   }
 
   // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Any other query is
-  // acknowledged as an SQL SET statement. Those functions connect through dblink, which sends a SET
-  // if the database is not in UTF-8.
+  // acknowledged as an SQL SET statement. A SET can come from dblink, the extension through which
+  // those functions connect. dblink sends one if the database is not in UTF-8.
   [[nodiscard]] std::string answer_sql_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";

@@ -4,10 +4,10 @@
 // PostgreSQL lets every user into every new database. Seshat is stricter: a user must own the
 // database, be an operator, or have an explicit grant of CONNECT.
 //
-// Any query can run code that the database's owner has written, for example in an index. That code
-// has the rights of the session. So in a user's database, an operator's session runs under a
-// stand-in role, which has only the owner's rights. A stand-in role has no password, so the node
-// does not let clients log in with it directly.
+// In a user's database, an operator's session runs under a stand-in role. That role has only the
+// rights of the database's owner. Otherwise the owner could gain the operator's rights, because any
+// query can run code that the owner has written, for example in an index. A stand-in role has no
+// password, and the node does not let clients log in with it directly.
 //
 // Threads: any. Queries block, and share one connection to this node's server.
 #ifndef SESHAT_SQL_SERVER_LOGINS_HPP
@@ -42,8 +42,8 @@ class LoginAuthorizer {
     // Whether the role may stay connected: neither the role nor its creator is locked out.
     bool may_stay_connected = false;
     bool is_managed_role = false;  // the role was created by `seshat sql`
-    // For an operator in a user's database: the role that the session must switch to, which has
-    // only the rights of the database's owner. Empty for all other sessions.
+    // The role that an operator's session must switch to in a user's database. The role has only
+    // the rights of the database's owner. Empty for all other sessions.
     std::string stand_in_role = {};
     std::string database_owner = {};
   };
@@ -129,9 +129,9 @@ class LoginAuthorizer {
   }
 
  private:
-  // Creates `rights.stand_in_role`, a login role with the rights of `rights.database_owner`, on the
-  // primary. If a user has created a role of that name (possible since PostgreSQL 16), renames that
-  // role first.
+  // Creates `rights.stand_in_role` on the primary, with the rights of `rights.database_owner`.
+  // Since PostgreSQL 16, a user may already have created a role of that name. Such a role is
+  // renamed first.
   [[nodiscard]] Result<void> create_stand_in_role(const SessionRights& rights) const {
     const auto primary = postgres::Connection::open(
         home_, {.port = postgres::UnixSocketPort::kPrimary, .timeout = std::chrono::seconds(15)});

@@ -53,10 +53,10 @@ class PrimaryServices {
     const std::lock_guard lock(mutex_);
     return accepted_databases_.contains(oid);
   }
-  // Checks the locales of the new databases that `condition` selects from pg_database, and lets
-  // clients connect to those databases. If a node lacks a database's locale, the function drops
-  // that database and fails. The check runs only after CREATE DATABASE, because PostgreSQL can't be
-  // made to refuse a locale.
+  // Checks the locales of new databases, and opens those that pass to clients. `condition` selects
+  // the databases from pg_database. If a node lacks a database's locale, the function drops that
+  // database and fails. The check can't run earlier, because CREATE DATABASE can't be made to
+  // refuse a locale.
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition,
                                                           const LocaleCheck& why_locale_unusable) {
     const auto control = postgres::open_control_connection(home_);

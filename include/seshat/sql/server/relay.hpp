@@ -5,8 +5,8 @@
 //                 └──────── false ──> slow_check (session thread) ─┘
 //
 // Relays share a few event loops, so one wake-up serves all connections that are ready. Each
-// session also has its own thread. That thread sleeps until a check must block or take long, and
-// runs such checks one at a time.
+// session also has its own thread. That thread runs the checks that may block or take long, one at
+// a time.
 //
 // Bounds:  each direction buffers one read, and reads again only after writing those bytes.
 // Threads: a direction waits for one event at a time, so only one thread at a time works on it.
@@ -75,9 +75,9 @@ class RelayEventLoopPool {
 class Relay {
  public:
   using Pipe = postgres::Pipe;
-  // The size of the chunks in which PostgreSQL sends a large query result. A read of at least this
-  // size counts as such a chunk. After the session's thread has run `slow_check` on a chunk, that
-  // thread also waits for the next chunk. This keeps large results off the shared event loop.
+  // A read of at least this size is taken to be part of a large query result. After `slow_check`
+  // has run on such a read, the session's thread also waits for the next read. This keeps large
+  // results off the shared event loop.
   static constexpr std::size_t kLargeReadBytes = 8 << 10;
 
   // The callbacks that decide whether the bytes of a read may be forwarded.

@@ -178,7 +178,6 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
                                       logger_};
   // Whether an operator has asked this node to copy the database from the primary again.
   std::atomic<bool> is_clone_requested_{false};
-  // Whether a restart of the PostgreSQL primary was requested.
   std::atomic<bool> should_restart_primary_{false};
   std::atomic<bool> is_preparing_to_stop_{false};
   // Used only by try_prepare_shutdown().
@@ -318,9 +317,9 @@ inline void Service::run_supervisor_loop() {
   if (primary_services_) primary_services_->outbox.stop();
 }
 
-// Calls `supervisor.step()` once, creates or destroys `primary_services_` to match PostgreSQL's
-// role, and publishes the new status. The primary serves clients only while its Outbox runs,
-// because the Outbox must see every call of at_commit.
+// Calls `supervisor.step()` once, and publishes the new status. In between, creates or destroys
+// `primary_services_` to match PostgreSQL's role. The primary must not serve clients before those
+// services run. Otherwise the outbox would miss calls of at_commit.
 inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
                                      const postgres::Server& server) {
   if (is_clone_requested_.exchange(false)) supervisor.request_clone();
@@ -483,8 +482,8 @@ inline sql::Metrics Service::metrics() const {
   metrics.not_serving_reason = now->why_not_serving();
   metrics.is_primary = now->own_report().state == sql::PostgresState::kPrimary;
   metrics.primary_node_id = now->is_accepting_clients() ? now->view.leader.value : 0;
-  // Report a missing or stale copy of the SQL database, except in term 0 of the SQL group. That
-  // term means that SQL is still being enabled node by node.
+  // Report a missing or stale copy of the SQL database. No copy is expected in term 0 of the SQL
+  // group, because SQL is then still being enabled node by node.
   if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own_report().is_current)) {
     metrics.restart_blocked_reason =
         "this node has no current copy of the SQL database; see seshat sql status";

@@ -146,9 +146,9 @@ class Session {
   }
 
  private:
-  // The PostgreSQL server to which the session connects. kTunnel means the server of the leader,
-  // which is another node. kCloneSource means this leader's own server while it is still a replica.
-  // Other nodes copy the database from that replica before its promotion.
+  // The PostgreSQL server to which the session connects. With kTunnel, another node is the leader,
+  // and the session uses that node's server. With kCloneSource, this node is the leader, but its
+  // server is still a replica. Other nodes copy the database from that replica.
   enum class ServerRoute : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
   enum class ReplyKind : std::uint8_t {
@@ -260,7 +260,7 @@ class Session {
   postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
   LoginAuthorizer::SessionRights rights_;
-  // The user for whom LoginAuthorizer counts this connection towards the connection limits, if any.
+  // The user in whose name this session holds a connection slot, if any.
   std::optional<std::string> user_holding_client_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
@@ -376,8 +376,8 @@ inline Session::MaybeError Session::serve_client() {
 }
 
 // Reads the startup or cancel packet into `first_packet_`. Before that packet, a client may request
-// GSS encryption and then TLS. Bytes that directly follow an encryption request are refused,
-// because they are not encrypted.
+// GSS encryption and then TLS. The client must wait for the answer to each such request. Bytes sent
+// before the answer are refused, because they are not encrypted.
 inline Session::MaybeError Session::read_first_packet() {
   FatalError invalid_packet_error{
       "08P01",
@@ -490,9 +490,9 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
     return FatalError{"0A000",
                       "connections for replication are for Seshat itself; see `seshat backup`"};
   }
-  // Override post_auth_delay: during that delay, a backend holds its connection slot even if its
-  // client has left. The client may also have set this parameter under an upper-case spelling.
-  // Upper-case names sort first, so this lower-case name is sent last and wins.
+  // Turn off post_auth_delay. During that delay, a backend would hold its connection slot even if
+  // its client has left. This also overrides other spellings, such as POST_AUTH_DELAY. Parameters
+  // are sent in sorted order, so the lower-case name comes last and wins.
   parameters["post_auth_delay"] = "0";
   if (is_keys_database_client_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort &&
@@ -644,10 +644,10 @@ inline Session::MaybeError Session::authorize() {
   return ready ? MaybeError() : make_cannot_connect_error(ready.error().text);
 }
 
-// Returns whether request bytes may be forwarded at once. Requests with the word "database" must
-// wait until the Outbox has scanned all databases for pending Redis commands. No database may be
-// dropped or copied before that scan. Searching the text suffices, because DROP and CREATE DATABASE
-// can't run inside a function.
+// Returns whether request bytes may be forwarded at once. Until the Outbox has scanned all
+// databases for pending Redis commands, no database may be dropped or copied. During that time, any
+// request that contains the word "database" must wait. A text search finds every DROP DATABASE and
+// CREATE DATABASE, because neither can be hidden in a function.
 inline bool Session::can_forward_request_now(std::string_view bytes) {
   has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";
@@ -711,9 +711,9 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
   return true;
 }
 
-// Does the work that is due before PostgreSQL's latest message is forwarded, such as awaiting the
-// at_commit commands of a COMMIT. Returns a notice for the client, "" if there is none, or nullopt
-// if the message must not be sent.
+// Prepares to forward PostgreSQL's latest message. After a COMMIT, for example, waits until the
+// transaction's at_commit commands have run. Returns a notice for the client, "" if there is none,
+// or nullopt if the message must not be sent.
 inline std::optional<std::string> Session::prepare_to_forward_reply() {
   const auto notice = [](std::string_view code, const std::string& text) {
     return text.empty() ? text : pgwire::encode_error_or_notice("WARNING", code, text);

@@ -33,7 +33,7 @@ struct ServiceStatus {
   std::map<NodeId, sql::PostgresReport> reports;  // recent reports by node, including this node's
   std::string postgres_bin_dir;              // directory of PostgreSQL's programs; empty: not found
   std::uint64_t postgres_failure_count = 0;  // how often this node's PostgreSQL has failed
-  // Commits wait until a majority of the nodes has a copy of the database.
+  // Whether commits are waiting for a majority of the nodes to get a copy of the database.
   bool are_commits_blocked = false;
   std::shared_ptr<PrimaryServices> primary_services = {};  // null unless this node runs the primary
 

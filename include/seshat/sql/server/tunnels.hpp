@@ -67,7 +67,8 @@ class Tunnel final : public postgres::Pipe {
   Tunnel(sql::RaftGroup& group, NodeId peer, std::uint64_t id, const Clock& clock)
       : group_(group), peer_(peer), id_(id), clock_(clock), last_received_at_ms_(clock.now_ms()) {}
 
-  // Asks the peer, which must lead in `term`, to open its end of the tunnel for a client at `host`.
+  // Asks the peer to open its end of the tunnel for a client at `host`. The peer must be the leader
+  // in `term`.
   void open(Term term, ClientKind caller, const std::string& host) {
     const std::lock_guard lock(mutex_);
     send({.kind = TunnelMessage::Kind::kOpen, .bytes = host, .term = term, .caller = caller});
@@ -131,9 +132,9 @@ class Tunnel final : public postgres::Pipe {
       return close_locked();
     accept_message(message);
   }
-  // Handles `message` on the calling thread, bypassing the event loop. Returns false, and does
-  // nothing, unless the tunnel can accept `message` as the next data message. For a small payload,
-  // this thread also runs the tunnel's reader, which saves a thread wake-up.
+  // Handles `message` on the calling thread, bypassing the event loop. This works only for the next
+  // data message in sequence. For any other message, does nothing and returns false. For a small
+  // payload, this thread also runs the tunnel's reader, which saves a thread wake-up.
   [[nodiscard]] bool try_receive_on_this_thread(const TunnelMessage& message) {
     constexpr std::size_t kMaxInlineDeliveryBytes = 8 << 10;
     std::unique_lock lock(mutex_);
@@ -248,8 +249,8 @@ class TunnelRegistry {
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const TunnelMessage& message) {
     const std::lock_guard lock(mutex_);
     const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
-    // Create a tunnel for an unknown id. If the message is not the tunnel's first (kOpen), the new
-    // tunnel sees a wrong sequence number, and tells the peer to close.
+    // Create a tunnel for an unknown id. Normally the message is a kOpen. Any other message has the
+    // wrong sequence number for a new tunnel, so that tunnel tells the peer to close.
     if (is_new && message.kind != TunnelMessage::Kind::kClose) {
       place->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
     }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/users.hpp - the users that `seshat sql` makes, lists, locks and removes.
 //
-// Users can create databases under any free name; from PostgreSQL 16 on, they can also create
-// roles. `seshat sql` never reuses such a database or role for a new user, because its creator
-// would keep control of it.
+// `seshat sql` never gives a new user a database or role that another user has created, because
+// the creator would keep control of it. Such name clashes can happen: users may create databases
+// under any free name, and since PostgreSQL 16 also roles.
 //
 // Threads: one owner. Every function blocks until the primary answers.
 #ifndef SESHAT_SQL_SERVER_USERS_HPP
@@ -231,8 +231,9 @@ inline Result<std::string> UserAdministration::upsert_database_owner(const std::
                     : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
 }
 
-// Creates or updates a user who may only read `database`. The user gets a grant for each object,
-// because the role pg_read_all_data would also expose the password hashes of all users.
+// Creates or updates a user who may only read `database`. The user gets a separate grant for each
+// object. Granting the role pg_read_all_data would be simpler, but would expose the password hashes
+// of all users.
 inline Result<std::string> UserAdministration::upsert_read_only_user(const std::string& name,
                                                                      const std::string& database,
                                                                      const std::string& password) {
@@ -267,8 +268,8 @@ inline Result<std::string> UserAdministration::upsert_read_only_user(const std::
 }
 
 // Creates an operator, or changes an existing operator's password. A new operator's search_path is
-// set to pg_catalog, because nodes of Seshat 1.0 rely on that path to protect operators from users'
-// code. Newer nodes switch roles instead (sql/server/logins.hpp).
+// set to pg_catalog. On nodes of Seshat 1.0, that setting protects operators from code that users
+// have written. Newer nodes switch roles instead (sql/server/logins.hpp).
 inline Result<std::string> UserAdministration::upsert_operator_user(const std::string& name,
                                                                     const std::string& password) {
   const Result<bool> is_new = validate_and_check_if_new(name, password, "operator");
@@ -341,11 +342,10 @@ inline Result<std::string> UserAdministration::set_membership(const std::string&
                                   name + " has the rights of " + group);
 }
 
-// Revokes `role` from the user `name`. REVOKE alone is not enough: a session keeps a role after
-// SET ROLE, and a function keeps the rights of its owner. So the user's sessions are also ended,
-// and the objects that seshat_keys owns are reassigned. The user is locked out during these steps.
-// Otherwise the user could log in between two steps, and use a remaining function to regain the
-// rights.
+// Revokes `role` from the user `name`. Also ends the user's sessions, because a session keeps a
+// role after SET ROLE. Also reassigns the objects that seshat_keys owns, because a function can run
+// with the rights of its owner. The user is locked out during these steps. Otherwise the user could
+// log in between two steps, and regain the rights through such a function.
 inline Result<void> UserAdministration::revoke_role(const std::string& role,
                                                     const std::string& name) {
   if (const Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
