@@ -88,7 +88,7 @@ def measure(port, pids, move):
 
 
 def measure_seshat(options):
-    with Cluster(1, 3, [f"--storage.memory_mb={options.memory_mb}"]) as cluster:
+    with Cluster(1, 3, [f"--storage.memory_mb={options.memory_mb}", f"--cluster.move_mb_per_sec={options.mb_per_sec}"]) as cluster:
         leader = cluster.await_writer()
         fill(leader.port, options.size_mb)
         for node in cluster.running():  # otherwise the compactions of the fill would slow down the baseline and the move
@@ -138,6 +138,7 @@ def main(parser):
     parser.add_argument("--size-mb", type=int, default=5120)
     parser.add_argument("--slots", type=int, default=8192, choices=range(1024, 15361), metavar="N", help="how many move")
     parser.add_argument("--memory-mb", type=int, default=1024, help="storage.memory_mb")
+    parser.add_argument("--mb-per-sec", type=int, default=0, help="cluster.move_mb_per_sec")
     options = parser.parse_args()
     valkey = servers.release("valkey-9.1")
     mset = measure_mset()

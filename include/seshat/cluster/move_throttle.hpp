@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/move_throttle.hpp - throttles a key migration between shards.
 //
-//   │ work │ baseline: 800 ms │ work │ pause, work │ pause, work │ ... │ baseline │ ...
+//   │ work │ baseline: 1.2 s │ work │ pause, work │ pause, work │ ... │ baseline │ ...
 //
 // The migration works for 200 ms at a time. The more this work slows the clients down, the longer
-// the next pause is. The goal is that clients keep 80% of their normal speed. Without clients,
+// the next pause is. The goal is that clients keep 85% of their normal speed. Without clients,
 // there are no pauses. An operator can set a fixed rate instead.
 //
 // The clients' normal speed is measured in long pauses, the baselines. During a short pause,
@@ -55,10 +55,10 @@ class MoveThrottle {
   // How long a key migration copies data between two pauses.
   static constexpr std::uint64_t kWorkPeriodMs = 200;
   // The length of the longest pause, which measures the clients' normal speed.
-  static constexpr std::uint64_t kBaselinePauseMs = 800;
-  static constexpr int kMaxPeriodsBetweenBaselines = 16;
+  static constexpr std::uint64_t kBaselinePauseMs = 1200;
+  static constexpr int kMaxPeriodsBetweenBaselines = 24;
   // The fraction of their normal speed that clients should keep while keys move.
-  static constexpr double kTargetClientSpeedRatio = 0.8;
+  static constexpr double kTargetClientSpeedRatio = 0.85;
 
   // The client traffic in one period, or a decaying sum over several periods.
   struct PeriodTraffic {
@@ -125,7 +125,7 @@ class MoveThrottle {
   }
 
   // Returns how long to pause so that clients keep kTargetClientSpeedRatio. For example, suppose
-  // they have lost 100 ms in the period `ended`. The next period must then last 500 ms, so that the
+  // they have lost 75 ms in the period `ended`. The next period must then last 500 ms, so that the
   // same loss is only 20%.
   [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& ended,
                                                      std::uint64_t worked_ms) const {

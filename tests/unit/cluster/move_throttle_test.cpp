@@ -28,12 +28,12 @@ std::uint64_t percent_of_work(ClientActivity in_work, ClientActivity in_pause,
 TEST_CASE("a move pauses for longer the more it delays clients", "[shards]") {
   CHECK(percent_of_work({}, {}) == 100);
   CHECK(percent_of_work({1, 1, 1000}, {1, 1, 1000}) == 80);
-  CHECK(percent_of_work({1, 1, 3000}, {1, 1, 1000}) == 26);  // the mean is then 1.25 times as long
-  CHECK(percent_of_work({1, 1, 900'000}, {1, 1, 1000}) == 20);
+  CHECK(percent_of_work({1, 1, 3000}, {1, 1, 1000}) == 18);  // the mean is then 1.18 times as long
+  CHECK(percent_of_work({1, 1, 900'000}, {1, 1, 1000}) == 15);
 }
 
 TEST_CASE("a move also pauses for clients that its node can't time", "[shards]") {
-  CHECK(percent_of_work({50}, {100}) == 38);
+  CHECK(percent_of_work({50}, {100}) == 29);
 }
 
 TEST_CASE("a move spares clients that stay slow for a while after its work", "[shards]") {
@@ -44,7 +44,7 @@ TEST_CASE("a move spares clients that stay slow for a while after its work", "[s
     if (!pace.must_pause(now_ms, 0, [&] { return total; })) slow_until_ms = now_ms + 150;
     total.requests += now_ms < slow_until_ms ? 50 : 100;
   }
-  CHECK(total.requests / 60'000 >= 70);
+  CHECK(total.requests / 60'000 >= 75);
 }
 
 TEST_CASE("a move with a fixed rate ignores the clients", "[shards]") {
