@@ -486,7 +486,7 @@ class ScreenBuilder {
     const std::uint64_t committed = parse_info_number(leader_.info, "raft_group_1_commit_index");
     if (leader_.node != nullptr)
       cells[6] = format_with_commas(committed - std::min(committed, applied));
-    if (state != "active") cells[2] += ", " + state;
+    if (state != "active") cells[2] += "," + state;
     return cells;
   }
 
