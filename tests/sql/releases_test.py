@@ -14,7 +14,7 @@ from .cluster import SESHAT, Cluster, postgres_dir, require
 from .copies_test import CALM, Writer, restart
 
 COMPAT = Path(__file__).resolve().parents[1] / "compat"
-RELEASES = ["1.0.0"]
+RELEASES = ["1.0.0", "1.1.0"]
 YEAR_2200 = 7258118400
 LARGE = range(2000)  # a collection of this size has a row for each element
 LIBRARY = "#!lua name=kept\nredis.register_function('answer', function() return 42 end)"
@@ -86,6 +86,7 @@ def keep_data():
     with Cluster(1, {"cluster.shards": 2}) as cluster:
         node = cluster.await_healthy()
         fill(node)
+        same(node.redis("SETRANGE", "paged", 50_000, "end"), 50_003)
         done(node.seshat("backup", node.disk / "backup"))
         servers = node.servers()
         node.kill()
@@ -108,20 +109,24 @@ def restore(node, has_sql):
     node.start()
 
 
-def test_data_of_releases():
+@pytest.mark.parametrize("release", RELEASES)
+def test_data_of_releases(release):
     """the data and the backup of each release have all their keys, shards and tables"""
-    for release in RELEASES:
-        with Cluster(1, starts=False) as cluster:
-            node = cluster.nodes[0]
-            has_sql = node.settings["sql.enabled"] = unpack(release, node)
-            cluster.write_configs()
-            node.start()
+    with Cluster(1, starts=False) as cluster:
+        node = cluster.nodes[0]
+        has_sql = node.settings["sql.enabled"] = unpack(release, node)
+        cluster.write_configs()
+        node.start()
+        for is_restored in False, True:
+            if is_restored:
+                restore(node, has_sql)
             check(cluster) if has_sql else check_keys(node)
-            same(node.redis("AUTH", "ann", "secret"), b"OK")
-            restore(node, has_sql)
-            check(cluster) if has_sql else check_keys(node)
-        if not has_sql:
-            print(f"    only the keys of {release} were checked: its tables need another major version of PostgreSQL")
+            if release != "1.0.0":
+                same(node.redis("GET", "paged"), bytes(50_000) + b"end")
+            if release != "1.0.0" or not is_restored:  # a backup of 1.0 has no users
+                same(node.redis("AUTH", "ann", "secret"), b"OK")
+    if not has_sql:
+        print(f"    only the keys of {release} were checked: its tables need another major version of PostgreSQL")
 
 
 @pytest.mark.long
