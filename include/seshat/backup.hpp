@@ -63,8 +63,8 @@ class Writer final : public RecordSink {
   [[nodiscard]] Result<void> finish() override;
 
  private:
-  // Compresses and writes one block. The first call also writes the file header. The INFO block is
-  // inserted before the first block that is not SQL.
+  // Compresses and writes one block. The first call also writes the file header. The first call for
+  // a non-SQL block also writes the INFO block ahead of it.
   [[nodiscard]] Result<void> write_block(std::string_view kind, std::string_view contents);
 
   struct ContextDeleter {

@@ -684,8 +684,7 @@ class SettingsReader {
   std::vector<SettingFlag> setting_flags_;
   // The paths of the settings that the user has set explicitly.
   ExplicitlySetKeys explicitly_set_keys_;
-  // The settings with invalid values. Violations of rules that involve these settings are not
-  // reported.
+  // The settings with invalid values. Conflicts between them and other settings are not reported.
   std::set<std::string, std::less<>> keys_with_invalid_values_;
   bool is_file_unreadable_ = false;  // if true, rules between settings are not checked
 };

@@ -10,14 +10,14 @@
 // A successful write is on disk on a majority of the nodes, and every later read sees it. By
 // default there is one node. Three nodes, in three programs, keep working when one of them fails.
 //
-// Each operation has two forms. The waiting form returns a Result. The callback form returns at
+// Each operation has two forms. The blocking form returns a Result. The callback form returns at
 // once and passes the Result to a callback. Concurrent operations take effect in any order.
 //
 // Threads:   any thread may use a Database, until one thread destroys it.
 // Callbacks: run on threads of the Database, or on the calling thread if the operation fails at
 //            once. Keep callbacks short, because they delay other operations. A callback must not
 //            throw, and must not destroy the Database. A callback may start other operations, but
-//            only in their callback form: the waiting form fails inside a callback.
+//            only in their callback form: the blocking form fails inside a callback.
 // Process:   a program may open several databases. A Database handles no signals and writes nothing
 //            to stdout. It calls abort() if a broken invariant would corrupt data, but never ends
 //            the process otherwise.
@@ -101,7 +101,7 @@ class Database {
     // Every operation fails from then on.
     std::function<void(const std::string& why)> on_failure = {};
 
-    // How long the waiting form of an operation is retried while there is no leader or no majority.
+    // How long a blocking call keeps retrying while there is no leader or no majority.
     std::chrono::milliseconds leader_timeout = std::chrono::seconds(5);
   };
 
@@ -188,8 +188,8 @@ class Database {
   // ---- Operations with a callback
   //
   // Each operation copies its arguments and returns at once. `done` gets the same result or error
-  // as the waiting form returns. Unlike the waiting form, the operation is not retried if there is
-  // no leader or no majority.
+  // that the blocking form would return. Unlike the blocking form, the callback form does not retry
+  // if there is no leader or no majority.
 
   // Reads `key`, and passes its value to `done`, or nullopt if the key does not exist.
   void get(std::string_view key, Callback<std::optional<std::string>> done) const;

@@ -122,8 +122,8 @@ inline const Command* read_only_variant(const Command& command, Args args) {
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
-// Checks keys against the key size limit, and the other arguments of a write against the value size
-// limit. A script's arguments are checked against the value limit only when the script stores them.
+// All arguments of a write command, except its keys, count as values. Scripts are exempt: their
+// values are checked later, when the script stores them.
 inline TooLarge too_large(const Command& command, Args args, const Limits& limits) {
   bool key_too_large = false;
   for_each_key(command, args, [&](std::string_view key) {
@@ -182,8 +182,9 @@ inline void convert_maps_to_pairs(resp::Value& reply) {
   for (resp::Value& element : reply.elements) convert_maps_to_pairs(element);
 }
 
-// Converts an encoded RESP3 reply to RESP2, and appends it to `reply`. Handles only the types that
-// commands on keys return. Builds no resp::Value tree, because a reply may have a million elements.
+// Converts an encoded RESP3 reply to RESP2, and appends it to `reply`. Supports only the reply
+// types of commands that access keys. Converts the bytes directly, because parsing a large reply
+// into a resp::Value tree would be expensive.
 inline void append_resp3_as_resp2(std::string_view resp3, bool has_null_arrays,
                                   resp::Writer& reply) {
   while (!resp3.empty()) {
@@ -329,8 +330,8 @@ inline bool is_within_transaction_limits(const Operation& operation,
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::command_size_bytes(args);
-    // Do not charge MULTI's per-argument overhead for a single command. The client may not have
-    // used MULTI at all: a multi-shard command also runs as a transaction.
+    // A transaction with one command may be an ordinary request that spans several shards. Measure
+    // it like such a request, without the overhead that MULTI adds for each argument.
     if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&

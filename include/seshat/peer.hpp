@@ -330,7 +330,8 @@ inline void run_timer_thread(NetworkCore& core) {
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
     lock.unlock();
-    // Read the clock regularly. It treats a long gap between readings as a pause of the process.
+    // Read the clock even when idle. Otherwise now_ms() would mistake the long gap between calls
+    // for a pause of the process.
     (void)core.now_ms();
     if (const auto now = SteadyClock::now(); now >= due) {
       ticked = now;

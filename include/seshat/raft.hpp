@@ -172,8 +172,8 @@ struct HardState {
   Term term;
   NodeId vote;
   Index commit;
-  // Zero, unless this node has lost acknowledged entries. The node then votes again only when its
-  // log has reached this position. See Raft::has_forgotten().
+  // After losing acknowledged entries, this node must not vote until its log reaches this position.
+  // It is zero if no entries are missing. See Raft::has_forgotten().
   Position catch_up_to = {};
 
   friend bool operator==(const HardState&, const HardState&) = default;
@@ -513,8 +513,8 @@ class Raft {
   Raft(Config config, Restored restored, std::uint64_t now_ms);
 
   // Advances the timers, which start elections and send heartbeats (§5.2). Call it every
-  // tick_interval_ms, or at least every max_tick_ms(). A longer delay adds at most one
-  // tick_interval_ms to the timers.
+  // tick_interval_ms, or at least every max_tick_ms(). If a call is late, at most one
+  // tick_interval_ms of the delay counts towards the timeouts.
   void tick(std::uint64_t now_ms);
 
   // Processes a message from another node (Figure 2). Messages may be lost, duplicated or
@@ -592,8 +592,9 @@ class Raft {
 
   // ---- Advanced: log compaction and snapshots (§7) ----------------------------------------------
 
-  // Returns the index up to which the log on disk may be deleted (§7). These entries are applied,
-  // and no member that answered within keep_log_for_ms needs them.
+  // Returns the index up to which the log on disk may be deleted (§7). An entry is kept until it is
+  // applied and no active member needs it. A member is active if it has answered within
+  // keep_log_for_ms.
   [[nodiscard]] Index compactable_index() const;
   // Reports that old entries were deleted, so that the log on disk begins at `first_index` (§7).
   void compacted(Index first_index) { first_index_ = std::max(first_index_, first_index); }
@@ -915,7 +916,6 @@ class Raft {
   [[nodiscard]] Peer* most_advanced_voter();
 
   // Followers (§5.3)
-  // Records a message from this term's leader, and restarts the election timer.
   void hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round);
   [[nodiscard]] static bool is_well_formed(const AppendEntries& request);
   void reject_append(NodeId leader, Index prev_log_index);
@@ -949,8 +949,7 @@ class Raft {
   // Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
   void probe(Peer& peer, Index next_index);
 
-  // Members that have lost entries that they had acknowledged
-  // Returns whether `reply` proves that the peer has lost acknowledged entries.
+  // Recovery from lost log entries
   [[nodiscard]] static bool proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply);
   void restart_replication(std::uint64_t now_ms, Peer& peer, const AppendEntriesReply& reply);
   // Records that this node has lost entries, and must not vote until its log reaches `to`.
@@ -965,7 +964,6 @@ class Raft {
   void request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply);
 
   // Leases and reads (thesis 6.4)
-  // Renews the lease and confirms reads if a majority has answered a new heartbeat round.
   void count_round(std::uint64_t now_ms);
   // Sends heartbeats to confirm leadership for the waiting reads, if needed.
   void start_read_round(std::uint64_t now_ms);
@@ -1049,7 +1047,7 @@ class Raft {
   std::optional<Snapshot> installing_snapshot_;
   bool is_empty_ = false;                  // this replica's data was deleted with begin_drop()
   bool is_deleting_replica_data_ = false;  // begin_drop() has begun to delete this replica's data
-  Index leader_compactable_index_;         // the highest compactable index received from a leader
+  Index leader_compactable_index_;         // a leader has allowed log compaction up to this index
   Index leader_commit_index_;              // the highest commit index received; may exceed our log
   std::uint64_t leaderless_since_ms_ = 0;
 
@@ -1072,7 +1070,7 @@ class Raft {
   std::uint64_t last_active_at_ms_ = 0;
   // The time at which a follower may start a pre-vote after losing the connection to its leader.
   std::uint64_t early_election_at_ms_ = 0;
-  // See break_pre_vote_tie().
+  // The last term for which this node let a rival campaign first; see break_pre_vote_tie().
   Term last_yielded_pre_vote_term_;
   std::uint64_t round_received_ = 0;  // the latest heartbeat round received in this term
 
@@ -1100,7 +1098,7 @@ class Raft {
   // The send time of the latest heartbeat round that a majority has answered.
   std::uint64_t confirmed_round_sent_at_ms_ = 0;
   std::uint64_t lease_until_ms_ = 0;
-  // By timer_ms().
+  // When the lease last served a read, by timer_ms().
   std::uint64_t last_lease_read_at_ms_ = 0;
   bool lease_forfeited_ = false;  // this leader sent TimeoutNow, so it has no lease in this term
   bool transfer_failed_ = false;  // a leadership transfer in this term timed out
@@ -1211,8 +1209,8 @@ inline bool Raft::has_ready() const {
 
 inline Ready Raft::take_ready(std::uint64_t now_ms) {
   if (is_configuration_step_due()) advance_configuration(now_ms);
-  // All proposals since the last call go out together, and peers receive them before our own disk
-  // has them (thesis 10.2.1).
+  // Send all new entries to the peers as one batch, without waiting for our own disk write (thesis
+  // 10.2.1).
   if (role_ == Role::kLeader && next_write_index_ <= last_sendable_index()) {
     for (Peer& peer : peers_) replicate(peer);
   }
@@ -1299,9 +1297,9 @@ inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
          std::min(since_tick_ms, expected_tick_interval_ms_ + config_.tick_interval_ms);
 }
 
-// Returns the time until the next tick is due. An idle group with a leader needs few ticks. Its
-// next tick is due one heartbeat interval before the election timeout, which leaves time to read
-// waiting messages.
+// Returns the time until the next tick is due. An idle follower can sleep until one heartbeat
+// interval before its election timeout. That margin lets it read queued heartbeats before it starts
+// an election.
 inline std::uint64_t Raft::max_tick_ms() const {
   const bool is_stable =
       leader_ != NodeId{} && !lost_leader_connection_ && !leadership_transfer_ && is_idle();
@@ -1319,10 +1317,9 @@ inline std::uint64_t Raft::max_tick_ms() const {
 
 // Returns the value of timer_ms() at which the next heartbeat is due.
 //
-// An idle leader sends fewer heartbeats. It sends enough that followers keep withholding their
-// votes, and at least two per election timeout. An unused lease may expire; the next read then
-// starts a heartbeat round. Heartbeats are aligned to multiples of the interval, so that all groups
-// of a node share one wake-up and one network frame.
+// An idle leader sends fewer heartbeats, but at least two per election timeout. Each heartbeat is
+// sent before the followers' promise not to vote expires. Heartbeats are aligned to multiples of
+// the interval, so that all groups of a node share one wake-up and one network frame.
 inline std::uint64_t Raft::heartbeat_due_at_ms() const {
   const bool uses_lease = timeout_clock_at_tick_ms_ - last_lease_read_at_ms_ <= kIdleAfterMs;
   const std::uint64_t idle_interval_ms =
@@ -1375,10 +1372,9 @@ inline bool Raft::election_timed_out() const {
   return timeout_clock_at_tick_ms_ >= election_since_ms_ + election_timeout_ms_;
 }
 
-// Returns whether the oldest pending disk write is overdue. Pauses of the process do not count,
-// because the write may have completed unnoticed. Large writes get more time, because they can
-// exceed an election timeout even on a good disk. The writes after a large one get more time too,
-// because the disk is still busy.
+// Returns whether the oldest pending disk write is overdue. Time during which the process was
+// paused does not count. A large write extends the deadline for itself and for the writes queued
+// after it.
 inline bool Raft::disk_stalled() const {
   if (pending_writes_.empty() || timeout_clock_at_tick_ms_ < disk_busy_until_ms_) return false;
   const std::uint64_t since_ms = pending_writes_.front().since_ms;
@@ -1392,8 +1388,8 @@ inline bool Raft::disk_stalled() const {
          size_bytes / kSlowDiskBytesPerMs;
 }
 
-// Restarts the election timer with a random timeout (§5.2). The range spans at least two ticks;
-// otherwise candidates that tick at the same moments would split the vote forever.
+// Restarts the election timer with a random timeout (§5.2). The possible timeouts span at least two
+// ticks. With less variation, nodes could always time out on the same tick and split the vote.
 inline void Raft::reset_election_timer(std::uint64_t now_ms) {
   election_since_ms_ = timer_ms(now_ms);
   const std::uint64_t spread_ms =
@@ -1437,9 +1433,8 @@ inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
   return true;
 }
 
-// Rejects a request of an older term, so that its sender learns the current term (§5.1). The reply
-// holds only the term. The sender may have become the leader since, and would mistake any other
-// field for the answer to a newer request.
+// Rejects a request from an older term, so that its sender learns the current term (§5.1). The
+// reply carries only the term, so it can't be mistaken for the answer to a newer request.
 inline void Raft::reply_to_stale_request(const Message& message) {
   if (const auto* vote = std::get_if<RequestVote>(&message.body)) {
     send_when_saved(message.from, RequestVoteReply{false, vote->pre_vote});
@@ -1536,8 +1531,8 @@ inline bool Raft::log_is_up_to_date(const RequestVote& request) const {
 }
 
 inline bool Raft::withholds_votes(std::uint64_t now_ms) const {
-  // A sole voter need not withhold its vote once its configuration has committed. Before that
-  // commit, the leader that removed the other voters may still hold a lease.
+  // A sole voter may vote at once, because no other node can hold a lease. This is true only after
+  // the removal of the other voters has committed.
   if (is_only_voter() && configuration_index() <= commit_index_) return false;
   if (role_ == Role::kLeader) {
     return confirmed_round_sent_at_ms_ != 0 &&
@@ -1557,9 +1552,8 @@ inline bool Raft::is_eligible_to_lead() const {
 }
 
 // Returns whether this node is a voter in the last committed configuration or in a later one. A
-// removed node still stands for election until it knows that its removal has committed. Its log may
-// be the only one that is long enough to win. Without this node, the group could then never elect a
-// leader (thesis 4.2.2).
+// removed node may campaign until it knows that its removal has committed, because it may be the
+// only node whose log is new enough to win (thesis 4.2.2).
 inline bool Raft::may_be_voter() const {
   for (std::size_t i = configurations_.size(); i-- > 0;) {
     if (configurations_[i].configuration.is_voter(config_.id)) return true;
@@ -1592,13 +1586,12 @@ inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const R
   const bool is_equal =
       request.last_log_index == own.last_log_index && request.last_log_term == own.last_log_term;
   const bool should_yield = is_granted && (!is_equal || rival < config_.id);
-  // Step back in favor of the rival candidate, but only once per term, because the rival may be
-  // unable to win.
+  // Let the rival campaign first. Yield only once per term, in case the rival can't win.
   if (should_yield &&
       std::exchange(last_yielded_pre_vote_term_, current_term_ + 1) <= current_term_)
     role_ = Role::kFollower;
-  // If the rival's log is older, repeat our request. The rival may have withheld its pre-vote the
-  // first time.
+  // If the rival's log is behind ours, ask again for its pre-vote. It may have refused earlier
+  // because it had recently heard from a leader.
   if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own);
 }
 
@@ -1661,16 +1654,15 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   if (is_empty_) return ask_for_snapshot(request.prev_log_index);
   if (installing_snapshot_) return acknowledge();  // the log is about to be replaced
 
-  // Check that the previous entry matches, unless it is committed. Committed entries are in every
-  // later leader's log, and their terms may not be in memory any more.
+  // Check that our entry at prev_log_index matches the leader's. A committed entry needs no check,
+  // because it is in every later leader's log.
   const Index prev = request.prev_log_index;
   if (prev > commit_index_ &&
       (prev > log_.last_index() || log_.term_at(prev) != request.prev_log_term)) {
     return reject_append(message.from, prev);
   }
   append_from_leader(request);
-  // A heartbeat is acknowledged at once, with what is on disk; entries are acknowledged after the
-  // sync.
+  // Answer a heartbeat at once. Acknowledge new entries only after they are on disk.
   if (request.entries.empty() || durable_index_ >= verified_index_) acknowledge();
 }
 
@@ -1727,8 +1719,9 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
     const bool known = entry.index <= commit_index_ || (entry.index <= log_.last_index() &&
                                                         log_.term_at(entry.index) == entry.term);
     if (!known) {
-      // If the log is full, stop until more is applied; the leader will resend the entries. If
-      // nothing is left to apply, accept the entries anyway. Otherwise they could never commit.
+      // Stop appending while the log's memory is full; the leader will resend the rest. Applying
+      // committed entries frees memory. If there are none to apply, waiting would deadlock, so
+      // continue.
       if (log_memory_is_full() && last_applied_ < commit_index_) break;
       if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
       log_.append(entry);
@@ -1840,7 +1833,7 @@ inline void Raft::send_heartbeat(Peer& peer) {
   } else if (peer.match_term != Term{}) {  // checks that the peer still has what it acknowledged
     request.prev_log_index = peer.match_index;
     request.prev_log_term = peer.match_term;
-  }  // otherwise prev_log_index stays 0, which matches every log
+  }  // with no known term, prev_log_index stays 0, which every follower accepts
   send(peer.id, current_term_, std::move(request));
 }
 
@@ -1966,8 +1959,8 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   const Index match_index = reply.match_index;
   require(match_index <= log_.last_index(),
           "a follower acknowledged entries that its leader does not have");
-  // Resume pipelining only on a reply to the current probe. If an older reply sufficed, the
-  // peer would refuse the same entries again and again.
+  // Resume pipelining only if this reply answers the current probe. Resuming on a stale reply would
+  // resend entries that the peer keeps rejecting.
   const bool answers_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
   if (!peer.is_pipelining && answers_probe && !peer.needs_snapshot) {
     peer.is_pipelining = true;
@@ -1999,7 +1992,7 @@ inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
   if (stale) return;
   Index next_index = reply.conflict_index;
   if (reply.conflict_term != Term{}) {
-    // If our log also has entries of conflict_term, the logs may agree up to the last of them.
+    // Look for our last entry of conflict_term. The follower's log may match ours up to that entry.
     Index index = std::min(reply.rejected_index, log_.last_index());
     while (index > log_.base_index() && log_.term_at(index) > reply.conflict_term) {
       index = index - 1;
@@ -2177,7 +2170,7 @@ inline bool Raft::begin_install(std::uint64_t now_ms, const Snapshot& snapshot) 
 }
 
 // Discards the entire log and continues from the snapshot (Figure 13, steps 7 and 8). No committed
-// entry is lost, because a node with later committed entries would have refused the snapshot.
+// entry is lost, because a node accepts only a snapshot that covers its commit index.
 inline void Raft::installed(std::uint64_t) {
   require(installing_snapshot_.has_value(), "installed() was called without begin_install()");
   require(last_apply_dispatched_index_ == last_applied_,
@@ -2252,9 +2245,9 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 // only on the promise that the member will not vote soon. The leader thus stays in office while the
 // member catches up.
 
-// Returns whether a refusal proves that the peer has lost entries that it acknowledged. The refusal
-// must answer a round that was sent after the acknowledgement arrived; otherwise it may just be a
-// delayed message.
+// Returns whether a rejected AppendEntries proves that the peer has lost acknowledged entries. A
+// delayed rejection proves nothing, so it must be from a later heartbeat round than the
+// acknowledgement.
 inline bool Raft::proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply) {
   return reply.rejected_index != Index{} && reply.rejected_index <= peer.match_index &&
          reply.round > peer.match_round;
@@ -2279,9 +2272,8 @@ inline void Raft::begin_catch_up(Position to) {
   schedule_hard_state_write();
 }
 
-// Lets a node that has lost entries vote again. Its log on disk must have reached catch_up_to_. Any
-// entry of a later term also suffices, because it comes after all entries committed in earlier
-// terms.
+// Allows voting again if this node has recovered its lost entries. Recovery is complete when the
+// log on disk reaches catch_up_to_, or contains an entry of a later term.
 inline void Raft::end_catch_up_if_done() {
   if (has_forgotten() && durable_position() >= catch_up_to_) catch_up_to_ = {};
 }
@@ -2326,9 +2318,9 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
 }
 
-// Gives the disk time to write `size_bytes` before it counts as stalled. Small writes together add
-// at most kMaxDiskBacklogMs. Without this limit, the extra time would pile up under load, and a
-// hung disk would be noticed very late.
+// Postpones the detection of a stalled disk by the time needed to write `size_bytes`. For small
+// writes, the total delay is capped at kMaxDiskBacklogMs, so that a hung disk is still noticed
+// under load.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
   const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + needed_ms;

@@ -74,7 +74,8 @@ struct Limits {
   // The maximum depth of nested aggregates in a reply. Requests do not nest.
   std::size_t max_nesting = 32;
 
-  // Returns limits for requests of up to `size_bytes`. Above 64 MB, max_arguments grows, too.
+  // Returns limits for requests of up to `size_bytes`. If that size exceeds 64 MB, the limit on the
+  // number of arguments is raised in proportion.
   [[nodiscard]] static constexpr Limits for_size(std::size_t size_bytes) {
     // Approximate memory that a server needs for one argument.
     constexpr std::size_t kBytesPerArgument = 64;
@@ -485,7 +486,7 @@ inline constexpr std::string_view kArgumentDelimiters = " \t\r\n";
   const auto size = static_cast<std::size_t>(std::abs(exponent));
   std::string digits = text.substr(0, e);
   std::erase(digits, '.');
-  // The number of zeros after `digits`. If negative, it counts the decimal places instead.
+  // The number equals `digits` * 10^zeros. For example, `zeros` is 2 for 1500, and -1 for 1.5.
   const int zeros = exponent + 1 - static_cast<int>(digits.size());
   if (zeros > 7 || (zeros <= -7 && size >= 4))
     return sign + text.substr(0, e + 2) + std::to_string(size);
@@ -804,7 +805,7 @@ inline Status ReplyParser::parse_line(char type, std::string_view text) {
   if (type == '#' && text == "f") return add_element({.kind = Kind::kBoolean, .integer = 0});
   if (type == '#') return fail("invalid boolean");
   if (type == ',') return parse_double(text);
-  if (type == '(') return add_text_element(Kind::kBigNumber, text);  // scripts may return any text
+  if (type == '(') return add_text_element(Kind::kBigNumber, text);  // the text is not validated
   return open_aggregate(type, text);
 }
 
@@ -826,7 +827,7 @@ inline Status ReplyParser::parse_double(std::string_view text) {
   const char* const end = digits.data() + digits.size();
   const auto [stop, code] = std::from_chars(digits.data(), end, number);
   if (code != std::errc{} || stop != end) return fail("invalid double");
-#else  // no from_chars for doubles, as on macOS. strtod needs a locale with a decimal dot.
+#else  // from_chars() can't parse doubles (macOS). This code assumes a locale with a decimal dot.
   const std::string copy(digits);
   char* stop = nullptr;
   const double number = std::strtod(copy.c_str(), &stop);

@@ -148,8 +148,8 @@ class Store final : public Storage {
     database_.data_dir().create_node_removed_marker();
     work_queue_.add(identity_);
   }
-  // Queues a durable record of the shards to recover (`seshat recover --shards`). This node will
-  // take them over as their only voter.
+  // Records which shards this node will take over as their only voter (`seshat recover --shards`).
+  // The list is written to disk in the background.
   void set_shards_to_recover(std::vector<GroupId> shards) override {
     identity_.recovers = std::move(shards);
     work_queue_.add(identity_);
@@ -365,8 +365,8 @@ class Store final : public Storage {
     round.log_compactions = take_ready_log_compactions({});
     if (write_log_batch(round)) write_synced_sequence_file(sync_wal_and_report_durable(round));
   }
-  // Adds `new_compactions` to the waiting log compactions. Removes and returns the compactions that
-  // may run now, because the changes of their entries are in RocksDB.
+  // Queues `new_compactions`, then dequeues and returns all log compactions that are ready. A
+  // compaction is ready when RocksDB holds the effects of all log entries that it would delete.
   [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
       std::vector<LogCompaction> new_compactions) {
     for (LogCompaction& cut : new_compactions) {
@@ -537,12 +537,12 @@ class Store final : public Storage {
   std::mutex open_groups_mutex_;  // held while groups are added
   StorageWorkQueue work_queue_;
 
-  // Used by the storage thread
-  // Log compactions that wait until RocksDB has the applied changes.
+  // Only the storage thread uses the members of this block.
+  // Raft log compactions wait here until RocksDB holds the effects of the entries to be deleted.
   std::vector<LogCompaction> pending_log_compactions_;
   SteadyClock::time_point next_wakeup_at_ =
       SteadyClock::now() + WriteBehindFlusher::kIdleWakeInterval;
-  // The synced RocksDB sequence number that is not yet in the synced sequence file, or 0.
+  // The RocksDB sequence number that waits to be written to the SyncedSequenceFile; 0: none.
   std::uint64_t synced_sequence_to_write_ = 0;
   SteadyClock::time_point next_sequence_file_write_at_;
 

@@ -178,8 +178,8 @@ class EventFeed {
   // Only the reader's thread uses the members below.
   std::deque<std::shared_ptr<const Batch>> batches_;
   std::uint64_t first_batch_number_ = 0;  // sequence number of the oldest batch in `batches_`
-  // Sequence number of the latest batch that describes the whole state. That batch may already have
-  // been removed from `batches_`.
+  // Sequence number of the latest event batch that starts a state dump (see begin_state_dump()).
+  // That batch may already have been removed from `batches_`.
   std::uint64_t state_dump_batch_number_ = 0;
   std::uint64_t end_event_number_ = 0;  // sequence number after the last event in `batches_`
 };

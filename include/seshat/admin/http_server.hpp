@@ -78,8 +78,8 @@ class EventStreams {
   using Clock = std::chrono::steady_clock;
   static constexpr std::size_t kMaxStreams = 100;
 
-  // Creates an empty set of streams. The set calls listen(true) to have events written to feed(),
-  // and listen(false) to stop the events.
+  // Starts with no open event streams. The callback `listen` turns the supply of events to feed()
+  // on (true) or off (false).
   explicit EventStreams(std::function<void(bool)> listen)
       : set_events_enabled_(std::move(listen)) {}
   EventStreams(const EventStreams&) = delete;
@@ -90,8 +90,8 @@ class EventStreams {
   [[nodiscard]] std::size_t count() const { return streams_.size(); }
 
   // Opens an event stream. Returns its HTTP response, or null if libmicrohttpd is out of memory.
-  // `deadline` is when the browser will be disconnected, and each read postpones it. The stream
-  // keeps a reference to `deadline` until the connection closes.
+  // The stream extends the connection's `deadline` whenever the browser reads, so that reference
+  // must stay valid until the connection closes.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
                                    Clock::time_point& deadline) {
     if (!std::exchange(is_collecting_events_, true)) {
@@ -149,10 +149,10 @@ class EventStreams {
   }
 
  private:
-  // Events are delivered in batches at this interval, so that many streams cost little.
+  // How often new events are sent to browsers. Batching them saves CPU when many are connected.
   static constexpr std::chrono::milliseconds kDeliveryInterval{100};
-  // How long events are still collected after the last stream has closed. Without this delay, every
-  // reconnect of a browser would cause extra work on the event loop.
+  // How long events are still collected after the last stream has closed. This avoids stopping and
+  // restarting the collection whenever a browser reconnects.
   static constexpr std::chrono::milliseconds kLingerAfterLastStream{2000};
   static constexpr std::chrono::milliseconds kKeepaliveInterval{10'000};
   // A client that reads nothing from its event stream for this long is disconnected.
@@ -450,8 +450,8 @@ class HttpServer final : public HttpEndpoint {
     disconnect_overdue_clients();
   }
 
-  // Disconnects clients until a quarter of the connection limit is free. At the limit,
-  // libmicrohttpd would accept no more connections, not even health probes.
+  // Disconnects clients until at most three quarters of the allowed connections are in use. This
+  // leaves room for new connections, such as health probes.
   void evict_excess_clients() {
     while (evictable_clients_.size() + streams_.count() > max_connections_ - max_connections_ / 4) {
       const std::optional<UnauthenticatedConnections::Id> id = evictable_clients_.next_to_close();
@@ -493,8 +493,8 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
-    // If the server was full, trigger another run of libmicrohttpd. The library stopped accepting
-    // connections at the limit, and only resumes on its next run.
+    // At the connection limit, libmicrohttpd stops accepting connections. Wake its thread so that
+    // it notices that there is room again.
     if (clients_.size() >= max_connections_) wake();
     evictable_clients_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });

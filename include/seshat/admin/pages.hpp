@@ -88,7 +88,7 @@ struct Page {
   // Who may request a page.
   enum class Audience : std::uint8_t {
     kEveryone,
-    kUsers,    // clients with the password and a client certificate, if those are configured
+    kUsers,    // clients that pass the configured password and certificate checks
     kMembers,  // like kUsers, but the web pages of other nodes are allowed too (CORS)
   };
   // The input that a page needs for rendering. Only pages that need metrics wait for the event

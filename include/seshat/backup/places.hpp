@@ -57,8 +57,8 @@ class InputFile {
     return buffered_bytes + *got;
   }
 
-  // Restarts reading at the first byte. For a pipe or a URL, also call this once before the first
-  // read(). That call copies the whole input to a temporary file, because such an input can't seek.
+  // Restarts reading at the first byte. A pipe or a URL can't seek. To read one twice, call
+  // rewind() before the first read() too; this copies the input to a temporary file.
   [[nodiscard]] Result<void> rewind() {
     if (Result<void> copied = size_bytes_ == 0 ? copy_to_temporary_file() : Result<void>(); !copied)
       return copied;
@@ -141,7 +141,8 @@ class OutputFile {
 
  private:
   // Rejects paths that are probably mistakes: an existing file that is not a backup, and rclone's
-  // "remote:path" syntax. A colon before a digit is allowed, as in a time of day.
+  // "remote:path" syntax. A name such as "backup-12:30" is allowed, because a digit follows the
+  // colon.
   [[nodiscard]] static Result<void> check_destination_path(const std::string& path) {
     const std::size_t colon = path.find(':');
     if (colon < path.find('/') && (path[colon + 1] < '0' || path[colon + 1] > '9'))

@@ -102,7 +102,7 @@ class StreamNodeCursor {
     has_failed_ = has_failed_ || !number;
     return is_negative ? 0 - number.value_or(0) : number.value_or(0);
   }
-  // Reads a count, and fails if it exceeds the number of elements in the node.
+  // Reads a count, and fails if it exceeds the number of elements in the listpack.
   [[nodiscard]] std::uint64_t read_count() {
     const std::uint64_t count = read_integer();
     if (count <= elements_.size()) return count;
@@ -334,7 +334,7 @@ class RdbStreamReader {
   StreamEntryId last_id_;
   std::set<std::string> seen_group_names_;
   bool has_read_metadata_ = false;
-  bool has_producer_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // see XADD IDMP
+  bool has_producer_state_to_skip_ = rdb_type_ >= kRdbTypeStreamRedis86;  // XADD's IDMP option
   // Whether the consumer group's XNACK list (pending entries without a consumer) is still unread.
   bool has_xnack_list_to_read_ = false;
   std::uint64_t groups_left_ = 0;
@@ -418,8 +418,8 @@ class RdbStreamWriter {
     return true;
   }
 
-  // Appends the buffered entries to `out` as one stream node (a listpack). The node gets a header
-  // with the entry count and no shared field names.
+  // Appends the buffered entries to `out` as one stream node (a listpack). The listpack's header
+  // holds the entry count; its other fields are zero.
   void write_stream_node(std::string& out) {
     ListpackBuilder node;
     node.add_integer(static_cast<std::int64_t>(node_entry_count_));
@@ -521,7 +521,7 @@ inline constexpr std::uint8_t kRdbTypeZsetBinaryScores = 5;
 inline constexpr std::uint8_t kRdbTypeQuicklist = 14;
 inline constexpr std::uint8_t kRdbTypeQuicklist2 = 18;
 inline constexpr std::uint8_t kRdbTypeHashWithFieldTtls = 22;
-// From this RDB type on, a hash begins with a base time for the expiry times of its fields.
+// Hashes with this RDB type byte or a higher one store field expiry times relative to a base time.
 inline constexpr std::uint8_t kFirstTypeWithExpiryBase = 24;
 // The highest RDB type byte that means the same in Redis and Valkey.
 inline constexpr std::uint8_t kLastTypeSharedWithValkey = 21;

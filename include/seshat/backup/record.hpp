@@ -442,7 +442,7 @@ class Unpacker {
 
  private:
   std::string_view unread_bytes_;
-  // The maximum number of reads from the input. Input that needs more reads counts as damaged.
+  // Limits the work of parsing. The input is treated as damaged if `number_of_reads_` exceeds this.
   std::uint64_t max_reads_;
   std::uint64_t number_of_reads_ = 0;
   bool is_damaged_ = false;
@@ -526,8 +526,8 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
 }
 
 // Reads all records and returns their statistics. Use this to validate a backup before restoring
-// it. Some damage is detected only at the end, when copy_records() would already have written the
-// records. `on_record` is called after each record, with the number of keys so far.
+// it. A separate pass is needed because some damage shows only at the end of the file. `on_record`
+// is called after each record, with the number of keys so far.
 [[nodiscard]] inline Result<RecordStats> collect_record_stats(
     RecordSource& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
   RecordStats contents;

@@ -118,8 +118,8 @@ class Acceptors {
 // Bodies
 // =================================================================================================
 
-// Resolves `host` and listens on each of its addresses. Fails if even one address is already in
-// use. Otherwise, clients that pick this address would reach another program.
+// Resolves `host` and listens on each of its addresses. Fails if any of them is already in use,
+// because clients that connect to that address would reach another program.
 inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, const std::string& port,
                                                    const OnAccept& on_accept) {
   asio::error_code error = asio::error::host_not_found;

@@ -30,8 +30,8 @@ namespace seshat {
 // Fixed cost of one row lookup. Storing, sorting or finding one element costs the same. Costs are
 // in work units: one unit is the time to read one byte, about a nanosecond.
 inline constexpr std::uint64_t kWorkPerLookup = 256;
-// Returns the cost of reading a row that the current log entry has not changed. Such a read may go
-// to RocksDB. A missing row costs more, because RocksDB searches all its tables.
+// Returns the cost of reading a row from storage, rather than from the pending writes of the
+// current log entry. A missing row costs more, because RocksDB searches all its tables.
 [[nodiscard]] constexpr std::uint64_t unchanged_row_read_cost(Lookup lookup) {
   return lookup == Lookup::kFound ? 2500 : 6000;
 }
@@ -44,16 +44,16 @@ inline constexpr std::uint64_t kWorkPerLuaInstruction = 4;
 struct Budget {
   static constexpr std::uint64_t kUnlimited = ~std::uint64_t{0};
 
-  // The memory limit. It applies to a command's reply, the elements that the command holds, and the
-  // rows that a log entry changes.
+  // The memory limit. It applies to a command's reply, the collection elements that the command
+  // loads, and the rows that a log entry changes.
   std::uint64_t max_memory_bytes = 256U << 20;
   // The CPU limit. One unit is the time to read one byte, about a nanosecond.
   std::uint64_t max_work_units = kUnlimited;
-  // Whether the calling thread may spend only about a millisecond. A command that would take longer
-  // fails, and is retried on another thread.
+  // If true, the command must finish in about a millisecond. A slower command fails, and is retried
+  // on another thread.
   bool must_finish_quickly = false;
-  // Memory charged for each changed row, in addition to its key and value. 0 means that only the
-  // value is charged.
+  // A changed row counts against the memory limit with its value, its key and this overhead.
+  // Exception: if the overhead is 0, the key is not counted either.
   std::uint64_t changed_row_overhead_bytes = 0;
 };
 
@@ -72,8 +72,8 @@ class BudgetedRows : public Rows {
     return budget_.max_work_units - std::min(used_work_units_, budget_.max_work_units);
   }
 
-  // Looks up `key` and charges the budget. If reading the value exceeds the budget, the value is
-  // still returned. Only the next lookup fails.
+  // Looks up `key` and charges the budget. A value whose size exhausts the budget is still
+  // returned; later lookups fail.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
     if (!charge_work(kWorkPerLookup)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);
@@ -81,7 +81,7 @@ class BudgetedRows : public Rows {
         extra_lookup_cost(key, lookup) + (lookup == Lookup::kFound ? value.size() : 0);
     return lookup;
   }
-  // Charges `bytes` of work to the budget. Returns false if the budget is exceeded.
+  // Charges the CPU cost of reading `bytes` bytes. Returns false if the budget is exceeded.
   [[nodiscard]] bool try_charge_work(std::uint64_t bytes) const final { return charge_work(bytes); }
   // Scans without charging the budget, because scans have their own limits.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
@@ -95,7 +95,7 @@ class BudgetedRows : public Rows {
                                                         Lookup /*lookup*/) const {
     return 0;
   }
-  // Adds `bytes` to the work done. Returns false once the budget is exceeded.
+  // Charges one work unit per byte. Returns false if the budget is exceeded.
   bool charge_work(std::uint64_t bytes) const {
     used_work_units_ += bytes;
     if (used_work_units_ > budget_.max_work_units) is_over_budget_ = true;
@@ -131,20 +131,21 @@ class BudgetedMap final : public BudgetedRows<const OrderedMap> {
   }
 };
 
-// A Batch that enforces the budget of a log entry. The batch counts only the entry's own reads and
-// changes. So every replica exceeds the budget at the same point.
+// A Batch that limits the memory and CPU work of applying one Raft log entry. It counts only that
+// entry's reads and writes, so all replicas agree on whether the limit was exceeded.
 class BudgetedBatch final : public BudgetedRows<Batch> {
  public:
   explicit BudgetedBatch(Batch& batch, const Budget& budget = {Budget::kUnlimited})
       : BudgetedRows(batch, budget) {}
 
-  // Charges memory other than the values of changed rows. Returns false if the budget is
-  // exceeded.
+  // Counts `bytes` against the memory limit, and returns false if the budget is exceeded. Do not
+  // call this for row values; put() counts those.
   bool charge_memory(std::uint64_t bytes) {
     extra_memory_bytes_ += bytes;
     return check_memory_limit();
   }
-  // Charges the memory for changing the row `key`: the key and a fixed overhead, but not the value.
+  // Counts a changed row's key and a fixed overhead against the memory limit. The row's value is
+  // counted separately.
   void charge_row_overhead(std::string_view key) {
     if (budget_.changed_row_overhead_bytes != 0)
       (void)charge_memory(budget_.changed_row_overhead_bytes + key.size());
@@ -188,14 +189,14 @@ class BudgetedBatch final : public BudgetedRows<Batch> {
                                                 Lookup lookup) const override {
     return changed_row_sizes_.contains(hash_row_key(key)) ? 0 : unchanged_row_read_cost(lookup);
   }
-  // Returns the hash that identifies a row in `changed_row_sizes_`. Rows with the same hash are
-  // charged as one row. SipHash keeps a client from evading the budget with thousands of colliding
-  // rows. The seed is fixed, so that all replicas charge the same amount.
+  // Returns the hash that identifies a row in `changed_row_sizes_`. Colliding rows are charged only
+  // once, so a weak hash would let clients evade the memory limit. The seed is fixed, so that all
+  // replicas charge the same amount.
   [[nodiscard]] static std::uint64_t hash_row_key(std::string_view key) {
     return sip_hash(key, {});
   }
-  // Marks the budget as exceeded if too much memory is used. Returns false once the budget is
-  // exceeded.
+  // Sets `is_over_budget_` if the memory limit is exceeded. Returns true if still within the
+  // budget.
   bool check_memory_limit() {
     is_over_budget_ =
         is_over_budget_ || changed_value_bytes_ + extra_memory_bytes_ > budget_.max_memory_bytes;

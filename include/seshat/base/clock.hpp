@@ -72,14 +72,11 @@ class RateLimiter {
 
 // A millisecond clock that ignores pauses of the process.
 //
-//   read:      │···│·······│·│                                  │··│
-//   counted:   in full             at most `step_ms`                 in full
-//
 // A node may be paused, for example by SIGSTOP. When the node resumes, it must not mistake that gap
-// for silence from its peers. A running process must read the clock at least once every `step_ms`.
+// for silence from its peers. So the clock advances by at most `step_ms` between two calls of
+// now_ms(). To keep accurate time, call now_ms() at least that often.
 //
-// Threads: any. It never blocks, so it may be read under any lock. Times that are read under the
-//          same lock never decrease.
+// Threads: any. now_ms() may be called while holding any lock. Its results never decrease.
 class PauseIgnoringClock {
  public:
   using SteadyClock = std::chrono::steady_clock;

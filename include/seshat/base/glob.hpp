@@ -59,8 +59,8 @@ inline constexpr std::string_view kPatternTooSlowError =
   return GlobMatcher().matches(pattern, text, letter_case);
 }
 
-// A pattern counts as cheap if at most this many bytes follow its first '*'. Backtracking may
-// compare those bytes again for every byte of the text.
+// The limit for is_cheap_to_match(). Only the part of a pattern after its first '*' is costly,
+// because the matcher may retry that part at every position of the text.
 inline constexpr std::size_t kMaxPatternBytesAfterStar = 256;
 [[nodiscard]] constexpr bool is_cheap_to_match(std::string_view pattern) {
   const std::size_t star = pattern.find('*');

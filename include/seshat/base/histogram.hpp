@@ -42,8 +42,8 @@ class Histogram {
     for (std::size_t i = 0; i < kBucketCount; ++i) buckets_[i] += other.buckets_[i];
     sum_us_ += other.sum_us_;
   }
-  // Returns the durations added since the copy `earlier` was made. If the count has dropped since
-  // then, this histogram was reset, and all its durations are returned.
+  // Returns this histogram minus `earlier`, an older copy of it. If `earlier` has the higher count,
+  // assumes a reset in between and subtracts nothing.
   [[nodiscard]] Histogram delta_since(const Histogram& earlier) const {
     Histogram newer = *this;
     if (count() < earlier.count()) return newer;

@@ -57,7 +57,7 @@ struct KeyedHash {
   [[nodiscard]] std::size_t operator()(std::string_view text) const {
     return sip_hash(text, secret().sip_key);
   }
-  // Hashes a number by multiply-add-shift (Dietzfelbinger), which is pairwise independent.
+  // Hashes a number with Dietzfelbinger's multiply-add-shift, a universal hash function.
   [[nodiscard]] std::size_t operator()(std::uint64_t number) const noexcept {
     const Secret& keys = secret();
     return static_cast<std::size_t>((keys.factor * number + keys.summand) >> 64);

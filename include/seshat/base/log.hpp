@@ -57,8 +57,8 @@ inline constexpr std::array<std::string_view, 4> kLogComponentNames = {"server",
                                                                        "peer"};
 using LogLevels = std::array<LogLevel, kLogComponentNames.size()>;  // indexed by LogComponent
 
-// One `key=value` of a line. Key and value must live until the call that logs them returns. Keys
-// are written in snake_case and appear only once per line.
+// One `key=value` pair of a log line. The strings are not copied, so they must outlive the logging
+// call. Keys are written in snake_case and appear only once per line.
 struct LogField {
   std::string_view key;
   std::variant<std::int64_t, std::uint64_t, bool, std::string_view> value;
@@ -129,9 +129,8 @@ class Logger {
   // Limits each message to kMaxRepeatsPerSecond lines per second. Lines count as repeats even if
   // their fields differ. This affects every copy of this logger.
   void enable_rate_limit() const { shared_state_->is_rate_limited = true; }
-  // Logs how many repeated lines were suppressed before the current second. Logging any line also
-  // triggers this report. Call this function periodically, so that the report appears even if
-  // nothing is logged.
+  // Logs how many lines the rate limit suppressed in earlier seconds. Call this function
+  // periodically; without it, the count appears only when the next line is logged.
   void report_suppressed_lines() const;
 
   // Returns whether lines of `level` are logged. Check this before computing a value that only the

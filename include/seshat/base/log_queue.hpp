@@ -114,9 +114,9 @@ class LogQueue {
   std::shared_ptr<SharedState> shared_state_;
 };
 
-// Makes stderr non-blocking. This matters for libraries and failed assertions, which write to
-// stderr directly. Output is lost while the pipe or terminal is full. Other processes that share
-// stderr are not affected. Does nothing if stderr is a socket or another user's terminal.
+// Makes stderr non-blocking, so that a library or a failed assertion can't hang by writing to it.
+// If the pipe or terminal is full, the output is dropped. Other processes that share stderr are not
+// affected. Does nothing if stderr is a socket or another user's terminal.
 void make_stderr_nonblocking();
 
 // Opens /dev/null in place of a closed stdin, stdout or stderr. Otherwise a database file could
@@ -175,9 +175,8 @@ inline LogQueue::LogQueue(LogFormat format)
 inline void LogQueue::push(SharedState& state, std::string_view line) {
   const std::lock_guard lock(state.mutex);
   if (state.is_closing) return;
-  // Drop the line if the queue is full. Later lines are dropped too until the queue is empty, so
-  // that the warning about lost lines appears exactly where they are missing. An empty queue
-  // accepts a line of any length.
+  // Drop the line if the queue is full. Keep dropping lines until the queue has drained. The log
+  // then has a single gap, which one warning marks. An empty queue accepts a line of any length.
   const bool has_room = state.queued_lines.size() + line.size() <= kMaxQueuedBytes;
   if (!state.queued_lines.empty() && (state.dropped_lines != 0 || !has_room)) {
     ++state.dropped_lines;
@@ -188,8 +187,8 @@ inline void LogQueue::push(SharedState& state, std::string_view line) {
   state.queue_changed.notify_all();
 }
 
-// Runs the log thread: writes queued lines until the queue closes. Lost lines are reported before
-// the next line that can be written.
+// Runs the log thread: writes queued lines until the queue closes. If lines were lost, writes a
+// warning before the next line.
 inline void LogQueue::run_writer_thread(SharedState& state) {
   name_this_thread("seshat-log");
   std::uint64_t lost = 0;
@@ -229,8 +228,8 @@ inline void LogQueue::install_crash_flush_handler() const {
 }
 
 // Waits until the queue is flushed, and then passes the crash signal on to its previous handler. A
-// signal that was sent by a process must be raised again. A hardware fault recurs by itself when
-// this function returns.
+// signal from kill() or abort() is raised again. A hardware fault needs no raise(), because the
+// faulting instruction runs again when this handler returns.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
   log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
   (void)wait_until_idle(*static_cast<const SharedState*>(handling.queue.get()));

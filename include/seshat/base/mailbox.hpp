@@ -49,7 +49,7 @@ class Mailbox {
     {
       const std::lock_guard lock(mutex_);
       if (items_.empty()) {
-        std::swap(items_, items);  // both allocations are reused
+        std::swap(items_, items);  // avoids allocating memory
       } else {
         std::move(items.begin(), items.end(), std::back_inserter(items_));
       }
@@ -73,8 +73,8 @@ class Mailbox {
     items_.push_back(std::move(item));
     return true;
   }
-  // Returns true if the caller must wake the consumer thread. That is the case if items are queued
-  // and nobody has claimed the wake-up since the last take_all().
+  // Returns true if the caller must wake the consumer thread. Returns false if the mailbox is
+  // empty, or if a wake-up was already requested since the last take_all().
   [[nodiscard]] bool try_claim_wake_up() {
     const std::lock_guard lock(mutex_);
     return try_claim_wake_up_locked();

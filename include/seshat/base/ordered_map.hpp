@@ -49,8 +49,9 @@ class OrderedMap {
   // later key to make the scan seek to that key.
   using VisitOrSkip =
       std::function<bool(std::string_view key, std::string_view value, std::string& skip_to)>;
-  // Calls `visit` for the rows in [from, to). Maps backed by a store scan a consistent snapshot.
-  // Returns kFound on success, and kNotInMemory if this map does not support scans.
+  // Calls `visit` for the rows in [from, to). If the rows come from a storage engine, the scan sees
+  // a consistent snapshot. Returns kFound on success, and kNotInMemory if this map does not support
+  // scans.
   [[nodiscard]] virtual Lookup scan_with_skips(std::string_view /*from*/, std::string_view /*to*/,
                                                const VisitOrSkip& /*visit*/) const {
     return Lookup::kNotInMemory;
@@ -200,7 +201,7 @@ enum class DiskReadKind : std::uint8_t {
   kFewLookups,    // a few lookups that need little memory; many such reads can run in parallel
   kManyLookups,   // any number of lookups; rows may change between two lookups
   kScan,          // a range scan that sees the effects of all log entries applied so far
-  kSnapshotScan,  // scans and lookups on an unchanging snapshot of all applied log entries
+  kSnapshotScan,  // like kScan, but all scans and lookups read from the same snapshot
 };
 
 }  // namespace seshat

@@ -270,7 +270,7 @@ class CpuContentionDetector {
   // The watermarks are well above 0, because a woken thread waits briefly even for a free core.
   static constexpr double kWaitRatioHighWatermark = 0.33;
   static constexpr double kWaitRatioLowWatermark = 0.25;
-  // A thread that is runnable for less than this share of the time is too idle to show contention.
+  // No contention is reported if the thread needs a CPU for less than this fraction of the time.
   static constexpr double kMinRunnableRatio = 0.01;
   static constexpr std::chrono::milliseconds kSampleInterval{100};
 

@@ -14,9 +14,9 @@
 
 namespace seshat {
 
-// Installs a handler that exits on `signal`. Does nothing unless this process is PID 1, as in a
-// container. Without a handler, the kernel would not deliver the signal to PID 1. A node replaces
-// the handler as soon as the node is able to shut down gracefully.
+// Makes `signal` end the process even if it runs as PID 1, as in a container. PID 1 needs a handler
+// for this, because it ignores unhandled signals. A node later installs its own handler, which
+// shuts down gracefully.
 inline void exit_on_signal_if_pid_1(int signal) {
   struct sigaction action{};
   if (getpid() != 1 || sigaction(signal, nullptr, &action) != 0) return;
@@ -26,8 +26,8 @@ inline void exit_on_signal_if_pid_1(int signal) {
 }
 
 // Unblocks SIGTERM, SIGINT and SIGQUIT, and makes them end the process. Our container image starts
-// the program with SIGTERM and SIGINT blocked. Otherwise, a signal that arrives before its handler
-// is installed would be lost. The unused parameters let this function be listed in .preinit_array.
+// the program with SIGTERM and SIGINT blocked, so that an early signal stays pending until its
+// handler exists. The unused parameters let this function be listed in .preinit_array.
 inline void unblock_exit_signals(int /*argc*/, char** /*argv*/, char** /*environment*/) {
   sigset_t signals{};
   sigemptyset(&signals);

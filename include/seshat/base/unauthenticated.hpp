@@ -62,8 +62,7 @@ class UnauthenticatedConnections {
 
  private:
   using ConnectionsByHost = std::map<std::string, std::set<Id>>;
-  // A host's position in the eviction order: (negated connection count, id of its oldest
-  // connection).
+  // The sort key that decides which host loses a connection first; see eviction_rank().
   using EvictionRank = std::pair<std::ptrdiff_t, Id>;
 
   // Returns the eviction sort key of a host that has the connections `ids`. The host with the most

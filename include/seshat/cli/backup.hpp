@@ -185,8 +185,9 @@ inline CommandOutcome make_refusal_outcome(std::string problem) {
   return {kRefused, std::move(problem), {}};
 }
 
-// Copies the SQL database, and then begins a new backup of the Redis keys. That way, both show the
-// same moment. Reconnects `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
+// Copies the SQL database, and then begins a new backup of the Redis keys. Writes from SQL to Redis
+// keys (the outbox) are paused in between, so that the two copies are consistent. Reconnects
+// `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
 inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& sql,
                                             std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();
@@ -226,9 +227,8 @@ inline Result<void> copy_records_with_progress(NodeBackupReader& records,
   return {};
 }
 
-// Writes one backup, and stores its figures in `summary`. `location` is a path, a URL, or "-" for
-// stdout. The file is created first, so that a wrong name is noticed at once. Scheduled backups
-// reuse one temporary file name, so that unfinished files don't pile up.
+// Writes one backup to `location` (a path, a URL, or "-" for stdout), and fills in `summary`.
+// Scheduled backups all use the same temporary file name, so unfinished files don't pile up.
 inline CommandOutcome make_backup(const Options& options, const std::string& location,
                                   std::ostream& err, BackupSummary& summary) {
   summary = {location, {}};

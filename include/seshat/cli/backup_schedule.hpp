@@ -40,9 +40,9 @@ inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name
   return parse_time_us(name.substr(7, 18));
 }
 
-// Returns the cluster suffix of a scheduled backup. File names of Seshat 1.0 have no suffix. For
-// those backups, the cluster id is read from the file's contents. Returns nullopt if `name` is not
-// a scheduled backup.
+// Returns the file name suffix that identifies the cluster of the backup `name`, or nullopt if the
+// file is not a scheduled backup. Seshat 1.0 wrote no suffix, so for its backups the suffix is
+// computed from the cluster id inside the file.
 inline std::optional<std::string> read_backup_cluster_suffix(const std::string& folder,
                                                              const std::string& name) {
   const std::size_t plain_bytes = backup_file_name({}).size();
@@ -66,9 +66,9 @@ inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::
       names, [&](const std::string& name) { return name > earliest && name <= latest; });
 }
 
-// Sorts backup names into the order of deletion, oldest first. A backup dated in the future comes
-// from a wrong clock, and counts as the oldest. Otherwise it would be kept while newer backups are
-// deleted.
+// Sorts backup names into the order of deletion, oldest first. A date in the future means that the
+// clock was wrong. Such backups sort first, so that they don't outlive backups that are really
+// newer.
 inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
                                                     WallClock::time_point now) {
   std::sort(names.begin(), names.end());
@@ -281,7 +281,7 @@ class BackupScheduler {
   // The names of all files in the backup folder, as listed before the last backup.
   std::vector<std::string> file_names_in_folder_;
   std::vector<std::string> cluster_backup_names_;  // file names of this cluster's backups
-  // The name of a backup. All archived WAL from before that backup has been deleted.
+  // Archived PostgreSQL WAL older than the backup with this name has already been deleted.
   std::string wal_pruned_up_to_backup_;
 };
 

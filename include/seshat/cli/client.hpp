@@ -360,7 +360,7 @@ struct Options {
   std::uint64_t shard = 0;  // --shard: the shard for `seshat transfer-leader`; 0: not given
   // Flags of `seshat reshard` and `seshat move`.
   bool should_cancel_move = false;  // --cancel: stop the move that is in progress
-  // --keep-database-0.
+  // --keep-database-0: keep all of database 0 in one shard.
   bool keeps_database_0_unsharded = false;
   std::string slots;         // --slots: the slot range to move
   std::string database;      // --database: the number of the database to move
@@ -378,10 +378,11 @@ struct Options {
   bool targets_running_cluster = false;    // --into: write to the running cluster at `address`
   // The target database of an import; nullopt: each key keeps its database number.
   std::optional<std::uint16_t> target_database = {};
-  // Whether source keys outside database 0 make the import fail. True if --into names a
-  // database and the source URL does not.
+  // If true, the import fails when the source has keys outside database 0. Set if the user gives a
+  // target database (--into) but no source database.
   bool expects_only_database_0 = false;
-  // --until: the Unix time to which SQL is restored; nullopt: the time of the backup.
+  // --until: restore the SQL database as it was at this Unix time. The default is the time of the
+  // backup.
   std::optional<std::uint64_t> sql_restore_until_us;
   Config::Sql sql;  // the SQL settings; `archive_dir` is set only with --until or --archive
   // --without-sql: leave the SQL database out of the backup or restore.

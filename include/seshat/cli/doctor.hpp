@@ -266,9 +266,8 @@ class Doctor {
     if (!settings_error->empty()) add_findings({{Severity::kProblem, *settings_error}});
   }
 
-  // Checks the WAL archive for gaps and damage. If the running node already reports an archive
-  // problem, the files are not read. The problem may be a hung file system, which would hang this
-  // command too.
+  // Checks the WAL archive for gaps and damage. Does not read the files if the running node already
+  // reports an archive problem: the file system may be hung, and reading would then block.
   void check_wal_archive() {
     if (!config_.sql.enabled || config_.sql.archive_dir.empty()) return;
     completed_checks_.push_back("the archive in " + config_.sql.archive_dir);
@@ -309,7 +308,7 @@ class Doctor {
     }
     if (!kHasHttp || config_.admin.can_use_fallback_port()) return;
     Findings http = diagnose(probe_listen_address("admin.http_addr", config_.admin.http_addr));
-    // A busy default HTTP port is only a warning, because the node then starts without metrics.
+    // Only warn if the default HTTP port is in use: the node still starts, but serves no metrics.
     const bool is_default = config_.admin.http_addr == Config().admin.http_addr;
     for (Finding& finding : http) {
       finding.severity = is_default ? Severity::kWarning : Severity::kProblem;
@@ -349,8 +348,8 @@ class Doctor {
     add_findings(diagnose(peers, local_node_));
   }
 
-  // Reports a problem if the running node knows no leader. This also reveals faults that the other
-  // checks can't see, for example that the other nodes refuse this node.
+  // Reports a problem if the running node knows no leader. This catches faults that other checks
+  // miss, such as peers that reject the node.
   void check_leader_is_known() {
     if (!is_node_running_) return;
     completed_checks_.emplace_back("whether the node answers clients and knows a leader");
@@ -397,8 +396,8 @@ class Doctor {
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
-    // Send CLUSTER SLOTS first. Depending on client.mode, the node would otherwise refuse CLUSTER
-    // INFO.
+    // A node may present itself as a standalone Redis, and refuse CLUSTER INFO until the client has
+    // sent CLUSTER SLOTS.
     if (words[0] == "CLUSTER") (void)client.call({"CLUSTER", "SLOTS"}, deadline);
     Result<resp::Value> reply = client.call(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};

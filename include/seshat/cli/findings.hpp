@@ -184,8 +184,9 @@ struct PortProbeResult {
 
 // ---- The data directory -------------------------------------------------------------------------
 
-// Reports whether this program can read data that Seshat release `data_version` wrote. Also reports
-// whether a downgrade to that release remains possible afterwards.
+// Checks that this program can read the data directory, which was written by release
+// `data_version`. Also checks whether running this program would prevent a downgrade to that
+// release.
 [[nodiscard]] inline Findings check_data_version(std::string_view data_version) {
   const std::string program_release(kVersion);
   const std::string data_release(data_version);

@@ -61,8 +61,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
   set("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
   set("storage.memory_mb", std::min(default_memory_mb(), kMaxMemoryMb));
   Settings settings = load_settings(arguments, {});
-  // Raise the limits to the highest values that any cluster can have. This must come after
-  // load_settings(). That function would reject such high limits for a node with so little memory.
+  // Use the highest possible size limits, so that data from any cluster fits. Set them after
+  // load_settings(), which would reject them as too high for this node's memory.
   Config::Limits& limits = settings.command_line.config.limits;
   limits.max_key_size_bytes = 65'535;
   limits.max_value_size_bytes = 512 << 20;
@@ -149,8 +149,8 @@ class NewClusterWriter final : public backup::RecordSink {
   // Repeats a request until its reply contains `expected`.
   [[nodiscard]] Result<void> poll_until_reply_contains(const Words& words,
                                                        std::string_view expected);
-  // Starts a batch of RESP requests without waiting for the replies. The first error is stored in
-  // `first_error_`.
+  // Sends RESP requests to the in-process node without waiting for the replies. The first error is
+  // stored in `first_error_`.
   void send_batch(std::string requests) {
     {
       const std::lock_guard lock(mutex_);
@@ -233,8 +233,8 @@ inline Result<std::unique_ptr<NewClusterWriter>> NewClusterWriter::create(
 }
 
 // Starts the in-process node and waits until it is ready. Then reshards the empty cluster if
-// necessary. Some shard maps can only be created that way, such as a single shard with more than 16
-// databases.
+// `options` asks for a layout that a new cluster can't start with, such as one shard with more than
+// 16 databases.
 inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOptions& options) {
   Result<void> done = start_node(options);
   if (done)
@@ -301,9 +301,9 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
 
 // ---- Writing ------------------------------------------------------------------------------------
 
-// Adds a record to the current batch, and sends the batch when it is full. If a new batch continues
-// a collection, first waits for all earlier batches. Batches run concurrently, so the collection's
-// elements could otherwise be written out of order.
+// Adds a record to the current batch, and sends the batch when it is full. Batches normally run
+// concurrently. If a collection spans several batches, each waits for the earlier ones, so that the
+// elements stay in order.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.command_line.config.cluster.shards;
   if (const std::uint32_t count = shards > 1 ? kMaxDatabases : kStandardDatabaseCount;

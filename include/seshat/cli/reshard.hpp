@@ -74,8 +74,8 @@ inline std::vector<Options> fetch_member_connect_options(const Options& options,
   return members;
 }
 
-// Returns the warning that sharding disallows some commands. The warning says how often the members
-// have run such commands.
+// Returns a warning that commands across slots or databases may fail after sharding. It includes
+// how many such commands the nodes have run so far.
 inline std::string build_cross_shard_warning(const std::vector<Options>& members,
                                              bool divides_database_0) {
   std::uint64_t cross_slot_count = 0;
@@ -112,7 +112,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& members
   return text;
 }
 
-// Polls the members until a resharding has ended. `plan` is its id. Returns the last
+// Polls the cluster's nodes until the resharding with the id `plan` has ended. Returns the last
 // reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
 // copy another set of keys.
 inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, std::uint64_t plan,
@@ -142,7 +142,7 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
     if (!is_new && SteadyClock::now() < next_report_at) continue;
     next_report_at = deadline_after_ms(5'000);
     err << format_reshard_progress(status.reply) << "\n" << std::flush;
-    // After a reported problem, poll the next member. This one may just be cut off from the rest.
+    // If this node reports a problem, poll another node next: this one may be partitioned.
     if (!field_as_text(status.reply, "problem").empty()) ++member_index;
   }
 }

@@ -199,9 +199,8 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
                 : make_refusal_outcome(file->name() + ": " + filled.error().text + result);
 }
 
-// Chooses a backup and restores it. If that backup has data from after --until, tries the next
-// older one. This can happen because the choice is made by file name, which shows only when a
-// backup began.
+// Chooses a backup by the start time in its file name, and restores it. A backup that started
+// before --until may still contain later data. In that case, tries the next older backup.
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
   for (std::optional<std::uint64_t> begun_by_us = options.sql_restore_until_us;;) {

@@ -84,9 +84,9 @@ inline bool emit_element_commands(const backup::Record& record, backup::ElementR
   return count == kMaxElementsPerBatch;
 }
 
-// Calls `add` with each Redis command that is needed to restore `record`. A large collection takes
-// several transactions. Each one sets the key's expiry time, if any. Otherwise an expired key would
-// be visible between the transactions.
+// Calls `add` with each Redis command that is needed to restore `record`. A large collection is
+// restored in several transactions. Each of them also sets the key's expiry time, if any, so that
+// clients never see the key without it.
 inline void emit_record_commands(const backup::Record& record,
                                  const std::function<void(const Words&)>& add) {
   if (record.type == backup::RecordType::kUser) {

@@ -47,7 +47,8 @@ class SqlBackup {
     const Result<std::string> paused = send_backup_command("PAUSE");
     return paused ? Result<void>() : paused.error();
   }
-  // Resumes the outbox, and copies the WAL up to the moment when the outbox was paused.
+  // Finishes the backup. Resumes the paused SQL outbox, and then copies the WAL that PostgreSQL
+  // wrote before the pause.
   [[nodiscard]] Result<void> resume_outbox_and_finish() {
     if (const Result<std::string> resumed = send_backup_command("RESUME"); !resumed)
       return resumed.error();

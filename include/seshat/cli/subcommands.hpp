@@ -65,8 +65,8 @@ struct SubcommandFlag {
   // Placeholder for the value, such as "FILE"; empty if the flag takes no value.
   std::string_view argument;
   std::string_view help_text;
-  // A subcommand accepts the flag if this member is true, such as &Subcommand::is_move. If
-  // null, every subcommand that sends a RESP command accepts the flag.
+  // Selects the subcommands that accept this flag. For example, &Subcommand::is_move selects those
+  // whose `is_move` is true. If null, every subcommand that sends a RESP command accepts the flag.
   bool Subcommand::* required_subcommand_trait = nullptr;
 };
 

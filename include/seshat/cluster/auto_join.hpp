@@ -119,9 +119,9 @@ class FoundingDecider {
   std::optional<NodeOrigin> node_origin_;
 };
 
-// Evaluates a round of join requests, and may create the cluster. That takes at least two rounds
-// with equal results. They prove that no founder had a cluster between the rounds (invariant 1 at
-// the top of this file). One round is not enough, because its replies describe different moments.
+// Evaluates a round of join requests, and may create the cluster. All founders must first answer "I
+// have no cluster" in at least two rounds. Only that proves that they all lacked a cluster at the
+// same moment (invariant 1 at the top of this file).
 inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   nodes_without_cluster_[own_report_.id] = own_report_.incarnation;
   Incarnations founders;
@@ -163,8 +163,8 @@ inline std::string FoundingDecider::end_join_round(std::uint64_t now_ms) {
   for (const GroupId shard : placement.shards_on_node(node)) {
     const NodeId leader = placement.leader(shard);
     const GroupInfo& plan = *placement.shard_map_entry(shard);
-    // Require both a leader and a running majority. A leader alone proves nothing: it steps down
-    // only an election timeout after it has lost its majority.
+    // Require both a leader and a running majority. Checking for a leader is not enough: after
+    // losing its majority, a leader keeps its role for one more election timeout.
     const bool has_majority =
         leader != NodeId{} && leader != node &&
         2 * std::ranges::count_if(plan.replicas, is_running) > std::ssize(plan.replicas);

@@ -23,8 +23,8 @@ class CallbackWaiters {
   // A single callback for success and failure. It receives null if the request was refused.
   using Callback = std::function<void(const Outcome*)>;
 
-  // Returns a new Waiter that calls `done` or `failed` and then deletes itself. A follower always
-  // forwards the request of this Waiter to the leader.
+  // Returns a new Waiter that calls `done` or `failed` and then deletes itself. On a follower, a
+  // request with this Waiter is always forwarded to the leader.
   [[nodiscard]] Waiter& create_waiter(DoneCallback&& done, FailureCallback&& failed) {
     const std::uint64_t id = next_id_++;
     return waiters_.try_emplace(id, *this, id, std::move(done), std::move(failed)).first->second;

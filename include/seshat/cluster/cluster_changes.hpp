@@ -119,7 +119,7 @@ class ClusterChangeCoordinator {
   }
 
  private:
-  // A learner has caught up when it has applied everything that was committed this long ago.
+  // How far a learner may lag behind the leader's commits and still count as caught up.
   static constexpr std::uint64_t kMaxLearnerLagMs = 2'000;
   // How often a leaving node is asked to transfer its leadership.
   static constexpr std::uint64_t kLeaderTransferRetryIntervalMs = 1'000;
@@ -206,8 +206,8 @@ class ClusterChangeCoordinator {
     return node_name + " can't be reached from node " +
            std::to_string(membership_.self().node_id.value);
   }
-  // Returns the voters as they will be after all requested changes. Requested changes must count,
-  // or the last two voters could both be allowed to leave.
+  // Returns the voters as they will be after all requested changes. Checking only the current
+  // voters would let the last two voters leave at the same time.
   [[nodiscard]] std::vector<NodeId> voters_after_pending_changes() const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     for (const auto& [node, wanted] : requested_member_states_) {
@@ -248,9 +248,8 @@ class ClusterChangeCoordinator {
 
   // Changes the group's Raft configuration to match the membership record or the shard map.
   void reconcile_configuration(GroupId group, Replica& replica);
-  // Returns whether this node has heard from the system group's leader since this node became the
-  // leader of `group`. Until then this node may be partitioned, and its membership record may be
-  // stale.
+  // Returns whether this node has heard from the system group's leader since winning the election
+  // in `group`. If not, this node's membership record may be stale.
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
@@ -274,9 +273,9 @@ class ClusterChangeCoordinator {
     }
     if (most_advanced != nullptr) replica.request_leadership_transfer(most_advanced->id);
   }
-  // Asks each leader that is leaving the cluster to transfer its leadership. Such a node may be
-  // removed from the system group before it learns that it is leaving. Without this request, it
-  // would lead its other groups forever, and never change their members.
+  // Asks each leader that is leaving the cluster to transfer its leadership. That leader may not
+  // know that it is leaving, because it may already have been removed from the system group. It
+  // would then lead its other Raft groups forever.
   void ask_leaving_leaders_to_transfer() {
     const std::uint64_t now_ms = clock_.now_ms();
     if (now_ms < next_leader_transfer_at_ms_) return;
@@ -303,8 +302,8 @@ class ClusterChangeCoordinator {
   template <class IndexOf>
   [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
   // Returns whether `node` is a member of every group and has applied the current configurations.
-  // Only then may `node` become a voter. An earlier member with the same id may once have been the
-  // only voter. While replaying that part of the log, `node` would elect itself.
+  // Until then, `node` must not become a voter. Node ids can be reused, so an old configuration in
+  // the log may list this id as the only voter. On replaying it, `node` would elect itself.
   [[nodiscard]] bool has_applied_latest_raft_configs(NodeId node) const {
     return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
@@ -335,19 +334,18 @@ class ClusterChangeCoordinator {
                                 std::find(voters.begin(), voters.end(), node) != voters.end();
                        });
   }
-  // Returns whether every group would still have a voter without `node`. The only voter of a group
-  // must not start to leave. It leads that group, and a leaving leader makes no membership changes,
-  // so the group would be stuck.
+  // Returns whether every group would still have a voter without `node`. A group's only voter is
+  // also its leader, and a leader that is leaving makes no membership changes. If that voter began
+  // to leave, it could never be replaced.
   [[nodiscard]] bool would_voter_remain_without(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
            std::any_of(voters.begin(), voters.end(),
                        [&](NodeId voter) { return voter != node && is_cluster_wide_voter(voter); });
   }
-  // Returns whether the voters other than `node` could elect a leader. That requires a majority of
-  // them to have applied the membership record, because a founder may not vote earlier
-  // (Membership::may_vote). If `node` left too soon, there might be no leader to send them the
-  // record.
+  // Returns whether the other voters could elect a leader if `node` left now. A majority of them
+  // must already have the membership record, because a node may be unable to vote without it
+  // (Membership::may_vote).
   [[nodiscard]] bool can_elect_leader_without(NodeId node) const {
     std::vector<NodeId> voters = membership_.desired_configuration().voters;
     if (std::erase(voters, node) == 0) return true;  // a learner has no vote
@@ -412,7 +410,8 @@ class ClusterChangeCoordinator {
   // group has voters.
   Replica* sql_replica_ = nullptr;
   Placement* placement_;
-  // What this node knew about the system group when this node became the leader of another group.
+  // The system group's term and heartbeat round, saved after this node wins an election in another
+  // Raft group. has_heard_from_system_leader() checks whether they have advanced since.
   struct SystemViewAtElection {
     Term term;
     Term system_term;
@@ -751,8 +750,8 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
     const bool is_last = membership_.desired_configuration().voters == std::vector<NodeId>{node};
     const bool possible = current_state && *current_state != MemberState::kRemoved &&
                           *current_state != wanted && !(wanted == MemberState::kLeaving && is_last);
-    // A request that is not ready is retried in the next tick. FORCE can promote a lagging node,
-    // but only after the node has applied the current configurations.
+    // If the change can't be made yet, the next tick tries again. Even with FORCE, a node is
+    // promoted only after it has applied the current Raft configurations.
     const bool ready = possible &&
                        (wanted != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
                        (wanted != MemberState::kLeaving ||

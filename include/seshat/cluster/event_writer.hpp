@@ -516,8 +516,8 @@ inline void EventWriter::write_full_state(EventKind kind, ReportedGroupState& re
   report_election_timer(reported, raft);
 }
 
-// Copies the state of `raft` into `reported`. Resets the lease and the election timeout, which a
-// "state" event does not include. Both then look changed, so each gets its own event.
+// Copies the state of `raft` into `reported`. A "state" event omits the lease and the election
+// timeout. These two are set to 0, so that the next check for changes reports them.
 inline void EventWriter::copy_raft_state(ReportedGroupState& reported, const raft::Raft& raft) {
   reported.lease_until_ms = 0;
   reported.election_timeout_ms = 0;

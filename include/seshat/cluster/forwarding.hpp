@@ -132,8 +132,9 @@ class RequestForwarder {
     if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
-  // Sends a read to the leader for execution, once the write `after_id` has been answered. If sent
-  // earlier, the read could overtake the write, because they use different send queues.
+  // Sends a read to the leader for execution. The read is held until the leader has answered the
+  // write `after_id`. Reads and writes use separate send queues, so the read could otherwise arrive
+  // first.
   void forward_read_to_leader(GroupId group, std::uint64_t after_id, std::string body,
                               Waiter& waiter) {
     if (in_flight_write_ids_.contains(after_id)) {
@@ -240,7 +241,7 @@ class RequestForwarder {
     OperationType type = OperationType::kCommand;  // set only for a write
     Waiter* waiter = nullptr;                      // the waiter of a write or an RPC
     std::vector<Waiter*> readers{};                // the waiters of a batch of reads
-    // Remote reads that are sent once this write is answered.
+    // Remote reads that are held back until the leader has answered this write.
     std::vector<std::pair<std::string, Waiter*>> dependent_reads{};
   };
   using SentRequestMap = std::map<std::uint64_t, SentRequest>;
@@ -370,8 +371,7 @@ class RequestForwarder {
   void run_remote_reads();
   void complete_sent_request(SentRequest& request, ForwardedReply& reply);
   // Fails the waiters of `request`: a write with `write_refusal`, reads with `read_refusal`. An RPC
-  // counts as a read. As an exception, an RPC also gets the write refusals kReplyTooLarge and
-  // kRetry.
+  // fails with `read_refusal`, unless `write_refusal` is kReplyTooLarge or kRetry.
   static void fail_waiters(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
     if (request.is_rpc && write_refusal != Refusal::kReplyTooLarge &&
         write_refusal != Refusal::kRetry)
@@ -471,7 +471,8 @@ class RequestForwarder {
   SentRequestMap sent_requests_;
   std::set<std::uint64_t> in_flight_write_ids_;  // ids of the writes in sent_requests_
   std::map<GroupId, InFlightTotals> in_flight_totals_;
-  // Unsent reads, by group and by whether they follow an unanswered write.
+  // Reads that are not yet sent to the leader. The key's bool is true for reads that must see a
+  // write that is still in flight.
   std::map<std::pair<GroupId, bool>, ReadBatch> unsent_read_batches_;
   // The latest clock reading received from each group's current leader.
   std::map<GroupId, std::uint64_t> last_seen_leader_clock_ms_;
@@ -633,8 +634,8 @@ void RequestForwarder::fail_requests_if(Predicate matches, Refusal write_refusal
   }
 }
 
-// Forgets the old leader's clock reading, and shortens the deadlines of requests to the old leader.
-// Deadlines do not change until the election ends, because the old leader may be elected again.
+// Forgets the old leader's clock reading. When a new leader is known, also shortens the deadlines
+// of the requests that were sent to the old one.
 inline void RequestForwarder::on_leadership_changed(GroupId group) {
   if (!replicas_.contains(group)) return;
   last_seen_leader_clock_ms_.erase(group);

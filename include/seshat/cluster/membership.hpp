@@ -115,9 +115,9 @@ class Membership {
   void on_refused_by_peer(const Hello& hello);
   void on_accepted_by_peer(NodeId id) { peers_that_refused_us_.erase(id); }
   void forget_peer(NodeId id) { peer_hellos_.erase(id); }
-  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured founder would
-  // prevent the founding of the cluster even after that founder was stopped. Call this once a
-  // second on a node without a log or a vote.
+  // Forgets peers that have been silent for some seconds. Otherwise a misconfigured peer would keep
+  // the cluster from forming, even after being shut down. Call this every second until this node
+  // has a log entry or has voted.
   void forget_silent_peers(const std::function<bool(NodeId)>& is_connected);
   // Returns whether peer `id` was last accepted with the data directory id `incarnation`.
   [[nodiscard]] bool peer_incarnation_matches(NodeId id, std::uint64_t incarnation) const {
@@ -190,9 +190,8 @@ class Membership {
   // Returns whether this node may vote in `group`. `has_voted` says whether this process has
   // already cast a vote.
   [[nodiscard]] bool may_vote(GroupId group, bool has_voted) const;
-  // Returns a peer that keeps this new node from voting. Such a peer has data, or knows that this
-  // node once had data. Returns nullopt if there is no such peer, or once a membership record
-  // exists.
+  // Returns a peer that keeps this new node from voting: one that has data, or knows that this node
+  // used to have data. Returns nullopt if there is no such peer, or if a membership record exists.
   [[nodiscard]] std::optional<NodeId> peer_blocking_our_vote() const;
   // Returns whether the membership record lists this node with its current data directory.
   [[nodiscard]] bool is_self_recorded_as_member() const {
@@ -302,9 +301,9 @@ class Membership {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !describe_cluster_mismatch(hello);
   }
-  // Restarts the timer after which a silent peer is forgotten. A peer is never forgotten if it
-  // already belongs to a cluster with the same founders. Otherwise this node could found a second
-  // cluster while that peer restarts.
+  // Restarts the peer's timeout for forget_silent_peers(). A peer that already belongs to a cluster
+  // with our initial members has no timeout. If this node forgot such a peer, it could create a
+  // second cluster.
   void reset_peer_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       peer_silence_secs_.erase(hello.node_id);
@@ -337,8 +336,8 @@ class Membership {
 
 inline Hello Membership::make_hello(bool log_is_empty, bool voted_for_another) const {
   Hello hello = self_;
-  // A node that has voted only for itself still counts as empty. Otherwise a founder that restarts
-  // after a failed election would keep the other founders from voting.
+  // A node's vote for itself does not count as data. Empty nodes may not vote while a peer has
+  // data, so a failed first election could otherwise block all later ones.
   hello.empty = log_is_empty && !voted_for_another;
   hello.log_is_empty = log_is_empty;
   hello.membership_version = record_ ? record_->membership_version : 0;
@@ -399,8 +398,8 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
-  // Accept the sender despite its different member list if an accepted peer has the same cluster
-  // id. The lists can differ if this node is a founder that started after new members had joined.
+  // A founder that starts late has a different member list than the nodes that have joined since.
+  // So accept the sender anyway if it has the same cluster id as a peer that is already accepted.
   const bool is_cluster_of_founders =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
@@ -648,9 +647,9 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
 inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
   if (record_) return std::nullopt;
   if (!peers_that_refused_us_.empty()) return *peers_that_refused_us_.begin();
-  // Allow voting if no founder (initial member) has a log entry. In that case there has never been
-  // a leader, so it is harmless if this node has forgotten a vote. Without this rule, a founder
-  // that voted early would forever keep later founders from voting.
+  // If no founder (initial member) has a log entry, there has never been a leader. This node may
+  // then vote safely, even if it has forgotten an earlier vote. Without this exception, one
+  // founder's stored vote would count as data, and block the founders that start later.
   const bool had_no_leader =
       std::all_of(initial_members_.begin(), initial_members_.end(), [&](const auto& founder) {
         const auto peer = peer_hellos_.find(founder.first);

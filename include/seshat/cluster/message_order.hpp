@@ -106,8 +106,8 @@ class MessageReorderBuffer {
   struct SourceQueue {
     std::deque<WaitingMessage> queue;
     std::uint64_t last_handled_number = 0;
-    // The sequence number of a message that never arrived and is no longer awaited. Lower numbers
-    // are still awaited, because the source may have restarted its numbering.
+    // The sequence number of the last message that was given up as lost. Lower numbers do not count
+    // as lost, because a restarted publisher uses them again.
     std::uint64_t lost_message_number = 0;
   };
 

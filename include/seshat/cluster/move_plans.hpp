@@ -45,8 +45,7 @@ inline void set_shard_keys(ShardMap& map, GroupId id, const KeySet& keys, std::u
     map.shards.insert(map.shards.begin(), {id});
   const auto shard = std::ranges::find(map.shards, id, &GroupInfo::id);
   shard->changed_in = epoch;
-  // An abandoned shard is in use again once it gets keys. A recovery may assign it keys whose data
-  // no other shard has.
+  // Disaster recovery may assign keys to an abandoned shard, which puts the shard back into use.
   shard->is_abandoned = false;
 
   shard->slots = keys.slots;
@@ -310,9 +309,9 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& view) {
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
-    // The sender must be reachable. It must also have reported on this move, or still lead the
-    // source shard. A sender with a stalled disk stays reachable, but stops leading and may never
-    // learn of the move. The move would then wait forever.
+    // Check that the node that sends the keys is still working on this move. Being reachable is not
+    // enough: a node with a stalled disk may never learn of the move. So the sender must also have
+    // reported on the move, or still lead the source shard.
     const bool has_sender =
         view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)

@@ -54,7 +54,8 @@ class MoveThrottle {
  private:
   // How long a key migration copies data between two pauses.
   static constexpr std::uint64_t kWorkPeriodMs = 200;
-  // The length of the longest pause, which measures the clients' normal speed.
+  // How long copying stops so that the clients' normal speed can be measured. No adaptive pause is
+  // longer.
   static constexpr std::uint64_t kBaselinePauseMs = 1200;
   static constexpr int kMaxPeriodsBetweenBaselines = 24;
   // The fraction of their normal speed that clients should keep while keys move.
@@ -96,10 +97,11 @@ class MoveThrottle {
             since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
   }
 
-  // Begins a period, which is either a baseline pause, or a shorter pause followed by work.
+  // Begins the next measurement period. A normal period is a pause followed by copying. A baseline
+  // period copies nothing, so that it measures the undisturbed client traffic.
   void begin_measurement_period(std::uint64_t now_ms, const PeriodTraffic& ended) {
     std::uint64_t pause_ms = 0;
-    if (pause_ends_at_ms_ == period_ends_at_ms_) {  // the ended period was a baseline pause
+    if (pause_ends_at_ms_ == period_ends_at_ms_) {  // a baseline period has just ended
       baseline_traffic_.add(ended);
       periods_since_baseline_ = 0;
     } else if (ended.has_clients() || baseline_traffic_.has_clients()) {
@@ -124,9 +126,9 @@ class MoveThrottle {
                         (baseline_traffic_.requests_per_second() + kNoiseRequestsPerSec));
   }
 
-  // Returns how long to pause so that clients keep kTargetClientSpeedRatio. For example, suppose
-  // they have lost 75 ms in the period `ended`. The next period must then last 500 ms, so that the
-  // same loss is only 20%.
+  // Returns how long to pause so that clients run at kTargetClientSpeedRatio of their normal speed.
+  // For example, if copying has delayed the clients by 75 ms, copying plus pause must last 500 ms.
+  // The delay is then 15% of the total.
   [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& ended,
                                                      std::uint64_t worked_ms) const {
     const double lost_ms = ended.duration_ms * (1 - relative_client_speed(ended));
@@ -137,8 +139,8 @@ class MoveThrottle {
 
   // Returns whether the key move must pause to stay below `mb_per_sec`.
   [[nodiscard]] bool must_pause_for_rate_limit(std::uint64_t now_us, std::uint64_t mb_per_sec) {
-    // The most lost time that the sender may make up for by exceeding the rate. Time is lost
-    // because a pause can end one tick too late.
+    // A pause can end one tick too late. The sender may then exceed the rate to catch up, by at
+    // most this much time.
     constexpr std::uint64_t kMaxCatchUpUs = 100'000;
     // The limit for one pause. After a longer pause, MoveSender would be considered stuck.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;

@@ -272,8 +272,8 @@ class Placement {
     std::uint64_t replicas_created = 0;
     Leadership remote_leadership;  // the reported leader, used while this node has no replica
     std::uint64_t had_quorum_at_ms = 0;
-    // When the shard last had a leader. While the system group has no leader, this is set to the
-    // current time, so that the outage does not count against the shard.
+    // When the shard last had a leader. It is also refreshed while the system group has no leader,
+    // so that a cluster-wide outage does not cause the shard to be abandoned.
     std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
     std::uint64_t next_check_at_ms = 0;
@@ -395,9 +395,8 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
   return map;
 }
 
-// Marks shards without keys as abandoned once they have had no leader for
-// kAbandonEmptyShardAfterMs. Group ids are scarce, so a shard is abandoned only if it blocks a key
-// move or a node's removal.
+// Gives up on empty shards that have had no leader for kAbandonEmptyShardAfterMs. Each abandoned
+// shard wastes a group id, so this happens only if the shard blocks a key move or a node's removal.
 inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_on_selected_nodes(info.id) || !is_empty_and_leaderless(shard_state(info.id))) continue;
@@ -441,8 +440,8 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
   choose_recovery_nodes(map, hosts);
 }
 
-// Chooses the replicas and the preferred leader of each placed shard. Rebalancing ignores shards
-// without keys, moves one replica at a time, and needs a stable cluster.
+// Chooses the replicas and the preferred leader of each placed shard. Replicas are rebalanced one
+// at a time, and only while the cluster is stable. Empty shards are not rebalanced.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> owners = key_owning_groups(map);
   ShardMap used{{}, map.replication_factor};
@@ -478,8 +477,8 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
 }
 
 // Filters out the hosts that have been unreachable for `replace_after_ms`. They stay cluster
-// members, and get new replicas when they return. Keeps all hosts while any shard with keys lacks a
-// leader, or while fewer than `needed` hosts are usable.
+// members, and get new replicas when they return. Nothing is filtered out if a non-empty shard has
+// no leader, or if fewer than `needed` hosts are usable.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t needed) const {
   const auto is_led = [this](const ShardState& shard) {
@@ -567,8 +566,8 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
 }
 
 // Makes this node the shard's only voter after the shard has lost its majority. The shard map must
-// first name this node as the survivor and ban the lost nodes. Ignores nodes that have left the
-// cluster or no longer have a replica. A stale local Raft configuration may still list them.
+// first name this node as the survivor and ban the lost nodes. The local Raft configuration may be
+// stale, so voters that have left the cluster or have no replica are ignored.
 inline bool Placement::try_recover_as_sole_voter(GroupId id) {
   ShardState& shard = *shard_states_by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();
@@ -622,8 +621,8 @@ inline void Placement::reconcile_members(Replica& replica) {
 }
 
 // Chooses a leader by node.leader_priority. If several nodes tie for the highest priority, the
-// shards are distributed among them. A group that is on every node always gets the first of the
-// tied nodes.
+// shards are distributed among them. For a Raft group that runs on every node, the first of the
+// tied nodes is chosen.
 inline NodeId Placement::choose_leader_by_priority(const Replica& replica, NodeId preferred) const {
   std::vector<NodeId> nodes = replica.is_on_selected_nodes()
                                   ? shard_map_entry(replica.group())->replicas
@@ -744,9 +743,9 @@ inline bool Placement::poll_own_status_changed() {
   return std::exchange(last_status_fingerprint_, state) != state;
 }
 
-// Detects whether a peer reaches a node that this node does not. A connected node counts as reached
-// only once its status has arrived. A connection alone does not prove that the link works in both
-// directions.
+// Detects a partial partition: a peer can reach some node that this node can't. A node counts as
+// reachable only after its status report has arrived, because a link may work in just one
+// direction.
 inline void Placement::detect_partial_partition() {
   const auto is_reporting = [this](NodeId node) {
     return dependencies_.can_reach(node) && reachable_nodes_by_peer_.contains(node);
@@ -780,9 +779,8 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
     const bool is_member = raft.is_leader() || raft.configuration().has(self_id());
     const bool has_replica = is_member && !shard.is_self_removed && !raft.is_empty();
     Leadership remote_leadership = has_replica ? Leadership{} : reported_leadership(shard);
-    // Report a lost quorum only after an election timeout, as a replica does. A quorum can appear
-    // lost while connections are still opening. Clients would then get a NOQUORUM error, which they
-    // do not retry.
+    // Wait one election timeout before reporting a lost quorum, because connections may still be
+    // opening. A false report would give clients a NOQUORUM error, which they do not retry.
     if (!remote_leadership.lacks_quorum) shard.had_quorum_at_ms = now_ms;
     remote_leadership.lacks_quorum =
         now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
@@ -801,8 +799,8 @@ inline Leadership Placement::reported_leadership(const ShardState& shard) const 
   const std::vector<NodeId>& voters = shard.members.voters;
   const auto reached =
       static_cast<std::size_t>(std::ranges::count_if(voters, dependencies_.can_reach));
-  // Only a voter that stays in the cluster reports a lost quorum. Peers disconnect from a leaving
-  // node, so that node would mistake them for being down.
+  // Report a lost quorum only if this node is a voter and is not leaving the cluster. A leaving
+  // node loses its connections, so healthy peers would appear to be down.
   const bool is_remaining_voter =
       !is_node_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
   return {{},

@@ -43,9 +43,9 @@ inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shar
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
 
-// Moves one preferred leadership from the node `path.back()` to a node that has at most `max_count`
-// of them. This may take a chain: A passes one shard to B, and B passes another to C (an augmenting
-// path). Returns true on success.
+// Makes the node `path.back()` the preferred leader of one shard fewer. The node that gains a shard
+// must have had at most `max_count` shards. This may take a chain: A passes one shard to B, and B
+// passes another to C (an augmenting path). Returns true on success.
 inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                                           std::ptrdiff_t max_count) {
   const NodeId from = path.back();
@@ -205,8 +205,8 @@ class PreferredLeaderEnforcer {
     // The preferred node has changed since the last transfer attempt.
     bool has_preference_changed = false;
     bool is_requested = false;  // the transfer is urgent, or an operator has requested it
-    // The index that the preferred node must have applied to count as caught up. It is an earlier
-    // commit index, and is replaced by `next_required_index` every kMaxLagMs.
+    // The preferred node counts as caught up when it has applied this log index. The value trails
+    // the commit index: it advances to `next_required_index` every kMaxLagMs.
     std::optional<Index> required_index = {};
     Index next_required_index = {};
     std::uint64_t next_index_update_at_ms = 0;

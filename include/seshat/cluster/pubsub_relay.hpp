@@ -72,13 +72,13 @@ class PubSubRelay {
   // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
   static constexpr std::uint64_t kLingerAfterLastSubscriberMs = 10'000;
-  // Above this message rate, a node without subscribers asks its peers to pause. A lower rate is
-  // tolerated, because a pause has a risk. A program may send SUBSCRIBE here and at once publish on
-  // a paused peer. The subscriber would miss that message.
+  // A node without subscribers asks its peers to stop sending Pub/Sub messages above this rate. At
+  // lower rates, stopping is not worth the risk: a new subscriber can miss a message that is
+  // published before the peers resume.
   static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
   static constexpr std::uint64_t kQueryTimeoutMs = 1'000;
-  // The maximum number of messages that wait for deliver_received_messages(). A longer queue is
-  // delivered at once.
+  // The limit on the queue of received messages. Above the limit, the messages are delivered
+  // without waiting for the next deliver_received_messages() call.
   static constexpr std::size_t kMaxQueuedMessages = 4096;
 
   using Answers = std::vector<std::string>;
@@ -118,19 +118,19 @@ class PubSubRelay {
   // Sends a Pub/Sub message to all peers that have not requested a pause. Returns true if the
   // caller must deliver it to the local subscribers now, or false if it was queued for them.
   //
-  // The message does not overtake what scripts have published in `shard`. The default is the shard
-  // in which a script last published.
+  // The message is delivered after any earlier messages from scripts in `shard`. If `shard` is
+  // omitted, the shard of the most recent script message is used.
   bool publish_to_peers(bool is_sharded, std::string_view channel, std::string_view text,
                         GroupId shard = {});
 
   // Returns the id of the last Pub/Sub message that this node has published. The id is empty if
-  // that message is not recent. A newly proposed script carries the id, so that whatever it
-  // publishes is delivered later.
+  // that message is not recent. The id is attached to a script's log entry, so that the script's
+  // own messages are delivered after that message.
   [[nodiscard]] PubSubMessageId last_sent_message_id() const {
     return message_id_if_recent(last_sent_message_);
   }
-  // Records that the script in log entry `entry` has published. Later messages from this node will
-  // then not overtake the script's messages. Call it when a client of this node gets the script's
+  // Records that the script at log index `entry` has published Pub/Sub messages, so that this
+  // node's later messages are delivered after them. Call it when a local client gets the script's
   // reply.
   void on_script_published(GroupId group, Index entry) {
     SentMessage& last = last_script_messages_[group];
@@ -143,12 +143,12 @@ class PubSubRelay {
   void query_peer_subscriber_counts(const std::string& request,
                                     std::function<void(const Answers&)> done);
 
-  // Asks paused nodes to resume, and returns whether all connected nodes send their messages here.
-  // Call it before a client subscribes. If the result is false, retry when poll_all_peers_resumed()
-  // is true.
+  // Asks paused peers to resume sending Pub/Sub messages. Returns true if no connected peer is
+  // still paused. Call it before a client subscribes. If the result is false, retry when
+  // poll_all_peers_resumed() is true.
   [[nodiscard]] bool try_resume_all_peers();
-  // Returns true if a failed call of try_resume_all_peers() would now succeed. Returns true only
-  // once for each wait.
+  // Returns true when the wait for paused peers has just ended. The caller should then retry
+  // try_resume_all_peers().
   [[nodiscard]] bool poll_all_peers_resumed() {
     if (!is_waiting_for_peers_to_resume_) return false;
     is_waiting_for_peers_to_resume_ = std::ranges::any_of(
@@ -157,9 +157,8 @@ class PubSubRelay {
     return !is_waiting_for_peers_to_resume_;
   }
 
-  // Delivers the messages of other nodes to the subscribers. The caller must execute pending client
-  // requests first. Otherwise a client that sends SUBSCRIBE here and then publishes on another node
-  // could miss its own message.
+  // Delivers the messages from other nodes to the local subscribers. Execute pending client
+  // requests first, so that a SUBSCRIBE takes effect before a message that was published after it.
   void deliver_received_messages() {
     for (auto& [from, message] : std::exchange(undelivered_messages_, {}))
       handle_message(from, message);
@@ -177,7 +176,7 @@ class PubSubRelay {
   // Stops waiting for messages and answers of `peer`. Call this when a stream to or from the peer
   // ends.
   void on_peer_down(NodeId peer);
-  // Handles timeouts, and repeats unanswered requests that ask peers to resume sending.
+  // Handles timeouts. If a paused peer has not answered a request to resume, asks it again.
   void tick();
 
  private:
@@ -205,8 +204,8 @@ class PubSubRelay {
   [[nodiscard]] bool has_subscribers() const {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
   }
-  // Returns the id of `sent` if it was sent recently, or else an empty id. An old message must not
-  // be named as a predecessor. A node that started after it was sent would wait for it in vain.
+  // Returns the id of `sent` if it was sent recently, or else an empty id. New messages must not
+  // wait for an old one, because a recently started node has never received it.
   [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
                                                                            : PubSubMessageId{};

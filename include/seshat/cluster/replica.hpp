@@ -111,7 +111,8 @@ class Replica {
   // request_leadership_transfer() calls `request`, and the owner calls transfer_leadership_now()
   // when it is ready.
   struct LeaderTransferHooks {
-    // Requests a transfer to the given node. With node id 0, the owner chooses the new leader.
+    // Requests a leadership transfer to the given node. Node id 0 leaves the choice to the
+    // callback.
     std::function<void(NodeId)> request;
     std::function<bool()> is_requested;
     std::function<bool(NodeId)> can_take_over;
@@ -285,8 +286,8 @@ class Replica {
     if (has_disk_failed_) return Refusal::kDiskFailed;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
-  // Limits `after`, the index that a read waits for, to the end of the log. Otherwise the read
-  // could wait forever for a timed-out write that another leader has truncated.
+  // Returns `after`, but at most the last log index. A read waits for the write at index `after`.
+  // If a new leader has removed that write from the log, the read could otherwise wait forever.
   [[nodiscard]] Index clamp_to_last_log_index(Index after) const {
     return std::min(after, raft_.log().last_index());
   }
@@ -303,7 +304,7 @@ class Replica {
     }
     dependencies_.applier.apply(group_, std::move(entries), std::move(awaited));
   }
-  // Returns which of `entries` have a proposer that waits for the reply.
+  // Returns those log entries for which a client is still awaiting a reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
     AwaitedEntries awaited;
     awaited.from =
@@ -315,10 +316,10 @@ class Replica {
     }
     return awaited;
   }
-  // Handles the leadership check of a linearizable read. If leadership is confirmed, the read waits
-  // until its index is applied. Otherwise the read fails.
+  // Continues a linearizable read after Raft has checked whether this node still leads. If so, the
+  // read waits until the log is applied up to the read index. Otherwise the read fails.
   void on_read_index_result(const raft::ReadResult& result);
-  // Lets each confirmed read proceed if the state machine has applied its read index.
+  // Resumes each waiting read if the log has now been applied up to its read index.
   void release_unblocked_reads() {
     while (!reads_awaiting_apply_.empty() &&
            reads_awaiting_apply_.begin()->first <= raft_.last_applied()) {
@@ -451,7 +452,7 @@ inline bool Replica::try_begin_snapshot_install(const raft::Snapshot& snapshot) 
 inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes) {
   if (has_active_listener()) report_event(RaftEvent::Kind::kApplied, {}, last);
   raft_.applied(dependencies_.clock.now_ms(), last);
-  raft_.hand_out_again();  // the next Ready repeats the unapplied entries of the batch
+  raft_.hand_out_again();  // log entries that were not applied return in the next Ready
   report_raft_state();
   const Index first = last + 1 - outcomes.size();
   while (!pending_proposals_.empty() && pending_proposals_.front().index <= last) {

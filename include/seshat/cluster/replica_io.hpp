@@ -84,14 +84,14 @@ struct Outcome {
   struct ReadOnlyDuringImport {
     friend bool operator==(ReadOnlyDuringImport, ReadOnlyDuringImport) = default;
   };
-  // The timestamp up to which a shard treats multi-shard transactions as aborted. The coordinator
-  // must retry its commit with a later timestamp. The outcome's `kind` is kRetry.
+  // A shard refuses to commit multi-shard transactions with this timestamp or an earlier one. The
+  // transaction's coordinator must retry with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortCutoffTimestamp : std::uint64_t {};
-  // The state of the rows that a key move has left in a shard that does not own their keys. The
+  // What has become of a key move's leftover rows, whose keys belong to another shard. The
   // outcome's `kind` is kReply.
   enum class UnownedRowsState : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
-  // Extra information about an outcome. It holds the entry's own log index (Index) if the operation
-  // must be retried, or if a script has published a Pub/Sub message.
+  // Extra information about an outcome. The Index alternative is the operation's log index. It is
+  // used when the operation must be retried, or when a script has published a Pub/Sub message.
   using Detail = std::variant<std::monostate, Index, Limit, ReadOnlyDuringImport,
                               AbortCutoffTimestamp, UnownedRowsState>;
 
@@ -141,10 +141,11 @@ inline void decode_integer_or_detail(Outcome& outcome, std::int64_t number, Oper
   }
 }
 
-// The entries whose Outcome a client waits for. Replies to other entries need not be produced.
+// The log entries for which a client awaits a reply. The state machine may skip building replies
+// for all other entries.
 struct AwaitedEntries {
   Index from = {};                 // the first awaited entry
-  std::vector<Index> except = {};  // later entries that no client waits for, in ascending order
+  std::vector<Index> except = {};  // indexes after `from` that need no reply; sorted
 
   [[nodiscard]] bool includes(Index index) const {
     return index >= from && !std::binary_search(except.begin(), except.end(), index);

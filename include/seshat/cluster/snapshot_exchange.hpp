@@ -54,7 +54,8 @@
 
 namespace seshat {
 
-// Compacts the Raft logs, and sends and installs snapshots for members that need deleted entries.
+// Compacts the Raft logs, and sends and installs snapshots. A follower is sent a snapshot when the
+// log entries that it needs have been compacted away.
 class SnapshotExchange final : public SnapshotSender {
  public:
   struct Options {
@@ -128,9 +129,9 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
  private:
-  // Forces a flush once the entries that wait for compaction exceed this many snapshot intervals.
-  // An entry can be compacted only after its changes are flushed to disk. Flushing late is cheaper,
-  // because newer changes overwrite older ones in memory.
+  // How many snapshot intervals of log entries may pile up before the database is forced to flush.
+  // The log can be compacted only up to the last flush. Rare flushes write less, because newer
+  // changes overwrite older ones in memory.
   static constexpr std::uint64_t kSnapshotIntervalsBeforeFlush = 8;
   static constexpr std::uint64_t kRetryDelayMs = 1'000;
   static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
@@ -158,9 +159,8 @@ class SnapshotExchange final : public SnapshotSender {
     std::uint64_t idle_since_ms = 0;  // when the connection broke; 0: the transfer is active
     std::function<void(SnapshotReply)> done;
 
-    // Returns whether the transfer is interrupted and no connection uses `writer`. `idle_since_ms`
-    // alone is not enough: a broken connection may be reported after a new one has taken over
-    // `writer`.
+    // Returns whether the transfer is interrupted and no connection uses `writer`. Both checks are
+    // needed, because the sender may reconnect before the old connection is reported as broken.
     [[nodiscard]] bool is_idle() const { return idle_since_ms != 0 && writer.use_count() <= 1; }
   };
 
@@ -198,10 +198,9 @@ class SnapshotExchange final : public SnapshotSender {
 
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
   void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns whether large entries fill the log quickly. That is the case if more than
-  // early_compaction_threshold_bytes() become removable within a second of the last compaction.
-  // Compacting such a log at once lets RocksDB drop the entries from memory instead of writing them
-  // to disk again.
+  // Returns whether large entries are filling the log: less than a second after the last
+  // compaction, another one could free more than early_compaction_threshold_bytes(). Such a log is
+  // compacted early, so that RocksDB never has to flush these entries to disk.
   [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log,
                                             Index compactable) const {
     const auto compacted_at = last_compaction_at_ms_.find(group);
@@ -211,12 +210,12 @@ class SnapshotExchange final : public SnapshotSender {
            dependencies_.store.log_size_until(group, compactable) >
                early_compaction_threshold_bytes();
   }
-  // Returns the size of removable entries above which a fast-growing log is compacted early.
+  // Returns how many bytes an early compaction of a fast-growing log must be able to free.
   [[nodiscard]] std::uint64_t early_compaction_threshold_bytes() const {
     return options_.snapshot_interval_bytes / 20;
   }
-  // Returns the size above which a group's log is compacted. While all logs together exceed the
-  // limit, the limit is divided equally among the data groups.
+  // Returns the size above which a group's log is compacted. Normally that is the node's whole log
+  // size limit. If all logs together exceed that limit, each data group gets an equal share of it.
   [[nodiscard]] std::uint64_t compaction_threshold_bytes() const {
     const SnapshotStore& store = dependencies_.store;
     const std::uint64_t limit_bytes =
@@ -241,9 +240,9 @@ class SnapshotExchange final : public SnapshotSender {
                                                                 : log_retentions_.erase(at);
     }
   }
-  // Returns whether the log must still keep extra entries for a peer that was sent a snapshot. It
-  // must while a compaction to max_log_size_bytes would delete the peer's last entry. AppendEntries
-  // needs that entry's term. Also updates `hold`.
+  // Returns whether the log must still keep extra entries for a peer that was sent a snapshot. They
+  // are needed until the peer has caught up to within max_log_size_bytes of the log's end. Also
+  // records in `hold` when the peer was last reachable.
   [[nodiscard]] bool renew_log_retention_if_needed(GroupAndPeer route, LogRetention& hold) const {
     const raft::Raft& raft = find_replica(route.first)->raft();
     const auto peer = peer_status(route);
@@ -372,7 +371,7 @@ class SnapshotExchange final : public SnapshotSender {
 
   std::uint64_t next_transfer_attempt_id_ = 1;
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
-  // The peers that were sent a snapshot, and for which the later log entries are kept.
+  // The peers that were sent a snapshot and still need the log entries after it.
   std::map<GroupAndPeer, LogRetention> log_retentions_;
   std::map<GroupAndPeer, std::uint64_t> transfer_failure_counts_;  // reset by a success
   std::map<GroupId, std::set<NodeId>> peers_awaiting_snapshot_;
@@ -438,8 +437,8 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
   }
   to = std::min(to, log.durable_applied_index);
   if (to <= cut) return;
-  // Removing fewer than snapshot_interval_entries is worthwhile only if the log exceeds
-  // `share_bytes`. The compaction must then free at least a tenth of `share_bytes`.
+  // A small compaction is worthwhile only if the log is over its size limit (`share_bytes`), and
+  // the compaction frees at least a tenth of that limit.
   if (to - cut < options_.snapshot_interval_entries) {
     const SnapshotStore& store = dependencies_.store;
     if (log.size_bytes <= share_bytes) return;
@@ -453,9 +452,9 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 
 // ---- Sending ------------------------------------------------------------------------------------
 
-// Sends the newest snapshot to `peer`. Builds a new one first if the log no longer reaches back to
-// that snapshot. Otherwise replication could not continue after it. Builds nothing for an
-// unreachable peer, because the snapshot would take disk space until the peer returns.
+// Sends the newest snapshot to `peer`. The peer also needs the log entries after the snapshot, so a
+// new snapshot is built if some of them are gone. If the peer is unreachable, only schedules a
+// retry.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (dependencies_.transport == nullptr) return;
   const GroupAndPeer route{group, peer};
@@ -527,9 +526,8 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
   const auto found = outgoing_transfers_.find(route);
   if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
   const auto [group, peer] = route;
-  // Give up if this node has lost leadership, because the offer would carry another leader's term.
-  // Erase the transfer at once. Otherwise it would block a new transfer if this node were reelected
-  // before the next tick.
+  // Only the leader may offer a snapshot. A deposed leader erases the transfer now, so that it can
+  // start a new one if it is quickly reelected.
   if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
     remove_damaged_snapshot(group, found->second.index);
@@ -759,9 +757,9 @@ inline void SnapshotExchange::on_receive_failed(GroupId group,
 // ---- Deleting a replica -------------------------------------------------------------------------
 
 inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
-  // Discard an interrupted snapshot transfer, because no leader resumes it for a removed node. Keep
-  // the transfer if the replica is already empty, because this node may then be rejoining the
-  // shard.
+  // Discard a partly received snapshot: no leader will send the rest to a removed node. But if the
+  // replica is already empty, the snapshot may mean that this node is being added again, so keep
+  // it.
   const auto incoming = incoming_transfers_.find(group);
   if (incoming != incoming_transfers_.end() && incoming->second.is_idle() &&
       !find_replica(group)->raft().is_empty()) {

@@ -49,7 +49,8 @@ class SnapshotStore {
   virtual void write_soon(GroupId group) = 0;
   // Returns whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
-  // Returns whether disk space is so short that compactions need the space held by snapshots.
+  // Returns whether the disk is so full that snapshots should be deleted to leave room for
+  // compactions.
   [[nodiscard]] virtual bool disk_nearly_low() const { return disk_low(); }
 
   using BuildCallback = std::function<void(Result<SnapshotMetadata>)>;

@@ -21,12 +21,12 @@ namespace seshat {
 
 // The options for applying one batch of log entries.
 struct ApplyOptions {
-  // The entries whose replies a client waits for. Replies of other entries are not kept.
+  // The log entries for which a client awaits a reply. All other replies are discarded.
   AwaitedEntries awaited = {};
-  // The size limit for the replies and rows of one batch. The batch ends with the entry that
-  // exceeds the limit.
+  // The limit on the bytes of replies and rows that one apply() call produces. apply() stops after
+  // the log entry that exceeds the limit.
   std::uint64_t max_batch_bytes = 8U << 20;
-  // Whether the calling thread must not be held up. If true, apply() fails instead of doing slow
+  // Whether apply() must return quickly. If true, apply() fails instead of doing slow
   // work or exceeding max_batch_bytes.
   bool is_urgent = false;
 };
@@ -47,7 +47,7 @@ class StateMachine {
     return apply(batch, entries, {});
   }
   // Loads and returns the MachineState stored in `map`, or a zeroed state if `map` is empty. Call
-  // on_batch_visible() once readers use this map.
+  // on_batch_visible() after readers have switched to `map`.
   [[nodiscard]] virtual Result<MachineState> restore(const OrderedMap& map) = 0;
   // Notifies the state machine that readers can now see what was applied.
   virtual void on_batch_visible() {}

@@ -74,8 +74,8 @@ struct Topology {
   bool has_any_leader = false;  // whether at least one shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
-  // The first data group, listed as if it owned all slots. If nodes forward requests to the right
-  // leader, Redis Cluster clients see only this shard.
+  // The only shard that Redis Cluster clients see when request forwarding is on. It is the first
+  // data shard, presented as the owner of all slots.
   std::optional<ClusterShard> gateway = {};
   // The progress of moving keys between shards.
   MoveStatus moves = {};

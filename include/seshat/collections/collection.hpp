@@ -389,9 +389,9 @@ inline void Collection::convert_to_tree_if_large() {
   owned_strings_.clear();
 }
 
-// Packs a tree back into one row if the tree is small enough. The tree's pages become garbage. If
-// the stored value refers to the pages, the caller drops them when it replaces that value.
-// Otherwise this function drops them.
+// Packs a tree back into one row if the tree is small enough. If this object created the tree, its
+// pages are marked as garbage here. The pages of an older tree are freed when the caller replaces
+// the key's stored value.
 inline void Collection::pack_if_small() {
   if (size() > kMinTreeCollectionBytes / 2 || failed()) return;
   Page page;

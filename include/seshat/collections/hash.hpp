@@ -161,8 +161,8 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Erases fields and returns how many were erased. Expired fields are neither erased nor counted.
-  // A result of 0 must mean that nothing changed, because callers then do not store the hash.
+  // Erases fields and returns how many were erased. Expired fields are left in place. They would
+  // not count as erased, and callers save the hash only if the count is above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());
@@ -195,7 +195,7 @@ class Hash {
     if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
     expiry_times_->add_all(times);
   }
-  // Returns whether a field that has not expired yet will have expired by the time `ms`.
+  // Returns whether any field expires between now and the time `ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t ms) {
     return expiry_times_ && count_expired_by(ms) > expired_field_count_;
   }
@@ -266,10 +266,9 @@ class Hash {
     std::ranges::sort(live_field_ranks_);
     return true;
   }
-  // Adds the ranks of the fields that never expire to live_field_ranks_, by bisection. [from, to)
-  // is a range of fields_. [members_from, members_to) covers the same names in expiry_times_, whose
-  // member tree has the same order. If both ranges are equally long, every field has an expiry
-  // time, and the range is skipped.
+  // Finds the fields that never expire, and adds their ranks to live_field_ranks_. [from, to) is a
+  // range of fields_, and [members_from, members_to) is the matching range of expiry_times_. If
+  // both have the same length, every field in the range expires. Otherwise each half is searched.
   void collect_ranks_without_expiry(std::uint64_t from, std::uint64_t to,
                                     std::uint64_t members_from, std::uint64_t members_to) {
     if (to - from <= members_to - members_from || failed()) return;
@@ -296,7 +295,7 @@ class Hash {
   std::uint64_t expired_field_count_ = 0;
   // For each expired field, the number of unexpired fields before it in fields_.
   std::vector<std::uint64_t> live_count_before_each_expired_;
-  // Whether visit() may search for the unexpired fields instead of skipping each expired one.
+  // Whether visit() may look up the unexpired fields directly, instead of scanning all fields.
   bool may_jump_to_live_fields_ = false;
   // The ranks in fields_ of the unexpired fields; filled by try_collect_live_field_ranks().
   std::vector<std::uint64_t> live_field_ranks_;

@@ -63,8 +63,8 @@ inline void mark_pages_as_garbage(Batch& batch, const CollectionId& id) {
 // numbers have 64 bits, because 32 would run out. The numbers of a deleted subtree are never
 // reused, so a constantly trimmed stream may use a billion each week.
 struct PageAllocator {
-  // The maximum length of the free list. A short list is enough for a queue of constant length,
-  // which frees one page for each page that it allocates.
+  // The maximum length of the free list. A few entries are enough for a Redis list that is used as
+  // a queue, because it reuses pages as fast as it frees them.
   static constexpr std::size_t kMaxFreePages = 8;
   // The lowest page number that has never been allocated.
   std::uint64_t next = 1;

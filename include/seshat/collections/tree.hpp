@@ -160,8 +160,8 @@ class Tree {
   [[nodiscard]] static bool has_same_inline_value(const Entry& entry, std::string_view value) {
     return entry.value_bytes == value.size() && (value.empty() || entry.value == value);
   }
-  // Each of these three functions processes the longest prefix of its input that fits the current
-  // leaf, and returns the length of that prefix.
+  // These two functions store the leading `elements` that fit in the current leaf, and return how
+  // many they have stored.
   [[nodiscard]] std::size_t put_in_leaf(std::span<const Element> elements);
   [[nodiscard]] std::size_t insert_in_leaf(std::span<const Element> elements);
   // Erases the leading `keys` that belong in the current leaf, and returns how many keys it has

@@ -69,7 +69,7 @@ inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
 // The result of reading the configuration again.
 struct ReloadResult {
   Config effective_config;  // the configuration that is in effect after the reload
-  // Applied by the reload.
+  // The changed settings that are now in effect.
   std::vector<const config::SettingDefinition*> changed_settings;
   std::vector<const config::SettingDefinition*> settings_needing_restart;
 };

@@ -58,8 +58,8 @@ struct MemoryBudget {
   return shares;
 }
 
-// Returns the memory that one write may use for its changes. This memory is not part of the
-// MemoryBudget. The same limit applies to a script's own memory. `setting_mb` is
+// Returns the memory limit for one write operation. The limit applies both to the written data and
+// to a script's Lua memory. MemoryBudget reserves nothing for either. `setting_mb` is
 // limits.max_memory_per_write_mb. If it is 0, the limit is derived from `memory_mb`.
 [[nodiscard]] constexpr std::uint64_t max_memory_per_write_bytes(std::uint64_t memory_mb,
                                                                  std::uint64_t setting_mb) {

@@ -96,8 +96,8 @@ inline constexpr std::string_view kBareKeyCharacters =
   return std::nullopt;
 }
 
-// Returns advice if an invalid line of TOML lacks the quotes around a string. `line` counts from 1.
-// The advice never shows a secret.
+// Suggests adding quotes if a line of TOML is invalid because a string is unquoted. `line` counts
+// from 1. The advice never shows a secret.
 [[nodiscard]] inline std::optional<std::string> advice_for_missing_quotes(std::string_view text,
                                                                           std::size_t line) {
   for (; line > 1 && !text.empty(); --line) {
@@ -128,9 +128,9 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 
 [[nodiscard]] inline bool is_ascii(char c) { return static_cast<unsigned char>(c) < 0x80; }
 
-// Returns the position after the TOML string that begins at `start`. In a triple-quoted string,
-// stops early at a non-ASCII character that follows a backslash. toml++ can't read that
-// combination, so the caller must report it.
+// Returns the position after the TOML string that begins at `start`. There is one exception. toml++
+// can't parse a non-ASCII character after a backslash in a triple-quoted string. The function then
+// returns that character's position, so that the caller can report it.
 [[nodiscard]] inline std::size_t find_toml_string_end(std::string_view text, std::size_t start) {
   const char quote = text[start];
   const std::string triple_quote(3, quote);
@@ -141,7 +141,7 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
       const std::size_t next = text.find_first_not_of(kWhitespace, ++i);
       if (is_multiline && next < text.size() && !is_ascii(text[next])) return next;
     } else if (text.substr(i).starts_with(closing)) {
-      // The content of a triple-quoted string may end with up to two more quotes.
+      // In TOML, up to two quotes just before the closing triple quote belong to the string.
       const std::string_view last = text.substr(i, is_multiline ? 5 : 1);
       return i + std::min(last.find_first_not_of(quote), last.size());
     } else if (!is_multiline && text[i] == '\n') {

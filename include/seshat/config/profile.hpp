@@ -28,9 +28,8 @@ struct ProfileSetting {
   std::string_view choice = {};
 };
 
-// The "applications" profile allows requests of at least this size, which fits two values of the
-// maximum size. Nodes with more memory allow more, because job queues send whole batches in one
-// request.
+// The lowest request size limit of the "applications" profile: room for two values of the maximum
+// size. The limit grows with the node's memory, because job queues send many jobs in one request.
 inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
 // Returns the default request size limit of the "applications" profile: 1/16 of the memory, but
 // between 32 and 256 MB.

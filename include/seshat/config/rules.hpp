@@ -189,9 +189,9 @@ class ConfigValidator {
     add_error(limit.left, limit.right, std::move(what));
   }
 
-  // Warns if an explicit setting undoes node.profile, by lowering a limit or by restoring a
-  // default. This is easy to miss after an upgrade: earlier packages shipped a configuration file
-  // that sets every default explicitly.
+  // Warns if an explicit setting cancels the effect of node.profile, for example by lowering a
+  // limit that the profile raises. This is easy to miss after an upgrade: earlier packages shipped
+  // a configuration file that sets every default explicitly.
   void check_profile_overrides() {
     if (config_.node.profile != Config::Profile::kApplications) return;
     for (const ProfileSetting& setting : kApplicationsProfile) {
@@ -549,9 +549,9 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
   return changed;
 }
 
-// Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb. Sizes that the
-// user has set are normally kept. If they do not fit in the default storage.memory_mb, they are
-// lowered so that the node can still start. Returns a warning for each lowered size.
+// Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb. Explicitly
+// configured sizes are kept, with one exception: if storage.memory_mb was left at its default and
+// is too small for them, they are lowered. Returns a warning for each lowered size.
 [[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
     Config& config, const ExplicitlySetKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);

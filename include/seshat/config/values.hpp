@@ -23,9 +23,9 @@
 
 namespace seshat {
 
-// Returns the default of node.threads: one per core, up to four. More rarely help, because a single
-// thread executes all commands. With two cores the default is 1, which leaves room for storage and
-// replication (docs/concurrency.md).
+// Returns the default of node.threads: one per core, up to four. Additional threads rarely help,
+// because a single thread executes all commands. With two cores the default is 1, which leaves room
+// for storage and replication (docs/concurrency.md).
 [[nodiscard]] inline std::uint64_t default_thread_count() {
   const unsigned cores = std::thread::hardware_concurrency();
   return cores <= 2 ? 1 : std::min(cores, 4U);

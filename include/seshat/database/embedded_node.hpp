@@ -66,7 +66,8 @@ inline Settings to_server_settings(const Database::Options& options) {
   for (std::vector<ConfigDiagnostic>* problems :
        {&settings.command_line.problems, &settings.command_line.warnings}) {
     for (ConfigDiagnostic& problem : *problems) {
-      // Omit the problem's source: it names a command-line flag that the program never passed.
+      // The options were converted to command-line flags internally. Keep those flags out of the
+      // error message, because the caller has never seen them.
       if (!problem.key.empty()) problem.source.clear();
     }
   }

@@ -30,8 +30,7 @@ enum class ClusterVersion : std::uint8_t {
 };
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
-// have the feature. The bit values are compatible with release 1.0, which sends 4 if it has no Lua
-// and 5 if it has.
+// have the feature. The bits match what release 1.0 sends: 4 without Lua, and 5 with Lua.
 using Capabilities = std::uint32_t;
 inline constexpr Capabilities kCanRunScripts = 1;
 inline constexpr Capabilities kCanRunCommands = 4;  // set in every build

@@ -21,7 +21,7 @@
 
 namespace seshat {
 
-// The number of databases in a cluster: 16 with one shard, as in Redis, and 1024 with many shards.
+// A cluster with one shard has 16 databases, like Redis. A sharded cluster can have up to 1024.
 inline constexpr std::uint32_t kStandardDatabaseCount = 16;
 inline constexpr std::uint32_t kMaxDatabases = 1024;
 

@@ -246,9 +246,9 @@ class FieldReader {
   std::uint32_t version_ = 0;
 };
 
-// record_to_encode() converts a list element to the record that is encoded for it.
-// decode_list_element() decodes an element and appends it to a list. Overload both for element
-// types that have no describe().
+// To support lists of a type that has no describe(), overload the next two functions.
+// record_to_encode() converts one element to an encodable record. decode_list_element() decodes one
+// element and appends it to the list.
 template <class Record, class Out>
 [[nodiscard]] const Record& record_to_encode(const Record& element,
                                              const FieldWriter<Out>& /*by*/) {

@@ -157,8 +157,8 @@ struct MessageReader {
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
-  // expected. `in->callback` reveals this mismatch: nanopb delivers numbers in a temporary stream
-  // that does not use our callback.
+  // expected. nanopb passes numbers in a temporary stream, which we recognize by its different
+  // `in->callback`.
   template <class Message, class T>
   static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {

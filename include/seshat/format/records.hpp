@@ -37,7 +37,7 @@ inline constexpr std::uint32_t kNewestRecordVersion = 7;
 inline constexpr std::uint32_t kRaftConfigRecordVersion = 2;
 // The highest record version of release 1.0.
 inline constexpr std::uint32_t kFirstReleaseRecordVersion = 6;
-// The format versions of log operations in release 1.0; min_operation_version() picks one by type.
+// In release 1.0, an operation's format version depends on its type (min_operation_version()).
 inline constexpr std::uint32_t kCommandOperationVersion = 4;
 inline constexpr std::uint32_t kScriptOperationVersion = 5;
 // These functions convert between a cluster version and the format versions of operations and
@@ -95,7 +95,7 @@ struct StoredValue {
   Index mod_index;  // index of the log entry that last changed the value
 };
 
-// The progress of a state machine. It is written in the same batch as the data it describes.
+// Records how far a state machine has applied the log. It is stored atomically with the data.
 struct MachineState {
   Index applied_index;
   Term applied_term;
@@ -105,7 +105,8 @@ struct MachineState {
   Index configuration_index = {};
   raft::Configuration configuration = {};
   std::uint64_t expiring_count = 0;  // number of keys with a time to live, in all databases
-  // The log index since which key deletions are recorded for WATCH (kv/keyspace.hpp); 0: never.
+  // The log index at which the shard began to record key deletions, which WATCH needs
+  // (kv/keyspace.hpp). 0 if recording has not begun.
   Index removals_since = {};
   // These two fields support WATCH on absent keys. `last_creation` is the index of the last log
   // entry that created a key. `creation_before_flush` is the value that `last_creation` had at the
@@ -226,7 +227,7 @@ enum class OperationType : std::uint8_t {
 // Identifies a published message (cluster/message_order.hpp).
 struct PubSubMessageId {
   NodeId source = {};        // the publishing node, or script_publisher_id() for a script's message
-  std::uint64_t number = 0;  // the node's sequence number, or a script's log index; 0: no message
+  std::uint64_t number = 0;  // sequence number, or log index if a script published it; 0: none
 
   friend bool operator==(const PubSubMessageId&, const PubSubMessageId&) = default;
 };
@@ -244,8 +245,8 @@ struct KeyScope {
     kDatabase = 1,  // the keys of the selected database
     kSlot = 2,      // the keys of `slot` in database 0
     kNone = 3,
-    // In database 0, each script may use the slot of its first key. In other databases, this is the
-    // same as kDatabase.
+    // In database 0, each script is limited to the hash slot of its own first key. In any other
+    // database, a script may use all keys of that database.
     kEachSlot = 4,
   };
   Kind kind = Kind::kAll;
@@ -257,7 +258,7 @@ struct KeyScope {
 // How full the disks are, which decides whether scripts may add data. Never renumber the values.
 enum class DiskSpaceState : std::uint8_t {
   kHasRoom = 0,  // all scripts may add data
-  kLow = 1,      // as in Redis, a script may add data only with allow-oom or after its first write
+  kLow = 1,      // a script may add data only if it has the allow-oom flag or has already written
   kFull = 2,     // no script may add data
 };
 
@@ -285,8 +286,9 @@ struct Operation {
   // The id of an earlier Pub/Sub message. Subscribers must receive it before anything that this
   // operation's scripts publish.
   PubSubMessageId after_message = {};
-  // The memory limit for each script; 0 means 256 MB. Since 1.1, it also limits the operation's
-  // writes. The leader sets it to the smallest limits.max_memory_per_write_mb of all nodes.
+  // The memory limit for each script; 0 means 256 MB. Since release 1.1, the limit also applies to
+  // the data that the operation writes. The leader sets it to the smallest
+  // limits.max_memory_per_write_mb of all nodes.
   std::uint64_t max_memory_bytes = 0;
   // The keys that the operation's scripts may use.
   KeyScope scope = {};
@@ -295,13 +297,13 @@ struct Operation {
   // (kv/shards/access_state.hpp).
   std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
   std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
-  // Keeps pipelined writes in order. If any write of this client has been refused since this log
-  // index, this write is refused too.
+  // Keeps pipelined writes in order. The shard refuses this write if it has refused an earlier
+  // write of the same connection at or after this log index.
   Index ordered_since = {};
   bool awaits_locks = false;            // the leader may wait for locked keys (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
   DiskSpaceState disk_state = {};       // since 1.1: whether disk space lets scripts add data
-  bool tracks_keys = false;  // since 1.1: report the keys that scripts read, for CLIENT TRACKING
+  bool tracks_keys = false;  // since 1.1: report the keys read by scripts, for CLIENT TRACKING
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -340,9 +342,9 @@ struct ClusterMembership {
   // The incarnation (data directory id) of the node that bootstraps the SQL group; 0: none.
   std::uint64_t sql_founder = 0;
   // The next three fields were added in release 1.1.
-  bool has_restored_sql = false;  // an SQL database was restored, so no node may create one
-  // Identifies the history of SQL commits. `seshat recover` sets a new random id, because a
-  // recovery may lose commits. 0: there was no recovery.
+  bool has_restored_sql = false;  // SQL data came from a backup; don't create a new database
+  // A random id that `seshat recover` changes, to signal that SQL commits may have been lost. It is
+  // 0 if the cluster was never recovered.
   std::uint64_t sql_history = 0;
   std::uint64_t last_backup_ms = 0;  // Unix time of the last complete backup; 0: none
 
@@ -370,8 +372,8 @@ struct GroupInfo {
   std::vector<std::uint32_t> databases = {};  // the databases other than 0 that the group owns
   std::uint64_t preferred_in = 0;  // ShardMap::epoch when an operator last chose the leader
   NodeId survivor = {};            // the node that may become sole voter after quorum loss; 0: none
-  // The first voters and their data directory ids. Set only for a shard that was added to a running
-  // cluster.
+  // The group's initial voters, each with the id of its data directory. Set only for a shard that
+  // was added to a running cluster.
   std::map<NodeId, std::uint64_t> founders = {};
   std::uint64_t changed_in = 0;  // since 1.1: ShardMap::epoch when the group last got or lost keys
   // Whether the cluster has permanently stopped using the group. This happens to a group that has
@@ -429,9 +431,9 @@ struct ShardMap {
   std::vector<GroupInfo> other_groups = {};  // groups that are not shards, such as the system group
   // Data directory ids of nodes that were declared lost and may not return.
   std::vector<std::uint64_t> fenced = {};
-  // The last epoch that moved keys to another shard or updated `rules_since`.
+  // The value of `epoch` when routing last changed: keys moved, or `rules_since` was updated.
   std::uint64_t routing_epoch = 0;
-  // The last epoch that changed which keys a script may use together (script_key_scope_of()).
+  // The epoch of the last change to the scripts' key restrictions (script_key_scope_of()).
   std::uint64_t rules_since = 0;
   // The latest plan for moving keys between shards, if any.
   std::optional<MovePlan> plan = {};
@@ -499,11 +501,11 @@ struct Hello {
   std::uint32_t min_protocol_version = kMinPeerProtocolVersion;
   std::uint32_t max_protocol_version = kMaxPeerProtocolVersion;
   std::string cluster_id;          // the id of the sender's cluster; empty: not known yet
-  std::uint64_t members_hash = 0;  // hash of initial_members, compared while there is no cluster id
+  std::uint64_t members_hash = 0;  // hash of initial_members; stands in for a missing cluster id
   NodeId node_id;
   std::uint64_t incarnation = 0;  // random id of the sender's data directory
   bool empty = false;             // the node has neither a log nor a vote (a new or wiped node)
-  bool log_is_empty = false;      // the node has no log entries, but may have voted
+  bool log_is_empty = false;      // the node has no log entries (it may still have cast a vote)
   std::string client_addr;
   std::string addr;                      // the sender's address for other nodes
   std::uint64_t membership_version = 0;  // version of the sender's member list; 0: no list yet
@@ -612,8 +614,8 @@ struct NodeStatus {
   bool disk_has_stalled = false;  // the node's disk stalled recently
   std::optional<MoveReport> move = {};
   // The remaining fields were added in release 1.1.
-  std::vector<NodeId> reached = {};  // the voters that the node can reach
-  bool has_cut_link = false;         // some member is reachable from a peer, but not from this node
+  std::vector<NodeId> reached = {};   // the voters that the node can reach
+  bool has_cut_link = false;          // the node can't reach a member that another node can reach
   std::uint64_t move_room_bytes = 0;  // disk space available for keys that move here; 0: unknown
   std::uint32_t leader_priority = 0;  // the setting node.leader_priority; 0: the default
 
@@ -638,8 +640,8 @@ struct ForwardedRequest {
   std::uint64_t id = 0;  // the sender's sequence number for the request; never 0
   GroupId group;
   std::string operation;       // the encoded Operation to propose; empty for a read
-  std::uint64_t after_id = 0;  // a read must see the sender's writes up to this request id
-  Term term;  // the leader's expected term; a leader of another term refuses the request
+  std::uint64_t after_id = 0;  // for a read: id of the sender's last write that it must see
+  Term term;                   // the leader refuses the request unless this is its current term
   // The tracing threshold. If the request takes at least this long, the leader includes a trace in
   // its reply. 0 disables tracing.
   std::uint32_t steps_from_us = 0;
@@ -659,7 +661,7 @@ struct ForwardedReply {
   std::int64_t integer = 0;   // for a write: its result, if that is an integer
   std::string reply = {};
   std::vector<TraceStep> steps = {};  // the trace, if requested; parent steps come first
-  bool was_slow = false;              // other entries had to wait for this write
+  bool was_slow = false;              // this write delayed other log entries
   std::string called = {};            // the commands that scripts called (ScriptCallRecorder)
 
   friend bool operator==(const ForwardedReply&, const ForwardedReply&) = default;
@@ -675,7 +677,7 @@ enum class PubSubMessageKind : std::uint8_t {
   kShardMessage = 1,  // SPUBLISH
   // Asks the receiver to stop relaying messages, because the sender has no subscribers.
   kPause = 2,
-  kResume = 3,        // the sender wants messages again, and waits for kResumed
+  kResume = 3,        // asks the receiver to relay Pub/Sub messages again
   kResumed = 4,       // answers kResume: all messages are sent from now on
   kCountRequest = 5,  // asks for the receiver's subscriber counts (server/commands/pubsub.hpp)
   kCountReply = 6,
@@ -687,8 +689,8 @@ struct Published {
   std::uint64_t number = 0;  // a message's sequence number; in a request or reply, the request's id
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
-  // The index of a log entry whose scripts published messages. Subscribers must receive those
-  // messages before this one.
+  // Keeps Pub/Sub messages in order. Before this message, subscribers must receive everything that
+  // was published by the scripts in the log entry with this index.
   Index after_entry = {};
   GroupId after_group = {};  // the group whose log contains `after_entry`
   friend bool operator==(const Published&, const Published&) = default;
@@ -742,9 +744,9 @@ struct Frame {
   // Client requests that the sender forwards to the leader.
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
-  bool heard = false;  // since sending its previous frame, the sender has heard from the receiver
-  // The size of a message body that is too large for one frame, or 0. This frame then holds only
-  // that message, and later frames carry the body in `piece`.
+  bool heard = false;  // confirms that the sender has recently heard from the receiver
+  // If not 0, this frame announces a message that is too large for one frame, and this is the size
+  // of its body. The body follows in the `piece` fields of later frames.
   std::uint64_t body_size_bytes = 0;
   std::string piece;  // the next chunk of a large message body
   // Pub/Sub messages and their control messages.
@@ -753,7 +755,7 @@ struct Frame {
   std::vector<EncodedMessage> encoded = {};
   // The remaining fields were added in release 1.1. They are 0 if unused.
   std::uint64_t stream_token = 0;  // ties a heartbeat connection to its stream (heartbeats.hpp)
-  // Sequence number of `status`, shared by the main and heartbeat connections.
+  // The sequence number of `status`. The main and heartbeat connections use the same counter.
   std::uint64_t status_number = 0;
   std::uint64_t sent_bytes = 0;  // the sender's byte count, for flow control (peer/send_window.hpp)
   std::uint64_t delivered_bytes = 0;  // the peer's `sent_bytes`, echoed as an acknowledgement
@@ -806,7 +808,7 @@ struct FounderReport {
   std::uint64_t settings_hash = 0;  // hash of the settings initial_members and shards
   bool is_undecided = false;        // the node is empty, and has not founded or joined a cluster
   bool knows_cluster = false;       // the node is in a cluster, or knows that one exists
-  // Data directory id of each founding node, once the nodes have agreed.
+  // The data directory id of each initial member. Empty until the nodes agree to form a cluster.
   std::map<NodeId, std::uint64_t> incarnations = {};
 
   friend bool operator==(const FounderReport&, const FounderReport&) = default;

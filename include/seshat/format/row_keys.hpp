@@ -48,8 +48,9 @@
 
 namespace seshat {
 
-// The first byte of a row key, which says what the row stores. The kDatabase... variants mark row
-// keys that contain a database's storage number. The plain variants are for storage number 0.
+// The first byte of a row key, which says what the row stores. Keys with a kDatabase... prefix also
+// contain a storage number, which identifies their Redis database. kValueRowPrefix and
+// kExpiryRowPrefix imply storage number 0.
 inline constexpr char kValueRowPrefix = '\x10';
 inline constexpr char kDatabaseValueRowPrefix = '\x11';
 inline constexpr char kExpiryRowPrefix = '\x20';
@@ -61,8 +62,8 @@ inline constexpr std::string_view kImportProgressRowKey = "\x79";
 inline constexpr std::size_t kValueRowKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.
 inline constexpr std::size_t kExpiryRowKeyHeaderBytes = 17;
-// The combined size of the fields CC and DD in the table above. A row key omits both fields if its
-// storage number is 0.
+// The size of the two row key fields that identify the database (CC and DD in the table above). The
+// database with storage number 0 omits both fields.
 inline constexpr std::size_t kDatabaseFieldsBytes = 8;
 
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
@@ -146,9 +147,8 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
 }
 
-// Returns the row key under which the last deletion of `value_key` is recorded. It contains only 16
-// bits of hash, so many keys share one row. The hash includes the storage number, to separate equal
-// keys in different databases.
+// Returns the key of the row that records when `value_key` was last deleted. The row is chosen by a
+// 16-bit hash of the key and its database's storage `number`, so many keys share one row.
 [[nodiscard]] inline std::string last_removal_row_key(std::uint32_t number,
                                                       std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio

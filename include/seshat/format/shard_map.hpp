@@ -108,9 +108,9 @@ namespace seshat {
   return owners;
 }
 
-// Returns which keys a script in database 0 may use. In an unsharded cluster, it may use all keys.
-// If one shard holds all of database 0, it may use that database. Otherwise it may use one slot.
-// During a resharding, the narrower of the old and new scopes applies.
+// Returns which keys a script in database 0 may use. An unsharded cluster allows all keys. A
+// sharded cluster allows only the keys of database 0. If that database is split across shards, or
+// is about to be, the script is limited to one hash slot.
 [[nodiscard]] inline KeyScope::Kind script_key_scope_of(const ShardMap& map) {
   if (key_owning_groups(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
   const auto is_part = [](const auto& keys) {
@@ -152,7 +152,8 @@ class RoutingTable {
   [[nodiscard]] const ShardMap& shard_map() const { return shard_map_; }
   // Returns whether this node has the cluster's shard map. A joining node has none yet.
   [[nodiscard]] bool has_shard_map() const { return has_shard_map_; }
-  // Returns the last epoch that changed where keys live, or which keys a script may use together.
+  // Returns the shard map version in which routing last changed. Routing changes when keys move to
+  // another shard, or when the key restrictions for scripts change.
   [[nodiscard]] std::uint64_t routing_epoch() const { return shard_map_.routing_epoch; }
   // Returns whether kFirstDataGroup has all keys. Such a cluster acts like one Redis server.
   [[nodiscard]] bool is_unsharded_cluster() const {

@@ -74,9 +74,9 @@ struct Ownership {
     kKeeping = 4,
   };
 
-  // The keys that have moved out of this shard, or are still moving in. Their rows are invisible.
-  // Keys that never belonged to this shard need no entry, because requests for them are never
-  // routed here.
+  // The keys that have moved out of this shard, or are still moving in. The shard hides them from
+  // clients. Other keys that the shard does not own are not listed, because requests for them never
+  // arrive here.
   KeySet absent;
   std::uint64_t changed_in = 0;  // ShardMap::epoch when the shard last gained or lost keys
   // The oldest ShardMap::epoch that this shard accepts. Requests that were routed with an older map
@@ -93,10 +93,10 @@ struct Ownership {
   bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
-  // A fingerprint of the numbers that identify the databases in row keys. Flushing a database
-  // changes its number, so the fingerprint reveals a flush during the move.
+  // Detects whether a database was flushed during the move. This is a hash of the databases'
+  // storage numbers, and a flush assigns a new storage number.
   std::uint64_t numbers = 0;
-  std::vector<KeyCount> counts;  // key counts of each database for which rows have arrived
+  std::vector<KeyCount> counts;  // number of keys that have reached the target shard, by database
 
   // The remaining fields were added in release 1.1.
   std::optional<KeySet> received;  // all keys that have ever moved to this shard
@@ -131,13 +131,13 @@ struct CommitStep {
 
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
-  // In a kPrepare step: the shard that decides whether the transaction commits. If 0, the step
-  // only locks the whole shard for a backup.
+  // In a kPrepare step: the shard that decides whether the transaction commits. 0 marks a step that
+  // is not part of a client's transaction, but locks a whole shard for a backup.
   GroupId home = {};
   std::vector<GroupId> others = {};  // in a kCommit step: the other participating shards
   bool needs_absent_keys = false;  // the transaction requires that none of its keys exist (MSETNX)
   bool is_committed = false;       // in a kFinish step: true to commit, false to abort
-  // Finished transactions whose decisions can be deleted.
+  // Finished transactions. The shard no longer needs to remember whether they committed.
   std::vector<TransactionId> forgotten = {};
   // The transaction's priority in lock conflicts (node/lock_queue.hpp). It is set in kPrepare and
   // kCommit steps since release 1.1.
@@ -165,8 +165,8 @@ struct TransactionRow {
   return type == OperationType::kCommitStep || type == OperationType::kCommitScripts;
 }
 
-// Returns whether `operation` is a commit step without commands, such as kFinish or kAbort. A
-// stopping node still proposes such steps, so that it leaves no locks behind.
+// Returns whether `operation` is a step of two-phase commit that carries no commands, such as
+// kFinish or kAbort. A node proposes these steps even during shutdown, so that no keys stay locked.
 [[nodiscard]] inline bool is_transaction_cleanup_step(const Operation& operation) {
   return operation.type == OperationType::kCommitStep && operation.arguments.size() == 1;
 }

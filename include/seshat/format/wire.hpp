@@ -136,8 +136,8 @@ class Writer {
     buffered_bytes_ = static_cast<std::size_t>(at - buffer_.data());
   }
 
-  // The size of the buffer that collects varints until the next bytes field. Appending each varint
-  // to the string would be slow.
+  // Varints are collected in a buffer of this size, because appending them to `out_` one by one
+  // would be slow.
   static constexpr std::size_t kBufferSizeBytes = 128;
   std::string& out_;
   std::array<char, kBufferSizeBytes> buffer_;
@@ -243,8 +243,8 @@ class Reader {
 
 // ---- Writer -------------------------------------------------------------------------------------
 
-// Appends the buffered varints to the string. This function is not inlined, because inlining adds a
-// third to the instruction count of each number.
+// Appends the buffered varints to the string. Inlining this function would make writing a number
+// take a third more instructions.
 [[gnu::noinline]] inline void Writer::flush() {
   out_.append(buffer_.data(), buffered_bytes_);
   buffered_bytes_ = 0;

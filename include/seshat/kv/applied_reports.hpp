@@ -43,7 +43,8 @@ template <class Report>
 class ApplyReportQueue {
  public:
   // ---- The event loop
-  // Turns reporting on. Returns false if a batch is already being applied without a report.
+  // Turns reporting on. Returns false if the log entries that are being applied right now may go
+  // unreported.
   [[nodiscard]] bool try_enable_reporting() {
     is_reporting_enabled_ = true;
     return !has_unreported_batch_;
@@ -61,9 +62,8 @@ class ApplyReportQueue {
     has_queued_reports_ = !queued_reports_.empty();
     return taken;
   }
-  // Turns reporting off until the next try_enable_reporting(), and discards pending reports. A
-  // batch that is being applied may still publish its report. The next disable_reporting() discards
-  // that report.
+  // Turns reporting off until the next try_enable_reporting(), and discards pending reports. If log
+  // entries are being applied right now, one more report may still arrive.
   void disable_reporting() {
     if (is_reporting_enabled_) is_reporting_enabled_ = false;
     if (!has_queued_reports_) return;
@@ -73,9 +73,9 @@ class ApplyReportQueue {
   }
 
   // ---- Applying
-  // Starts the report of a new batch. try_enable_reporting() may run concurrently. Setting
-  // has_unreported_batch_ first makes that race safe: either this batch is reported, or
-  // try_enable_reporting() returns false.
+  // Starts the report for the next batch of log entries. The order of the assignments matters,
+  // because another thread may call try_enable_reporting() at the same time. That call must return
+  // false if this batch goes unreported.
   void begin_batch() {
     has_unreported_batch_ = true;
     should_report_batch_ = is_reporting_enabled_;
@@ -87,8 +87,8 @@ class ApplyReportQueue {
   [[nodiscard]] Report& batch_report() { return batch_report_; }
   // Discards the current report. Call this function after rolling back the batch's changes.
   void discard_batch_report() { batch_report_ = {}; }
-  // Passes the batch's report to the event loop. The batch's rows must already be visible. `last`
-  // is the index of the batch's last entry.
+  // Passes the report about a batch of applied log entries to the event loop. The batch's writes
+  // must already be visible to readers. `last` is the index of the batch's last log entry.
   void publish_batch_report(Index last) {
     has_unreported_batch_ = false;
     if (!should_report_batch_ || batch_report_.empty()) return;
@@ -107,7 +107,7 @@ class ApplyReportQueue {
   static constexpr std::size_t kMaxQueuedReports = 64;
 
   std::atomic<bool> is_reporting_enabled_{false};
-  std::atomic<bool> has_unreported_batch_{false};  // the current batch's changes are not collected
+  std::atomic<bool> has_unreported_batch_{false};  // log entries are being applied without a report
   // The state of the batch that is being applied.
   bool should_report_batch_ = false;
   Report batch_report_;
@@ -120,8 +120,7 @@ class ApplyReportQueue {
 // The keys that applied log entries have changed, for invalidating client-side caches.
 class ChangedKeys {
  public:
-  // Maps each key to the log index of its change. The index is 0 if several entries changed the
-  // key.
+  // Maps each key to the index of the log entry that changed it, or to 0 if several entries did.
   using Keys = std::map<std::string, Index, std::less<>>;
 
   [[nodiscard]] const Keys& keys() const { return keys_; }
@@ -174,7 +173,7 @@ struct KeyReadiness {
   // The value of `elements` that wakes all blocked clients.
   static constexpr std::uint64_t kWakeAllWaiters = ~std::uint64_t{0};
   std::uint64_t elements = 0;  // how many blocked clients can get an element
-  // Whether `elements` adds to the earlier count instead of replacing it.
+  // How to merge two reports for one key: true adds their `elements`, false keeps the later count.
   bool is_incremental = false;
   std::uint64_t fill_order = 0;  // the order in which keys gained elements; set by ReadyKeys
 };
@@ -184,7 +183,7 @@ struct ReadyKeys {
   using Key = std::pair<std::uint32_t, std::string>;  // the database index and the key name
 
   std::map<Key, KeyReadiness> keys;
-  // Whether any key may have changed, because of SWAPDB or an installed snapshot.
+  // Whether all keys must be treated as changed, as after SWAPDB or the installation of a snapshot.
   bool all_keys_changed = false;
   // The highest KeyReadiness::fill_order assigned so far.
   std::uint64_t last_fill_order = 0;
@@ -199,9 +198,9 @@ struct ReadyKeys {
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
     return sorted;
   }
-  // Merges `gain` into the report for `key`. A report that wakes all clients (kWakeAllWaiters) is
-  // never overwritten. Otherwise, clients blocked on a stream could miss its deletion if the key is
-  // created again.
+  // Merges `gain` into the report for `key`. If the report already says to wake all clients, it
+  // stays that way. For example, the clients blocked on a deleted stream must wake up even if the
+  // key is then recreated.
   void add(Key key, const KeyReadiness& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyReadiness& known = at->second;
@@ -220,8 +219,7 @@ struct ReadyKeys {
 // Collects the keys that have gained elements, so that blocked clients can be woken.
 class ReadyKeyReports : public ApplyReportQueue<ReadyKeys> {
  public:
-  // Adds `key` to the current batch's report. `gain` says how many blocked clients the key can
-  // serve.
+  // Reports that `key` has gained elements. `gain` says how many blocked clients should be woken.
   void add_ready_key(std::uint32_t database, std::string_view key, const KeyReadiness& gain) {
     batch_report().add({database, std::string(key)}, gain);
   }
@@ -243,20 +241,20 @@ class DatabaseStorageNumbers {
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return storage_numbers_[database];
   }
-  // Returns whether no storage number has changed since seqlock_version() returned `version`. If
-  // none has, all rows read in that time were looked up under the right numbers.
+  // Returns true if the databases' storage numbers are the same as when seqlock_version() returned
+  // `version`. If the result is false, the caller may have read rows of the wrong database.
   [[nodiscard]] bool is_unchanged_since(std::uint64_t version) const {
     return version % 2 == 0 && seqlock_version_ == version;
   }
 
   // ---- Applying
-  // Begins a seqlock write if `next` changes any storage number. Call this function before the
-  // batch's rows become visible.
+  // If `next` changes the storage number of any database, begins a seqlock write to warn readers.
+  // Call this function before the writes of the applied log entries become visible.
   void begin_renumbering(const DatabaseStates& next) {
     if (seqlock_version_ % 2 == 0 && have_storage_numbers_changed(next)) ++seqlock_version_;
   }
-  // Stores the new storage numbers, and ends the seqlock write. Call this function once the batch's
-  // rows are visible.
+  // Publishes the databases' new storage numbers to other threads. The writes of the applied log
+  // entries must already be visible to readers.
   void finish_renumbering(const DatabaseStates& databases) {
     if (seqlock_version_ % 2 == 0 && !have_storage_numbers_changed(databases)) return;
     if (seqlock_version_ % 2 == 0) ++seqlock_version_;
@@ -279,7 +277,7 @@ class DatabaseStorageNumbers {
 
   // The seqlock counter for `storage_numbers_`. It is odd while the numbers are changing.
   std::atomic<std::uint64_t> seqlock_version_{0};
-  // The storage number of each database, by the index that clients pass to SELECT.
+  // Maps a database index, as passed to SELECT, to the number that identifies the database on disk.
   std::array<std::atomic<std::uint32_t>, kMaxDatabases> storage_numbers_{};
 };
 

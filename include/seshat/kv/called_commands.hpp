@@ -61,7 +61,7 @@ class ScriptCallRecorder {
       monitor_lines_ += "0 \"... (further calls are not shown)\"\n";
   }
 
-  // Returns whether the keys that scripts read are recorded, for CLIENT TRACKING.
+  // Returns whether this recorder collects the keys read by scripts. CLIENT TRACKING needs them.
   [[nodiscard]] bool is_tracking_keys() const { return is_tracking_keys_; }
   // Records that the script has read `key`, for CLIENT TRACKING. Stops tracking if there are too
   // many keys.
@@ -90,9 +90,10 @@ class ScriptCallRecorder {
     return keys;
   }
 
-  // These markers flag a script as unsafe for sharding. The report lists them like commands.
-  // kCrossSlotMarker means that the script would fail if database 0 were sharded.
-  // kCrossDatabaseMarker means that the script would fail in any cluster with several shards.
+  // These markers flag a script as unsafe for sharding. encode_report() lists them among the names
+  // of the called commands. kCrossSlotMarker means that the script would fail if database 0 were
+  // sharded. kCrossDatabaseMarker means that the script would fail in any cluster with several
+  // shards.
   static constexpr std::string_view kCrossSlotMarker = "!slots";
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
   // Records the marker `name`, unless it is already recorded.

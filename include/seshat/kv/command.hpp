@@ -45,12 +45,13 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 // The value of ReadCall::first_key_position if no hash slot was precomputed. No argument has this
 // position.
 inline constexpr int kNoKeyPosition = 1 << 30;
-// The minimum work limit, in Lua instructions, for a script that runs as a read. The limit can be
+// A script that runs as a read may execute at least this many Lua instructions. The limit can be
 // high, because reads do not delay writes.
 inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
-// Lets a read fetch the current time lazily, once it finds a key that can expire. The fields are
-// the arguments of ReplicatedStore::expiry_check_times(). Only the event loop may use this struct.
+// Lets a read command postpone getting the current time until it finds a key that can expire. The
+// fields are the arguments of ReplicatedStore::expiry_check_times(). Only the event loop may use
+// this struct.
 struct LazyReadTimes {
   const ReplicatedStore& store;
   GroupId group;
@@ -72,8 +73,8 @@ struct ReadCall {
   // limits.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
-  // The number that identifies `database` in row keys (format/databases.hpp). A scan that is not in
-  // a transaction or script looks up this number itself.
+  // The number that identifies `database` in row keys (format/databases.hpp). Scans use this field
+  // only inside a transaction or script.
   std::uint32_t database_storage_number = 0;
   // The seed for commands that choose elements at random. In a log entry, every replica uses the
   // same seed. 0 means that the command picks its own seed.
@@ -95,8 +96,8 @@ struct ReadCall {
   ScriptCallRecorder* call_recorder = nullptr;  // may be null
   // The keys that the shard does not own. Scans skip them. May be null.
   const KeySet* unowned_keys = nullptr;
-  // The Seshat release whose behavior the command must follow. Outside of log entries, this is
-  // always the newest release.
+  // The Seshat release whose behavior the command must follow. Only a read that runs as part of a
+  // log entry may have to follow an older release.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
   // The work limit for a script, in Lua instructions. The limit does not apply on a thread that
   // must return quickly (`budget.must_finish_quickly`).
@@ -106,8 +107,8 @@ struct ReadCall {
   // Returns the clock values by which this read decides whether a key has expired.
   [[nodiscard]] ExpiryCheckTimes times() const;
 
-  // Looks up `key`. Returns kFound, kAbsent, or why the answer is unknown. `value.data` points into
-  // `scratch`.
+  // Looks up `key`. Any result other than kFound or kAbsent says why the lookup did not finish.
+  // `value.data` points into `scratch`.
   [[nodiscard]] Lookup get(std::string_view key, StoredValue& value) const;
   // Looks up several keys atomically. Calls visit(value) for each, with nullptr for an absent key,
   // until `visit` returns false.
@@ -139,9 +140,8 @@ struct WriteCall {
   bool may_defer_slow_checks = false;
 
   [[nodiscard]] bool is_validation_only() const { return keys == nullptr; }
-  // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
-  // false if the entry's work limit is exceeded. If a script calls the command, the work is charged
-  // even while the arguments are only being validated.
+  // Counts `bytes` against the work limit of the current log entry, and returns false if the limit
+  // is exceeded. Counts nothing if the cluster is older than `version`.
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
                                                    std::uint64_t bytes) const {
     return entry == nullptr || entry->keys.try_charge_work_since_version(version, bytes);
@@ -216,8 +216,8 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // The RESP2 encoding of a null array. Write commands must append this constant instead of calling
-// null_array(). Their replies are built in RESP3, which has only one kind of null, so a RESP2
-// client would get a null string.
+// null_array(). Their replies are first built in RESP3, which has no null array. A RESP2 client
+// would therefore receive the result of null_array() as a null string.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -269,8 +269,8 @@ void bound_write_handler(WriteCall& call) {
 using BlockTimeoutFunction = std::optional<std::uint64_t> (*)(Args args);
 // Returns whether these arguments make a write command read-only.
 using IsReadOnlyFunction = bool (*)(Args args);
-// Returns the consumer group of a request. Requests of different groups do not compete for
-// elements.
+// Returns the stream consumer group that a request reads for. Clients in different consumer groups
+// can all receive the same stream entry.
 using ConsumerGroupFunction = std::string_view (*)(Args args);
 // Builds an AdminRequest from the arguments. If the function returns an error text, the request is
 // not sent.
@@ -335,7 +335,7 @@ enum CommandFlag : std::uint32_t {
 // request_policy.
 enum class AccessScope : std::uint8_t {
   kKeys,            // the keys in the arguments
-  kEachKey,         // each key in the arguments independently, so the command can be split by shard
+  kEachKey,         // like kKeys, but each shard can process its own keys independently
   kPatterns,        // the keys in the arguments, and the keys that SORT's patterns refer to
   kSlot,            // all keys of the slot given in the arguments
   kDatabase,        // all keys of the selected database
@@ -347,13 +347,13 @@ enum class AccessScope : std::uint8_t {
 
 // How the replies of several shards become one, like Redis' response_policy.
 enum class ReplyMergePolicy : std::uint8_t {
-  kAllSucceeded,  // return the first error, or any shard's reply if none failed
+  kAllSucceeded,  // return the first error; if all shards succeed, return any one reply
   kOneSucceeded,  // like kAllSucceeded, but ignores "not found" if any shard succeeds
   kSum,
   kLogicalAnd,   // combine the shards' arrays with AND, element by element
   kConcatenate,  // concatenate the shards' arrays
   kByKey,        // merge the shards' arrays in the order of the request's keys
-  kRandom,       // pick a random reply that is not null
+  kRandom,       // pick one of the shards' non-null replies at random
   kCursor,       // query one shard at a time; the cursor identifies the shard
 };
 
@@ -363,7 +363,7 @@ enum class Resp2Conversion : std::uint8_t {
   kFlatPairs,         // an array of pairs becomes a flat array
   kPairsByKey,        // a map becomes an array of pairs; each null becomes a null array
   kNullArrays,        // each null becomes a null array
-  kEndsWithNullArray  // a null at the end becomes a null array
+  kEndsWithNullArray  // if the reply ends with a null, that null becomes a null array
 };
 
 // Where a command's keys are among its arguments. A position of 0 means "none".

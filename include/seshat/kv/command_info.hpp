@@ -53,9 +53,9 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
   return names;
 }
 
-// Returns the command's request_policy and response_policy tips. Concatenating the replies needs no
-// tip, because clients do that by default.
-// See https://redis.io/docs/latest/develop/reference/command-tips/
+// Returns the command tips that tell cluster clients where to send a command (request_policy) and
+// how to merge the replies (response_policy). By default, clients concatenate the replies. See
+// https://redis.io/docs/latest/develop/reference/command-tips/
 inline std::vector<std::string> routing_policy_tips(const Command& command) {
   constexpr std::array<std::string_view, 8> kResponsePolicies = {
       "all_succeeded", "one_succeeded", "agg_sum", "agg_logical_and", "", "", "special", "special"};
@@ -77,9 +77,9 @@ void write_string_set(const Names& names, resp::Writer& reply) {
   for (const auto& name : names) reply.simple_string(name);
 }
 
-// Writes the start of a Redis 7 key specification; the caller adds the three fields of "find_keys".
-// The search for keys begins at `index`. If `keyword` is given, the search begins after that word,
-// and `index` is the word's earliest position.
+// Begins a key specification, which tells clients where a command's keys are. Clients look for keys
+// from argument `index` onward, or after `keyword` if one is given. The caller must write the
+// remaining three fields of "find_keys".
 inline void begin_key_spec(std::string_view access, int index, std::string_view type,
                            resp::Writer& reply, std::string_view keyword = {}) {
   reply.map(3);

@@ -283,8 +283,8 @@ inline void append_footer(std::string& payload) {
   return value;
 }
 
-// Reads a payload whose footer has been removed. Accepts RDB strings above the size limit for
-// values, because one such string may pack many values.
+// Reads a DUMP payload without its footer. A string in the payload may exceed the value size limit,
+// because RDB can pack a whole collection into one string.
 class PayloadReader {
  public:
   PayloadReader(std::string_view value, std::uint64_t max_value_size_bytes)
@@ -338,10 +338,9 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
          longest_bytes <= max_value_size_bytes;
 }
 
-// Returns the work limit for validating a RESTORE payload. A payload is validated twice: when the
-// arguments are checked, and when the command is applied. If the first validation reaches its
-// limit, it leaves the decision to the second. The second counts towards the log entry's work
-// limit.
+// Returns the work limit for validating a RESTORE payload. The early argument check may give up on
+// a large payload. That is safe, because RESTORE validates the payload again when it is applied,
+// within the log entry's work limit.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
   if (call.entry == nullptr)
@@ -542,9 +541,9 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
 }
 
 // SESHAT.XRESTORE key part ...
-// Restores parts of a backup into the stream at `key`. A part is, for example, an entry or a
-// consumer group (backup/record.hpp). Conflicting parts are ignored, so it is safe to send a part
-// twice. This command exists because no Redis command can restore a deleted entry's pending state.
+// Restores a stream from a backup. Each `part` is a piece of the stream, such as an entry or a
+// consumer group (backup/record.hpp). It is safe to send a part twice. Standard Redis commands are
+// not enough, because they can't mark a deleted stream entry as pending.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;

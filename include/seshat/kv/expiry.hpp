@@ -58,7 +58,7 @@ struct ExpiryScanRequest {
 // The result of one scan of the expiry index.
 struct ExpiredKeys {
   std::vector<std::string> keys;
-  // No key outside `keys` expires before this time. The value is 0 if the scan has failed.
+  // The earliest time at which a further key may expire; 0 if the scan has failed.
   std::uint64_t next_expiry_at_ms = 0;
   // For each of `keys`, the internal number of its database (DatabaseState::number).
   std::vector<std::uint32_t> database_numbers = {};
@@ -79,7 +79,7 @@ struct ExpiredKeys {
   return place;
 }
 
-// Decides when the leader scans the expiry index, and tracks the entries that remove the keys.
+// Decides when the leader scans the expiry index, and tracks the removal of expired keys.
 //
 //   kIdle ── begin_scan_if_due() ──> kScanning ── on_scan_result() ──> kRemoving ──> kIdle
 //                                      ^                                       │
@@ -134,7 +134,7 @@ class ExpiryScheduler final : public Waiter {
   }
   // Returns whether more expired keys remain. If so, call begin_scan_if_due() at once.
   [[nodiscard]] bool has_more_expired_keys() const { return state_ == State::kHasMore; }
-  // Returns how many expired keys were removed by entries that this node proposed.
+  // Returns how many expired keys this node has removed as the leader.
   [[nodiscard]] std::uint64_t removed_key_count() const { return removed_key_count_; }
 
   // Records the outcome of a log entry that removed expired keys.
@@ -160,9 +160,9 @@ class ExpiryScheduler final : public Waiter {
   // The phase of key expiry. kHasMore means that another scan should follow at once.
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  // Ends a scan of the expiry index, and decides whether the next scan starts at once. If the
-  // removal failed or stopped early, the cursor does not advance. A later scan then finds the
-  // remaining keys again.
+  // Ends a scan of the expiry index, and decides whether the next scan starts at once. If some
+  // expired keys were not removed, the cursor stays in place, so that a later scan finds them
+  // again.
   void end_scan() {
     if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
@@ -187,9 +187,9 @@ class ExpiryScheduler final : public Waiter {
 
 namespace expiry_detail {
 
-// The maximum number of obsolete index rows that one scan skips. Such rows, for example those of a
-// flushed database, remain until a compaction. At the limit, the scan stops and treats its current
-// row as the next key to expire. At worst, the next scan then runs too early.
+// A scan of the expiry index stops after skipping this many obsolete rows, such as those of a
+// flushed database. It then reports the time in its current row as the next expiry time. At worst,
+// the next scan runs too early.
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
@@ -257,9 +257,9 @@ inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map
   return found;
 }
 
-// Returns an operation that removes one batch of the expired keys in `found`. `entry` is the
-// batch's index. `numbers` is a buffer that receives the keys' database numbers. The operation's
-// arguments point into `found` and `numbers`.
+// Returns an operation that removes expired keys. The keys in `found` may need several log entries,
+// and `entry` selects one of them, counting from 0. `numbers` is a buffer that receives the keys'
+// database numbers. The operation's arguments point into `found` and `numbers`.
 [[nodiscard]] inline Operation make_removal_operation(const ExpiredKeys& found,
                                                       std::vector<std::string>& numbers,
                                                       std::size_t entry = 0) {

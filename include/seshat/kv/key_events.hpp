@@ -197,8 +197,8 @@ class KeyEventCollector {
   }
 
   // ---- While entries are applied
-  // Starts collecting the events of the log entry `index`. First drops any events of this entry and
-  // later entries. Such events exist if a discarded batch is being applied again.
+  // Starts collecting the events of the log entry `index`. If the entry is being retried, drops the
+  // old events from `index` onwards.
   void begin_log_entry(raft::Index index, PubSubMessageId after = {}) {
     drop_events_from_index(index);
     entry_index_ = index;
@@ -270,7 +270,7 @@ class KeyEventCollector {
   std::atomic<KeyEventClasses> enabled_event_classes_{0};
   bool are_notifications_on_ = false;
   raft::Index entry_index_;
-  // The Pub/Sub message that subscribers must get before the current entry's messages.
+  // The Pub/Sub message that subscribers must get before any message from this log entry.
   PubSubMessageId preceding_message_id_;
   // Whether a script in the current log entry has published a Pub/Sub message.
   bool has_published_message_ = false;
@@ -334,8 +334,8 @@ inline bool has_incr_option(std::span<const std::string_view> args) {
   return false;
 }
 
-// Returns whether `event` stands for replacing a whole key. Redis then also sends the event "new",
-// even if the key existed.
+// Returns whether `event` means that a whole key was replaced. Redis then also sends the event
+// "new", even if the key existed.
 inline bool is_key_replacing_event(std::string_view event) {
   return event == "copy_to" || event == "rename_to" || event == "restore";
 }
@@ -409,8 +409,8 @@ inline void KeyEventCollector::on_key_written(std::uint32_t database, std::strin
     add_if_enabled(kGenericEvents, names.persist_event, database, key);
 }
 
-// Records the events for the removal of `key`. For MOVE, also puts "move_from" before "move_to", as
-// in Redis. They arrive in the opposite order, because our MOVE writes the new key first.
+// Records the events for the removal of `key`. Our MOVE writes the new key before it removes the
+// old one. Its events are reordered here, because Redis sends "move_from" before "move_to".
 inline void KeyEventCollector::on_key_removed(std::uint32_t database, std::string_view key) {
   const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
   const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;

@@ -59,7 +59,7 @@ class ScriptCompileTracker {
     return compilation_count_++ > 0;
   }
 
-  // The cost of this replica's script compilations that the log entry's budget did not pay for.
+  // The work that this replica spent compiling scripts without charging it to the log entry.
   std::uint64_t uncharged_work_units = 0;
 
  private:
@@ -137,7 +137,7 @@ class Keyspace {
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
     return is_import_batch_ ? 0 : machine_state_.time_ms;
   }
-  // Marks this entry as a batch of an import (kv/commands/import.hpp), in which nothing expires.
+  // Marks this log entry as part of an import (kv/commands/import.hpp). No key expires during it.
   // `database` is the only database that the import changes, or nullopt if it may change any.
   void begin_import_batch(bool is_last, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
@@ -160,9 +160,10 @@ class Keyspace {
   // Returns read-only access to the stored rows. Lookups fail once the current log entry has done
   // too much work.
   [[nodiscard]] const Batch& read_only_rows() const { return rows_; }
-  // Returns the writable rows, such as pages of collections. Access counts against the budget.
+  // Returns the writable rows, such as pages of collections. Access counts towards the log entry's
+  // work and memory limits.
   [[nodiscard]] BudgetedBatch& rows() { return rows_; }
-  // Returns whether the entry has exceeded its budget for work or memory. All its changes must then
+  // Returns whether the log entry has exceeded its work or memory limit. All its changes must then
   // be undone (Outcome::Kind::kTooLarge).
   [[nodiscard]] bool is_over_budget() const { return rows_.is_over_budget(); }
   // Records that a command has exceeded a limit. The enclosing transaction or script will be
@@ -220,15 +221,15 @@ class Keyspace {
   // Removes the key if it has expired, and returns whether it was removed.
   bool remove_if_expired(std::string_view key);
   // Removes some expired fields of a hash. Returns false if the hash has none. During an import,
-  // returns the same result but removes nothing.
+  // only checks for expired fields.
   bool remove_expired_fields(std::string_view key);
   // Returns whether a watched key is unchanged since WATCH created `token`.
   [[nodiscard]] bool is_watched_key_unchanged(std::string_view key, const struct WatchToken& token);
-  // Returns the earliest expiry time that this entry has set, or kNeverExpires.
+  // Returns the earliest expiry time that this log entry has set, or kNeverExpires.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
-  // Returns how many expiry times this log entry has passed to schedule_expiry_scan().
+  // Returns the number of schedule_expiry_scan() calls for this log entry.
   [[nodiscard]] std::uint64_t new_expiry_count() const { return new_expiry_count_; }
-  // Returns the size of the values and pages that the entry has written.
+  // Returns the size of the values and pages that the log entry has written.
   [[nodiscard]] std::uint64_t written_bytes() const {
     return written_value_bytes_ + rows_.changed_value_bytes();
   }
@@ -238,7 +239,8 @@ class Keyspace {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kWriteToCopyCostRatio : 0);
   }
-  // Returns the entry's memory limit, given the operation's limits for reply size and memory.
+  // Returns how much memory this log entry may use. `reply_bytes` and `memory_bytes` are the
+  // configured limits.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
                                                  std::uint64_t memory_bytes) const {
     if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().must_finish_quickly)
@@ -250,28 +252,28 @@ class Keyspace {
   void raise_written_bytes_to(std::uint64_t total) {
     add_written_bytes(total - std::min(total, written_bytes()));
   }
-  // Returns a hash of everything that the entry has written.
+  // Returns a hash of everything that the log entry has written.
   [[nodiscard]] std::uint64_t changes_hash() const { return unbudgeted_rows_.changes_hash(); }
 
   // ---- For collections
-  // Returns a collection id that was never used before. It contains the index of this entry.
+  // Returns a collection id that was never used before. It contains the current log index.
   [[nodiscard]] collections::CollectionId new_collection_id(std::string_view key);
-  // Attaches the reports that wake blocked clients when a key gains elements.
+  // Sets where to report keys that gain elements, so that blocked clients can be woken.
   void attach_observer(ReadyKeyReports& reports) {
     if (reports.should_report_batch()) ready_key_reports_ = &reports;
   }
-  // Declares that the next put() of a stream adds no stream entry, so it wakes no blocked client.
+  // Keeps the next put() of a stream from waking blocked clients. For writes that append nothing.
   void skip_next_stream_wakeup() { skips_next_stream_wakeup_ = true; }
   // Returns the next pseudo-random number. Every replica gets the same sequence.
   [[nodiscard]] std::uint64_t next_random();
 
   // ---- For moves and transactions over several shards (kv/shards/)
-  // Returns the writable rows. Unlike with rows(), access does not count against the budget.
+  // Returns the writable rows. Unlike with rows(), access is exempt from the log entry's work and
+  // memory limits.
   [[nodiscard]] Batch& unbudgeted_rows() { return unbudgeted_rows_; }
   void attach_observer(KeyAccessObserver& observer) { key_access_observer_ = &observer; }
-  // Sets the high bits of new collection ids. A shard that has received keys from another shard
-  // passes its group id. Moved collections keep their ids, so without a prefix a new id could
-  // collide with one of them.
+  // Keeps new collection ids from colliding with those that were moved here from another shard.
+  // `tag` is this shard's group id, and becomes the high bits of each new collection id.
   void set_collection_id_prefix(std::uint64_t tag) { collection_id_prefix_ = tag; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
@@ -317,7 +319,7 @@ class Keyspace {
   void attach_observer(ScriptCallRecorder& called_commands) {
     script_call_recorder_ = &called_commands;
   }
-  // Returns the record of commands that scripts call, or null if no client waits for this entry.
+  // Returns the recorder of a script's commands, or null if no client waits for this log entry.
   [[nodiscard]] ScriptCallRecorder* script_call_recorder() const { return script_call_recorder_; }
 
   // ---- For clients that cache values (kv/applied_reports.hpp)
@@ -357,7 +359,7 @@ class Keyspace {
   // its own subscribers.
   void publish(bool is_sharded, std::string_view channel, std::string_view text);
 
-  // Records that a read has failed. The changes of this entry must then be discarded.
+  // Records that a read has failed. The changes of this log entry must then be discarded.
   void mark_read_failed() { has_read_failed_ = true; }
   [[nodiscard]] bool failed() const { return has_read_failed_; }
 
@@ -395,7 +397,8 @@ class Keyspace {
   // WATCH uses this index to check absent keys.
   [[nodiscard]] Index last_removal_index();
   void record_key_removal(Index index);
-  // Records that the current log entry has created a key, for WATCH of absent keys.
+  // Records that the current log entry has created a key. EXEC needs this to check watched keys
+  // that are absent.
   void record_key_creation() {
     if (machine_state_.removals_since != Index{}) machine_state_.last_creation = entry_index_;
   }
@@ -422,7 +425,7 @@ class Keyspace {
   // Whether the key that was loaded last exists in storage, even if it has expired.
   bool loaded_row_exists_ = false;
   StoredValue loaded_value_;
-  // Returned by get_string().
+  // Holds the result of get_string() for a string that is stored in pages.
   std::optional<StoredValue> assembled_paged_string_;
   std::uint64_t new_collection_count_ = 0;
   std::uint64_t random_call_count_ = 0;
@@ -447,8 +450,9 @@ class Keyspace {
 struct WatchToken {
   Index mod_index;          // the log entry that last wrote the key; 0: the key was not stored
   bool is_present = false;  // the key existed and had not expired
-  // The applied index at the time of WATCH. Set only for an absent key: EXEC uses it to detect that
-  // the key was created and removed again. It is 0 if the shard was not yet recording removals.
+  // The applied log index at the time of WATCH. EXEC uses it to detect that an absent key was
+  // created and deleted in between. 0 if the key existed, or if the shard was not yet tracking
+  // deletions.
   Index watch_index;
   std::uint32_t database = 0;
   // The database's internal number, which changes when the database is flushed or swapped.
@@ -626,8 +630,8 @@ inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
   (void)rows_.try_charge_work(kWorkPerChangedRow);
   subtract_overwritten_bytes();
   adjust_key_count(-1);
-  // Record the removal for WATCH. For an expired key, record the index of its last write. Clients
-  // already see that key as absent, so removing it must not count as a new change.
+  // Record the removal for WATCH. Removing an expired key is not a change that clients can see, so
+  // that removal is backdated to the key's last write.
   record_key_removal(existed ? entry_index_ : loaded_value_.mod_index);
   is_key_loaded_ = false;
   return existed;
@@ -673,9 +677,8 @@ inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& next) {
     drop(field_expiry_times(loaded_value_).sorted_set, field_expiry_times(next).sorted_set);
 }
 
-// Reports how many clients that are blocked on the loaded key can now be served. Removing
-// a stream wakes all its blocked clients, because clients that wait in its consumer groups must get
-// an error.
+// Wakes the clients that are blocked on the loaded key, as many as its new value can serve.
+// Removing a stream wakes all of them, because a blocked XREADGROUP must then fail.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
   const bool skips_wakeup = std::exchange(skips_next_stream_wakeup_, false);
   if (type == ValueType::kStream) {
@@ -692,8 +695,8 @@ inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view
   }
 }
 
-// Builds the id from collection_id_prefix_, the log entry's index and a 16-bit counter. An entry
-// that overflows the counter is over its budget and will be undone.
+// Builds the id from collection_id_prefix_, the log entry's index and a 16-bit counter. If the
+// counter overflows, the log entry counts as too large and will be undone.
 inline collections::CollectionId Keyspace::new_collection_id(std::string_view key) {
   constexpr int kCounterBits = 16;
   constexpr int kIdPrefixShift = 58;
@@ -802,9 +805,9 @@ inline void Keyspace::record_key_removal(Index index) {
                        value_buffer_);
 }
 
-// Returns whether a watched key is unchanged since WATCH created `token`. A flush erases the
-// evidence that an absent key existed in between. To be safe, such a key counts as changed if any
-// key was created between WATCH and the flush.
+// Returns whether a watched key is unchanged since WATCH created `token`. An absent key may have
+// been created and then flushed, which leaves no trace. So an absent key counts as changed if any
+// key at all was created between WATCH and a flush.
 inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_emptied = database_storage_number_ != token.database_number;

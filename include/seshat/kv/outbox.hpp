@@ -102,7 +102,8 @@ struct CommandBatch {
   return record;
 }
 
-// The last outbox row that a slot or database has executed, and the errors of that row's batch.
+// Tracks which outbox commands have run for one slot or database, so that none runs twice. Also
+// keeps the errors of the latest batch of commands.
 class DeliveryProgress {
  public:
   // Decodes the result of serialize(). An empty `row` means that nothing was executed yet.
@@ -122,7 +123,7 @@ class DeliveryProgress {
     last_executed_row_id_ = id;
     return true;
   }
-  // Stores `reply` if it is a RESP error. The reply must belong to the last executed row.
+  // Stores `reply` if it is a RESP error. It must be the reply to the outbox command that ran last.
   void record_if_error(std::string_view reply) {
     constexpr std::size_t kMaxErrorBytes = 200;
     if (!reply.starts_with('-')) return;

@@ -59,7 +59,7 @@ struct BgsaveStatus {
 class RemoteReadHandler {
  public:
   // Executes the read in `body` and passes the result to `waiter` as Outcome::reply. The caller has
-  // already waited until the group's state is recent enough.
+  // already waited for the local replica to catch up.
   virtual void execute_read(GroupId group, const std::string& body, Waiter& waiter) = 0;
 
  protected:
@@ -78,15 +78,15 @@ class KeyChangeTracker {
  public:
   virtual ~KeyChangeTracker() = default;
   // Starts collecting the keys that gain elements, so that blocked clients can be woken. Returns
-  // false if the entries that are being applied right now will be missed.
+  // false if it is too late to track the log entries that are being applied right now.
   [[nodiscard]] virtual bool start_tracking_ready_keys(GroupId group) = 0;
-  // Returns and clears the collected keys that have gained elements.
+  // Returns the keys that have gained elements since the last call.
   [[nodiscard]] virtual ReadyKeys take_ready_keys(GroupId group) = 0;
-  // Starts collecting changed keys, for client-side caches. Returns false if the entries that are
-  // being applied right now will be missed.
+  // Starts collecting changed keys, for client-side caches. Returns false if it is too late to
+  // track the log entries that are being applied right now.
   [[nodiscard]] virtual bool start_tracking_changed_keys(GroupId group) = 0;
-  // Returns and clears the collected changed keys. A node that is partitioned or lags far behind
-  // can't know them. It keeps reporting that all keys may have changed.
+  // Returns the keys that have changed since the last call. While this node is partitioned or lags
+  // far behind, it reports all keys as changed.
   [[nodiscard]] virtual ChangedKeys take_changed_keys(GroupId group) = 0;
   virtual void stop_tracking_changed_keys(GroupId group) = 0;
 };
@@ -118,8 +118,8 @@ class ReplicatedStore {
   [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
-  // Returns whether a Redis Cluster client may wrongly believe that this node leads the shard. `ms`
-  // is the age of the client's slot map.
+  // Returns whether a Redis Cluster client's slot map may still list this node as the shard's
+  // master. `ms` is the age of that slot map.
   [[nodiscard]] virtual bool was_announced_master_within(GroupId group, std::uint64_t ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
   // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
@@ -138,7 +138,8 @@ class ReplicatedStore {
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;
-  // Returns the two-phase commit entry that reads must wait for after propose_multi_shard().
+  // Identifies this node's latest multi-shard write to `group`, so that later reads can wait for
+  // it.
   [[nodiscard]] virtual WriteTicket last_commit_step_ticket(GroupId group) const = 0;
   // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
@@ -199,8 +200,8 @@ class ReplicatedStore {
   // log's memory, or when too many forwarded writes wait for the leader. Further writes then stay
   // in the input buffers of their connections until the pause ends.
   [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
-  // Returns true if a request that depends on the cluster's version must pause. That happens in a
-  // new cluster whose version is about to rise.
+  // Returns true while a new cluster is raising its cluster version. Requests that depend on that
+  // version must wait.
   [[nodiscard]] virtual bool pause_if_version_bump_pending() = 0;
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.

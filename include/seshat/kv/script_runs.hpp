@@ -186,9 +186,9 @@ inline std::string validate_without_compiling(std::string_view body) {
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
 
-// Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply. The
-// upper bound is kStandardDatabaseCount and not a setting, because settings may differ between
-// replicas. In a cluster with several shards, a script cannot switch databases.
+// Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply.
+// Scripts see a fixed number of databases, because a setting could differ between replicas. In a
+// cluster with several shards, a script cannot switch databases.
 [[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
                                                              const ScriptPermissions* user,
                                                              KeyScope scope, std::uint32_t current,
@@ -252,8 +252,9 @@ class BudgetedScriptHost : public script::ScriptHost {
     return static_cast<std::int64_t>(std::min(rows_.remaining_work_units() / kWorkPerLuaInstruction,
                                               max_steps_between_commands_));
   }
-  // Charges the script's latest steps and ACL checks to the work budget. Returns a new allowance of
-  // steps. `left` is the unused part of the previous allowance.
+  // Returns how many more Lua instructions the script may run. First charges the instructions and
+  // ACL checks since the last call to the work limit. `left` is the number of instructions that the
+  // script had left.
   std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes =
         user_permissions_ != nullptr ? user_permissions_->take_spent_work_units() : 0;
@@ -329,8 +330,7 @@ class BudgetedScriptHost : public script::ScriptHost {
 // ---- Log entries --------------------------------------------------------------------------------
 
 // Returns how many steps (Lua instructions) a script may run without calling a command. This limit
-// stops an endless Lua loop early. The log entry's work limit would stop it much later, because
-// that limit must allow for slow commands.
+// stops an endless Lua loop early. The log entry's work limit is too high for that purpose.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,
@@ -351,7 +351,8 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
         is_read_only_((flags & script::kNoWritesFlag) != 0),
         may_use_disk_reserve_((flags & script::kAllowOomFlag) != 0) {}
 
-  // Executes one command. Returns false if the entry can't be applied now or has exceeded a limit.
+  // Executes one command. Returns false if the log entry can't be applied now or has exceeded a
+  // limit.
   bool handle_command(const Command* command, Args args, resp::Protocol protocol,
                       std::string& reply) override {
     const bool may_continue = execute_command(command, args, protocol, reply);
@@ -482,9 +483,8 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
   return thread_local_interpreter().last_compile_result().succeeded;
 }
 
-// Returns whether a command may compile Lua code on this thread. Returns false on the event loop,
-// where compiling is too slow. In that case, also marks the budget as exceeded, so that another
-// thread retries the log entry.
+// Returns whether a command may compile Lua code on this thread. Compiling is too slow for the
+// event loop. There, this function returns false and makes another thread retry the log entry.
 [[nodiscard]] inline bool try_begin_compile(Keyspace& keys) {
   if (keys.rows().budget().must_finish_quickly) keys.rows().mark_over_budget();
   return !keys.is_over_budget();
@@ -529,7 +529,7 @@ class RepeatableReadMap final : public OrderedMap {
     return base_map_.try_charge_work(bytes);
   }
 
-  // Returns whether no row has changed since it was read.
+  // Returns whether all rows read so far still have the same values.
   [[nodiscard]] bool is_read_set_unchanged() const {
     if (read_set_.size() < 2) return true;
     std::vector<std::string> keys;
@@ -616,8 +616,8 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
   [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
     return is_permitted_by_acl(known_commands_, args, user_permissions_);
   }
-  // Returns why a command has stopped the script. kFound means that no command has stopped it.
-  // kAbsent means that the script tried to write. Any other value is the result of a failed lookup.
+  // Returns why the script was stopped: kAbsent if it tried to write, or else the result of the
+  // read that failed. Returns kFound if the script was not stopped.
   [[nodiscard]] Lookup stop_reason() const { return stop_reason_; }
 
  private:

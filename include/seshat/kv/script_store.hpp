@@ -113,8 +113,7 @@ inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origi
   if (source == Origin::kLoad) {
     if (find_sha1_offset(list, sha1) != list.npos) return true;
     if (list.size() >= kMaxLoadedScripts * kSha1Bytes) return false;
-    // If EVAL has stored the script before, remove it from EVAL's list, so that the script is never
-    // evicted.
+    // A script from SCRIPT LOAD is never evicted, so remove it from the list of evictable scripts.
     std::string evaluated = read_sha1_list(Origin::kEval);
     const std::size_t position = find_sha1_offset(evaluated, sha1);
     if (position != evaluated.npos) {

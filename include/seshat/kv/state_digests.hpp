@@ -54,8 +54,8 @@ class StateDigestTracker {
   }
   // Sets the hash of what the current entry has written.
   void set_entry_changes_hash(std::uint64_t changes_hash) { entry_changes_hash_ = changes_hash; }
-  // Adds the current entry to the digest. `state` is the state after the entry. The digest includes
-  // the key counts, because they may be the only sign that a replica lacks a key.
+  // Adds the log entry that was just applied to the digest. Also hashes the key counts in `state`,
+  // to detect a replica that has lost a key.
   void add_entry_to_digest(const MachineState& state) {
     StateDigest& digest = current_interval_.digest;
     if (state.time_ms >= current_interval_.end_ms) {

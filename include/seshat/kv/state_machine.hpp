@@ -109,8 +109,9 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] KeyEventClasses enabled_event_classes() const {
     return key_event_collector_.enabled_event_classes();
   }
-  // These two describe the last committed state. Thread-safe. They are updated after the rows.
-  // Otherwise a reader could check an old row against the new time, and see a live key as expired.
+  // The next two getters are thread-safe. Their values change only after the new rows are visible.
+  // Otherwise a reader could compare an outdated expiry time with the new clock, and treat a live
+  // key as expired.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
   // Returns whether the replica was moved to another node. May be called only before any entry is
@@ -120,7 +121,7 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
     return database_storage_numbers_;
   }
-  // Returns the earliest expiry time that entries have set since this function was last called.
+  // Returns the earliest expiry time that any key was given since the last call.
   [[nodiscard]] std::uint64_t take_earliest_new_expiry_ms() {
     return earliest_new_expiry_ms_.exchange(Keyspace::kNeverExpires);
   }
@@ -130,14 +131,14 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] std::uint64_t take_peak_entry_written_bytes() {
     return peak_entry_written_bytes_.exchange(0);
   }
-  // Returns the work of all entries since startup, including undone entries. One step is the cost
-  // of one Lua instruction. Thread-safe.
+  // Returns the CPU cost of all log entries since startup, measured in Lua instructions. Includes
+  // entries that were rolled back. Thread-safe.
   [[nodiscard]] std::uint64_t total_work_steps() const {
     return total_work_units_ / kWorkPerLuaInstruction;
   }
 
  private:
-  // The entry that is being applied.
+  // The log entry that is being applied.
   struct EntryContext {
     const Operation& operation;
     Keyspace& keys;
@@ -152,8 +153,8 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
                                                    std::size_t entry_bytes, bool is_urgent,
                                                    bool is_first);
-  // Adds an applied entry's memory use and work to `cost`, and decides whether the batch is full.
-  // Also sets `outcome.was_slow`.
+  // Adds a log entry's memory use and work to `cost`, and decides whether more log entries fit into
+  // the current batch. Also sets `outcome.was_slow`.
   static void add_entry_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
                              BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& work);
@@ -186,21 +187,21 @@ class KeyValueStateMachine final : public StateMachine {
 
   // free_large_buffers() frees the argument vector if its capacity exceeds this.
   static constexpr std::size_t kMaxRetainedArgumentCapacity = 1024;
-  // The fixed part of an entry's memory limit. Room for copies of the arguments is added to it. The
+  // Applying a log entry may use this much memory, plus room for copies of its arguments. The
   // limit must be the same on every replica.
   static constexpr std::uint64_t kBaseEntryMemoryLimitBytes = 64ULL << 20;
   static constexpr std::uint64_t kOverheadPerChangedRowBytes = 100;
   // The memory limit for an entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopMemoryLimitBytes = 4ULL << 20;
-  // Work limits (base/budget.hpp). They keep a slow entry from delaying the other replies of its
-  // batch. Only a batch's first entry may exceed kSlowEntryWorkThreshold. A batch ends after any
-  // entry that exceeds kEntryWorkThatEndsBatch.
+  // Work limits (base/budget.hpp). Log entries are applied in batches, so one slow entry would
+  // delay the replies to all others. An entry above kSlowEntryWorkThreshold therefore starts a new
+  // batch. An entry above kEntryWorkThatEndsBatch is the last of its batch.
   static constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
   static constexpr std::uint64_t kEntryWorkThatEndsBatch = 2ULL << 20;
   static constexpr std::uint64_t kMaxBatchWork = 32ULL << 20;
   // The work limit for one entry that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
-  // The work limit for a whole batch that is applied on the event loop.
+  // The work limit for a batch of log entries that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopBatchWorkLimit = 16ULL << 20;
   // The work charged for each value in a transaction's replies. It pays for parsing the value
   // later.
@@ -237,7 +238,7 @@ class KeyValueStateMachine final : public StateMachine {
   MoveChangeRecorder move_change_recorder_;
   std::uint64_t earliest_expiry_in_batch_ms_ = Keyspace::kNeverExpires;
   std::atomic<std::uint64_t> earliest_new_expiry_ms_{Keyspace::kNeverExpires};
-  // The number of expiry times that entries have set since take_new_expiry_count() was last called.
+  // How many expiry times were set since the last take_new_expiry_count().
   std::atomic<std::uint64_t> new_expiry_count_{0};
   // The most bytes that one log entry has written since the last take_peak_entry_written_bytes().
   std::atomic<std::uint64_t> peak_entry_written_bytes_{0};
@@ -296,8 +297,8 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
     if (is_undone) {
       batch.roll_back();
       state = before;
-      // Apply the batch's earlier entries again, because roll_back() has discarded their changes
-      // too. The current entry is left for the next batch.
+      // roll_back() has also undone the earlier log entries of this batch, so apply them again. The
+      // oversized log entry is left for the next batch.
       if (!outcomes.empty()) {
         return apply_entry_batch(batch, entries.first(outcomes.size()), state, digests, state_key,
                                  options, apply_entry);
@@ -494,8 +495,8 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcom
   cost.must_end_batch = is_long || cost.size_bytes > options.max_batch_bytes;
 }
 
-// Returns an entry's limits for memory and work. The first entry of a batch fails if it exceeds its
-// limits. A later entry that exceeds its limits is retried as the first entry of the next batch.
+// Returns a log entry's limits for memory and work. An entry that exceeds them is retried at the
+// start of the next batch. If it was already first in its batch, it fails.
 inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operation,
                                                          std::size_t entry_bytes, bool is_urgent,
                                                          bool is_first) {
@@ -624,9 +625,9 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext&
   return run_transaction_commands(work, *transaction);
 }
 
-// Runs the commands of a transaction. All replicas must agree on whether it exceeds its size limit.
-// Replies therefore count on every replica, even where no client waits for them. Short error
-// replies never count, because their texts may differ between releases.
+// Runs the commands of a transaction. Their replies count towards its size limit. All replicas must
+// compute the same size, so even those without a waiting client build the replies. Short error
+// replies are not counted, because their texts may differ between releases.
 inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     const EntryContext& work, const DecodedTransaction& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;

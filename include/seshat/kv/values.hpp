@@ -18,10 +18,10 @@
 
 namespace seshat {
 
-// The two clock values that a read uses to decide whether a key has expired. `applied_time_ms` is
-// the state machine's clock, which all replicas share; a key that has expired by this clock is
-// absent. `leader_time_ms` is the leader's clock. If a key has expired only by `leader_time_ms`,
-// the read must wait for a log entry that advances `applied_time_ms` (docs/consistency.md).
+// The two clocks against which a read checks expiry times. Only the replicated clock,
+// `applied_time_ms`, makes a key expire. The leader's clock, `leader_time_ms`, may be ahead. If a
+// key's expiry time lies between the two, the read waits until a log entry advances the replicated
+// clock (docs/consistency.md).
 struct ExpiryCheckTimes {
   std::uint64_t applied_time_ms = 0;
   std::uint64_t leader_time_ms = 0;
@@ -48,7 +48,7 @@ struct ReadScratch {
   bool is_budget_exceeded = false;  // the command exceeded its Budget, so its reply is invalid
 };
 
-// Reads the value of a key, even if it has expired. `number` identifies the database in row keys.
+// Reads the value of a key, even if it has expired. `number` is the database's internal number.
 // `value.data` points into `scratch.encoded_row`.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
                                 std::string_view key, ReadScratch& scratch, StoredValue& value);
@@ -80,8 +80,7 @@ struct ReadScratch {
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
-// How far a key's time in the expiry index may lie before the key's last write. An earlier expiry
-// time is raised to this limit in the index.
+// Limits how far in the past a write can place a key in the expiry index.
 inline constexpr std::uint64_t kMaxExpiryBackdatingMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if

@@ -92,9 +92,9 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent for a backup. With several shards, the transaction
-  // `hold` must have been blocking writes at the time of the snapshot. With one shard, `hold` is
-  // empty, and the shard must own all keys. Call load_snapshot_info() first.
+  // Returns whether the snapshot is consistent for a backup. `hold` is the transaction that blocks
+  // writes to all shards, and must still be open in the snapshot. A single-shard backup has no
+  // `hold`; its shard must own all keys. Call load_snapshot_info() first.
   [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return key_ownership_.absent.empty() && !key_ownership_.is_closed;
@@ -279,7 +279,7 @@ struct BackupStep {
 class BackupService final : public BackupSource {
  public:
   static constexpr std::size_t kMaxConcurrentBackups = 2;
-  // The limit on partial backups. A partial backup supplies local shards to another node's backup.
+  // The maximum number of backups on other nodes that may read this node's shards at the same time.
   static constexpr std::size_t kMaxBackupsServedToPeers = 64;
   // A backup ends if its client requests nothing for this long.
   static constexpr std::uint64_t kClientIdleTimeoutMs = 60'000;
@@ -426,7 +426,7 @@ class BackupService final : public BackupSource {
     std::deque<LocalGroupBackup> groups;
     std::size_t pending_steps = 0;  // catch-ups, RPCs or snapshots that have not completed yet
     std::size_t next_group_index = 0;
-    // For each other node whose shards are still to be read, the id of the backup on that node.
+    // The peers that still have shard data to send, each with its own id for this backup.
     std::map<NodeId, std::uint64_t> remote_backup_ids;
     backup::BackupInfo remote_info;
     std::uint64_t keepalive_sent_at_ms = 0;
@@ -461,8 +461,8 @@ class BackupService final : public BackupSource {
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
     if (environment_.routing.is_unsharded_cluster()) return begin_backup_of_groups(groups, begun);
-    // Start flushing the applied changes to RocksDB now. The snapshots have to wait for that flush,
-    // and clients can't write while they wait.
+    // Start flushing the applied changes to RocksDB now. Taking the snapshots requires that flush,
+    // so an early start shortens the time for which writes are blocked.
     for (const GroupId group : groups) environment_.storage.write_soon(group);
     const TransactionId hold = environment_.coordinator->next_transaction_id();
     const auto frozen = [=, this,
@@ -490,8 +490,8 @@ class BackupService final : public BackupSource {
     const GroupInfo* group = environment_.routing.find_group(id);
     return group != nullptr && group->is_placed;
   }
-  // Returns how many partial backups this node serves to other nodes. Every full backup includes
-  // the first data group, so any backup without that group is partial.
+  // Returns how many running backups were requested by other nodes. Unlike a client's backup, these
+  // never include the first data group.
   [[nodiscard]] std::size_t count_backups_served_to_peers() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
       return job.second.groups.front().id != kFirstDataGroup;
@@ -574,8 +574,8 @@ class BackupService final : public BackupSource {
     }
     return std::string();
   }
-  // Marks the backup as idle, and deletes it if it has ended. No operation in flight may still
-  // refer to `job`.
+  // Marks the backup as idle, and deletes it if it has ended. Call this only after all operations
+  // on `job` have finished.
   void mark_idle_and_delete_if_ended(ActiveBackup& job) {
     job.is_busy = false;
     job.last_used_at_ms = environment_.clock.now_ms();

@@ -159,9 +159,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool should_wait_for_election(GroupId group) const override {
     return pending_elections_.is_awaiting_leader(group);
   }
-  // Appends the operation to the group's log, or forwards it to the leader. A read may need an
-  // internal operation, such as advancing the expiry clock (ReadRequest::advance_clock_and_retry).
-  // That operation is forwarded even if the client's own writes would be redirected.
+  // Appends the operation to the group's log, or forwards it to the leader. Internal writes that a
+  // read triggers, such as advancing the expiry clock, are forwarded even for clients that normally
+  // get MOVED.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = environment_.pubsub_relay.last_sent_message_id();
@@ -303,7 +303,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     environment_.storage.read_from_disk(group, how, std::move(work));
   }
   void post(std::function<void()> work) override { environment_.post(std::move(work)); }
-  // Returns whether fewer than a majority of the group's voters have free disk space. Returns false
+  // Returns whether so many voters have a full disk that the rest are not a majority. Returns false
   // on a joining node, which knows no voters yet.
   [[nodiscard]] bool is_disk_full(GroupId group) const override {
     const std::vector<NodeId>& voters =
@@ -436,8 +436,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return pushed == PeerLink::PushResult::kTooLarge ? RequestForwarder::SendResult::kTooLarge
                                                      : RequestForwarder::SendResult::kNotSent;
   }
-  // Adds this node's write limits to `operation` and proposes it. A script also gets the disk
-  // state.
+  // Adds the CPU and memory limits to `operation` and proposes it. For a script, also records how
+  // full the disks are.
   Index propose_locally(GroupId group, Operation&& operation, Waiter& waiter) {
     environment_.limits.attach_resource_limits(operation);
     if (has_scripts(operation.type))
@@ -446,9 +446,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                  : disk_state(group);
     return environment_.groups[group].propose(std::move(operation), waiter);
   }
-  // Returns how full the disks are. The result is stored in a script's log entry. With kLow,
-  // scripts that drain a queue may still run. kLow becomes kFull when this node's own free space
-  // falls below half of limits.min_free_disk_mb.
+  // Returns how full the group's disks are, which limits what a script may write. kLow means nearly
+  // full: scripts that drain a queue may still run.
   [[nodiscard]] DiskSpaceState disk_state(GroupId group) const {
     if (cluster_version() < ClusterVersion::k1_1 || !is_disk_full(group))
       return DiskSpaceState::kHasRoom;
@@ -464,8 +463,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // "stale". The data must include `after`, the last write of the same connection.
   [[nodiscard]] bool can_serve_stale_read(GroupId group, WriteTicket after) const {
     if (!allows_stale_reads()) return false;
-    // Refuse until this replica has applied the latest move of keys between shards. It may lack
-    // writes to the moved keys.
+    // Serve no stale reads until this replica has applied the latest move of keys between shards.
+    // Before that, the moved keys may be incomplete here.
     if (access_state(group).current()->ownership->changed_in <
         routing_table().find_group(group)->changed_in)
       return false;
@@ -507,7 +506,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   std::vector<ShardChangeWaiter> shard_change_waiters_;
   std::uint64_t read_count_ = 0;
   std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_shard_map_changed()
-  // Moved away from this node's shards.
+  // The hash slots that have recently moved away from this node's shards.
   KeyUnitBitset recently_moved_slots_;
   std::uint64_t moved_slots_expire_at_ms_ = 0;
   RemoteReadHandler* remote_reader_ = nullptr;
@@ -516,7 +515,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // pause_if_version_bump_pending().
   bool is_version_upgrade_pending_ = false;
   std::uint64_t version_wait_deadline_ms_ = 0;  // 0 until the first request waits
-  // All ACL users are loaded once this log index is applied.
+  // The log index that this node must apply before it knows all ACL users.
   std::optional<Index> acl_catch_up_index_;
   std::set<GroupId> write_paused_groups_;  // groups with too many forwarded writes in flight
 };

@@ -364,7 +364,7 @@ class ClusterMember final : public Group,
   Network* network_ = nullptr;
 
   std::unique_ptr<ClusterJoiner> joiner_;  // null unless this node is joining
-  // To be answered once this node has joined.
+  // Peers' handshakes that this node will answer after it has joined the cluster.
   std::map<NodeId, std::function<void()>> deferred_handshakes_;
 
   std::string new_cluster_id_;  // random id to use if this node creates the cluster
@@ -595,9 +595,8 @@ inline void ClusterMember::tick() {
   forget_silent_peers();
 }
 
-// Makes this node the only voter of the shards named by `seshat recover --shards`. These shards
-// have lost a majority of their nodes, but the nodes may return and elect a leader. A shard that
-// has a leader needs no recovery, so it is taken off the list.
+// Makes this node the only voter of the shards named by `seshat recover --shards`. Skips any shard
+// that has a leader again, for example because its missing nodes have returned.
 inline void ClusterMember::recover_shards() {
   constexpr std::uint64_t kRecoveryDelayMs = 3'000;
   std::vector<GroupId> shards = environment_.storage.identity().recovers;
@@ -613,10 +612,10 @@ inline void ClusterMember::recover_shards() {
   }
 }
 
-// Updates this node's handshake message and its permission to vote. Some shards have replicas on
-// selected nodes only. This node votes in such a shard only after contacting a majority of the
-// cluster. That is how it learns whether `seshat recover` has excluded it from the shard.
-// Otherwise, excluded nodes could return and elect a second leader.
+// Updates this node's handshake message and its permission to vote. `seshat recover` may have
+// removed this node from a shard while it was offline, and its vote could then elect a second
+// leader. So in shards that run on a subset of the nodes, it votes only after it has contacted a
+// majority of the cluster.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
@@ -699,9 +698,8 @@ inline void ClusterMember::remove_member_for_rejoin(NodeId node,
 
 inline void ClusterMember::answer_hello(const Hello& hello,
                                         const std::function<void(HelloReply)>& answer) {
-  // Delay the reply until this node knows the cluster id, which it needs to check the peer. A node
-  // that restarts while joining may already know the id, and then replies at once. This lets its
-  // peers complete the join, even if cluster.join_addr no longer answers.
+  // A joining node needs the cluster id to check the peer, so the reply waits until the id is
+  // known. The reply must not wait for the whole join, which may need this peer to complete.
   if (joiner_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. This node may have to repeat its join
     // request, and the original address may no longer answer.

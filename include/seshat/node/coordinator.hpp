@@ -95,8 +95,8 @@ class TransactionCoordinator {
       return lock_whole_shards(attempt, waited_ms);
     }
     attempt->decision_shard = parts.rbegin()->first;
-    // Give the transaction a lock priority (node/lock_queue.hpp). A transaction with only two
-    // shards gets one only after a long wait. It locks its shards in order, so it can't deadlock.
+    // A lock priority breaks deadlocks (node/lock_queue.hpp). A two-shard transaction locks its
+    // shards in order and can't deadlock, so it gets a priority only after a long wait.
     if (operation.awaits_locks && (parts.size() > 2 || waited_ms > kMaxWaitWithoutPriorityMs))
       attempt->lock_priority = waited_ms + 1;
     prepare_participants(attempt);
@@ -265,7 +265,7 @@ class TransactionCoordinator {
   }
 
   // Tells all participants that the transaction has committed, and replies to the client. A
-  // participant that only reads is just unlocked, because its commands need not run again.
+  // read-only participant has nothing to apply, so it only releases its locks.
   void on_committed(const AttemptPtr& attempt) {
     const auto writes = [&](GroupId shard) {
       return attempt->split_operation.parts_by_shard().at(shard).has_writes;
@@ -341,8 +341,8 @@ class TransactionCoordinator {
     release_locks(attempt.id, std::exchange(attempt.locked_shards, {}));
     if (attempt.phase != CommitPhase::kEnded) attempt.end_and_get_waiter().on_done(outcome);
   }
-  // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. A refusal
-  // that means "outcome unknown" becomes kNotLeader, because an aborted attempt changes no key.
+  // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. An aborted
+  // attempt is known to have changed nothing, so kNotLeader replaces an "outcome unknown" error.
   void abort(CommitAttempt& attempt, Refusal refusal) {
     raft::require(attempt.phase != CommitPhase::kDeciding || !may_have_run(refusal),
                   "a transaction is aborted that may be committed");
@@ -401,7 +401,7 @@ class TransactionCoordinator {
     if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
     if (store_.routing_table().find_group(shard) == nullptr)
       return done(nullptr);  // the shard map is stale
-    // Report success for an abandoned shard, because it has no locks and no commit decisions.
+    // A shard that the cluster no longer uses has nothing to commit or unlock, so report success.
     if (const Outcome nothing; store_.routing_table().find_group(shard)->is_abandoned)
       return done(&nothing);
     Waiter& waiter = proposal_waiters_.create_waiter(
@@ -416,7 +416,7 @@ class TransactionCoordinator {
         shard, store_.propose(shard, {OperationType::kCommitStep, 0, {encoded_step}}, waiter));
   }
 
-  // Remembers `mark` as the latest write proposed to `shard`, unless the write was refused.
+  // Stores the ticket of the latest commit step proposed to `shard`. Ignores a rejected proposal.
   void record_commit_step_ticket(GroupId shard, WriteTicket mark) {
     if (!mark.was_refused()) last_commit_step_tickets_.at(shard.value) = mark;
   }

@@ -27,8 +27,7 @@ namespace seshat {
 //   commit index        100        200        300      400
 //   applied                          └─ 230               so the node is 100 ms behind
 //
-// When a node finds a leader again, it notes the commit index. The lag is unknown until the node
-// has applied that index.
+// After a period without a leader, the lag is unknown until the node has caught up.
 class ApplyLagTracker {
  public:
   static constexpr std::uint64_t kUnknownLagMs = std::numeric_limits<std::uint64_t>::max();
@@ -211,7 +210,7 @@ class BatchingPolicy {
     deadline_.reset();
     round_being_timed_.reset();
     expected_batch_size_ = 0;
-    average_round_time_ = {};  // so that the first write of a later term does not wait
+    average_round_time_ = {};  // a stale average would delay the next term's first write
   }
 
   // Returns how many rounds of replication were delayed to wait for more writes.
@@ -230,9 +229,8 @@ class BatchingPolicy {
     average_round_time_ += (now - round_being_timed_->started_at - average_round_time_) / 8;
     round_being_timed_.reset();
   }
-  // Ends the wait for a batch, and starts timing its replication. Also lowers
-  // `expected_batch_size_` gradually towards the number of uncommitted writes. Otherwise later
-  // batches would keep waiting for clients that have disconnected.
+  // Ends the wait for a batch, and starts timing its replication. Also lets `expected_batch_size_`
+  // decay, so that batches shrink when fewer clients write.
   void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
     const std::uint64_t unanswered = log.last - log.committed;
     expected_batch_size_ -= (expected_batch_size_ - unanswered + 7) / 8;

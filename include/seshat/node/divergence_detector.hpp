@@ -49,8 +49,8 @@ struct DigestComparison {
   // The index up to which a majority of the voters has written the same data as this replica, or 0
   // if that is unknown.
   Index confirmed_index;
-  // The first mismatch in which this replica is outvoted. If it is never outvoted, the last
-  // mismatch.
+  // The mismatch to report, if any. A mismatch in which the other voters outvote this replica takes
+  // priority.
   std::optional<DigestMismatch> mismatch;
 };
 

@@ -48,8 +48,8 @@ class PendingElections {
         awaited |= group_mask_bit(shard->id());
       }
     }
-    // Remember if one group has stopped waiting for a leader while other groups still wait. The
-    // flag is not needed when no group waits, because the return value reports that.
+    // The return value only says whether any group still waits for a leader. Set a flag if just
+    // some groups have stopped waiting, so that their requests can resume.
     has_leader_wait_ended_ =
         has_leader_wait_ended_ || (awaited != 0 && (electing_groups_mask_ & ~awaited) != 0);
     electing_groups_mask_ = awaited;
@@ -59,8 +59,8 @@ class PendingElections {
   [[nodiscard]] bool is_awaiting_leader(GroupId group) const {
     return (electing_groups_mask_ & group_mask_bit(group)) != 0;
   }
-  // Returns and clears a flag. The flag is set when one group stops waiting for a leader while
-  // other groups still wait.
+  // Returns whether some, but not all, of the leaderless groups have stopped waiting for a leader
+  // since the last call.
   [[nodiscard]] bool take_wait_ended_flag() { return std::exchange(has_leader_wait_ended_, false); }
 
  private:
@@ -100,8 +100,7 @@ class PendingElections {
   std::vector<NodeId> connected_leaders_;
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
   std::uint64_t electing_groups_mask_ = 0;  // one bit for each group that awaits a leader
-  // Whether requests have stopped waiting for one group's election while other groups still lack a
-  // leader.
+  // Whether some, but not all, of the leaderless groups have stopped waiting for a leader.
   bool has_leader_wait_ended_ = false;
 };
 

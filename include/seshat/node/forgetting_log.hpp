@@ -20,9 +20,9 @@ class LostEntriesLogger {
   LostEntriesLogger(const Logger& logger, const std::string& data_dir)
       : logger_(logger), data_dir_(data_dir) {}
 
-  // Logs which members have lost acknowledged entries, or have caught up, since the last call. A
-  // warning about this node waits until the Raft hard state is on disk. The warning says that the
-  // node will not vote, and that must stay true after a crash.
+  // Logs which members have lost acknowledged entries, or have caught up, since the last call. This
+  // node's own loss is logged only after it is recorded on disk, so that the warning stays true
+  // after a crash.
   void log_losses_and_recoveries(const std::map<GroupId, Replica*>& replicas) {
     for (const auto& [group, replica] : replicas) {
       const raft::Raft& raft = replica->raft();

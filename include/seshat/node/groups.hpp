@@ -66,9 +66,9 @@ class LocalGroups final : public LogStore {
     for (const auto& shard : shards_)
       warn_groups_of_large_write(shard->take_largest_change_bytes(), {});
   }
-  // Makes idle leaders do a test write, so that they notice a stalled disk. Does so only when work
-  // waits for the disk and no group makes progress. Call this function every tick. `is_reading`
-  // means that the membership and shard map are being read from the disk.
+  // If pending disk work has made no progress for a while, makes each idle leader do a test write.
+  // An idle leader would otherwise not notice that its disk has stalled. Call this function every
+  // tick. `is_reading` means that the membership and shard map are being read from the disk.
   void probe_disk_if_stalled(bool is_reading) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool is_waiting = is_reading;

@@ -387,25 +387,25 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
     return "this node has forgotten entries of " + name + " and must catch up";
   }
   if (replica.raft().leader() == NodeId{}) return name + " has no leader";
-  // Report a shard that can't commit. If only selected nodes replicate the shard, its leader alone
-  // reports this. The followers stay ready, so that they keep serving their other shards.
+  // Report a shard that can't commit. If the shard is on a subset of the nodes, only its leader
+  // reports the problem. Its followers pass the readiness check, and so keep serving their other
+  // shards.
   if (replica.group_kind() == GroupKind::kData &&
       node.groups[replica.group()].is_commit_stalled() &&
       (!replica.is_on_selected_nodes() || replica.raft().is_leader()) &&
       node.cluster.can_reach_majority(replica)) {
     return name + " can't commit its writes: check the disks of its nodes";
   }
-  // Check for a majority without the members that have lost log entries. These members do not count
-  // towards a commit, but they answer heartbeats. The group can therefore keep its leader and still
-  // be unable to commit.
+  // A group can have a leader and still be unable to commit: members that have lost log entries
+  // answer heartbeats, but do not count towards a commit. Check that the other members form a
+  // majority.
   if (!replica.raft().members_that_forgot().empty()) return why_no_majority(node.cluster, replica);
   return {};
 }
 
-// Returns why it is not yet safe to stop another node, or "" if it is safe. A newly started node
-// reports "not ready" until the result is "". Otherwise a rolling update would stop the next node
-// too early. If `must_reach_voters` is set, this node must also reach every voter that other nodes
-// reach.
+// Returns why a rolling update must not stop the next node yet, or "" if it may. A restarted node
+// fails its readiness check until then. With `must_reach_voters`, this node must also be connected
+// to every voter that is up.
 inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const Topology& topology,
                                              bool must_reach_voters) {
   const ClusterMember& cluster = node.cluster;
@@ -583,8 +583,8 @@ class LiveNodeView final : public NodeView {
 
  private:
   const NodeComponents components_;
-  // Until this deadline, the node reports "not ready" if it can't reach a voter that other nodes
-  // reach. The wait is two minutes, so that cached DNS records can expire.
+  // Until this time, the readiness check requires a connection to every voter that is up. Two
+  // minutes is long enough for stale DNS records to expire.
   const std::uint64_t voter_contact_deadline_ms_ = components_.clock.now_ms() + 120'000;
   mutable bool has_been_ready_ = false;
 };

@@ -122,8 +122,8 @@ class LockQueue {
         next.is_move_step ? ShardAccessState::AccessDecision::kAllowed
                           : guard.check_ownership(next.read_write_set, next.routing_epoch);
     next.waits_for_lock = false;
-    // A transaction over all shards must not wait for a move of keys. The transaction would keep
-    // the move's target shard locked, and the move could not finish.
+    // Avoid a deadlock: a transaction that locks all shards must not wait for a move of keys. The
+    // move can't finish while its target shard is locked.
     if (verdict == ShardAccessState::AccessDecision::kWait && next.commit_step &&
         next.commit_step->is_broadcast)
       return ShardAccessState::AccessDecision::kMoved;
@@ -202,7 +202,7 @@ class LockQueue {
   const AppendToLog append_to_log_;
   Queue queue_;
   std::deque<OpenTransaction> unapplied_lock_entries_;  // entries that lock or unlock keys
-  // As of the last recheck.
+  // The version of `access_state_` that this queue saw last. It is used to detect changes.
   std::uint64_t last_access_state_version_ = 0;
   bool have_locks_changed_ = false;
 };

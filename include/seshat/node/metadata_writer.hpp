@@ -92,7 +92,7 @@ class ClusterMetadataWriter {
            membership_.record();
   }
   // Returns a membership record that names this node as the founder (first voter) of the SQL group.
-  // Returns nullopt if the group may already have log entries, or if its founder is still a member.
+  // Returns nullopt if the current founder is still a member, or if the SQL log might not be empty.
   [[nodiscard]] std::optional<ClusterMembership> sql_founder_proposal() const {
     if (!sql_group_lacks_voters() || !others_have_empty_sql_log()) return std::nullopt;
     ClusterMembership next = *membership_.record();

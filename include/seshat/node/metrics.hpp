@@ -72,7 +72,7 @@ struct NodeMetrics {
   // The health probes in admin/pages.hpp use the remaining fields.
   std::string no_majority_reason;  // empty if every group has a reachable majority
   std::string not_serving_reason;  // empty if this node can serve or redirect clients
-  // Committed but not applied, in all shards.
+  // The number of log entries that are committed but not yet applied, summed over all shards.
   std::uint64_t unapplied_entry_count = 0;
   std::uint64_t apply_lag_ms = 0;  // delay from commit to apply in the slowest shard
 };

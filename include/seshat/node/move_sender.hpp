@@ -47,8 +47,7 @@ class MoveHost {
   [[nodiscard]] virtual std::uint64_t rate_limit_mb_per_sec() const = 0;
   // Returns whether the system group has a known leader.
   [[nodiscard]] virtual bool has_cluster_leader() const = 0;
-  // Returns how much disk space a move may use. A majority of the shard's replicas each have at
-  // least this much room.
+  // Returns how many bytes of moved keys fit on the disks of a majority of the shard's replicas.
   [[nodiscard]] virtual std::uint64_t usable_disk_bytes(GroupId shard) const = 0;
 
   // The next four functions act on this node's replica of the shard.
@@ -230,8 +229,8 @@ class MoveSender final : public MoveTask {
  private:
   // One scan reads enough rows to fill this many log entries.
   static constexpr std::size_t kChunksPerScan = 4;
-  // Access to the moving keys is blocked once their unsent changes would fill this many log
-  // entries.
+  // The limit on changes that wait to be sent to the target shard, measured in log entries. At this
+  // limit, client requests for the moving keys must wait.
   static constexpr std::size_t kMaxBacklogChunks = 8;
   // The limit on rounds of copying newly changed rows. After that, client access to the moving keys
   // is blocked even if changes remain.
@@ -291,9 +290,9 @@ class MoveSender final : public MoveTask {
       set_keys_blocked(true);
     }
   }
-  // Returns whether the source shard may give up the moving keys now. It must keep its last keys
-  // while it stores two-phase commit decisions. The cluster may discard a shard without keys, and
-  // the decisions would then be lost.
+  // Returns whether the source shard may give up the moving keys now. A shard that still stores
+  // two-phase commit decisions must not give up all its keys, because the cluster may discard an
+  // empty shard.
   [[nodiscard]] bool can_source_release_keys() const {
     return store_.access_state(move_.from).current()->committed.empty() ||
            !(store_.routing_table().find_group(move_.from)->owned_keys() - move_.keys).empty();
@@ -318,9 +317,8 @@ class MoveSender final : public MoveTask {
     if (row_scanner_.was_database_flushed()) return "a database was emptied";
     return has_read_failed_ ? "its sender can't read the keys" : "";
   }
-  // Returns whether the source shard's local replica has caught up. It must have applied this
-  // task's last log entry, and every write that the last scan saw. `change_recorder_` has then
-  // recorded these writes.
+  // Returns whether `change_recorder_` is up to date. For that, this node's replica of the source
+  // shard must have applied the move's latest step and all writes seen by the last scan.
   [[nodiscard]] bool is_source_caught_up() const {
     const Ownership& own = key_ownership_of(move_.from);
     return own.move == move_number() && own.sequence == last_sequence_by_shard_.at(move_.from) &&
@@ -337,8 +335,8 @@ class MoveSender final : public MoveTask {
   }
   bool try_accept_step_outcome(GroupId shard, const Outcome* outcome) override {
     progress_report_.problem.clear();
-    // Count any answer from a shard as progress, even a refusal. If the source refuses to block the
-    // moving keys, clients can still use them, so the move need not fail.
+    // Even a "retry" answer postpones the move's timeout, because it shows that the shard is alive
+    // and only busy.
     if (outcome != nullptr && moving_keys_state_ != MovingKeysState::kComplete)
       last_progress_at_ms_ = now_ms();
     if (outcome == nullptr || outcome->kind == Outcome::Kind::kRetry) {
@@ -351,8 +349,8 @@ class MoveSender final : public MoveTask {
     }
     if (outcome->kind != Outcome::Kind::kOk)
       fail("a database was emptied, or its sender has restarted");
-    // Make a local follower apply the entry now. The follower would otherwise learn of the commit
-    // only with the next heartbeat.
+    // If this node is a follower of the source shard, catch up with the leader now instead of
+    // waiting for the next heartbeat.
     if (shard == move_.from && store_.is_leader_of(shard) != true) host_.request_catch_up(shard);
     return true;
   }
@@ -367,9 +365,8 @@ class MoveSender final : public MoveTask {
                            {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = move_.keys});
   }
 
-  // Reads the next batch of rows from a snapshot of the source shard. The target shard gets the
-  // versions of each row in order: changes sent earlier are older than the snapshot, and changes
-  // sent later are at least as new.
+  // Reads the next batch of rows from a snapshot of the source shard. The snapshot includes all
+  // changes sent so far, so these rows never overwrite newer data on the target shard.
   void read_next_rows() {
     progress_report_.percent = row_scanner_.progress_percent();
     has_queued_changed_rows_ = false;
@@ -379,8 +376,8 @@ class MoveSender final : public MoveTask {
     });
   }
   // Adds the changed rows to `unsent_rows_`, and then the page deletion markers. A marker tells the
-  // target shard to delete pages of a collection. Markers go last because the target follows the
-  // links between these pages, and the links must be up to date.
+  // target shard to delete linked pages of a collection. The changed rows must arrive first,
+  // because they may update the links.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
     MoveChangeRecorder::Changes changes = change_recorder_.take_changes();
@@ -416,7 +413,7 @@ class MoveSender final : public MoveTask {
   MovedRowScanner row_scanner_{move_.keys};
   ScriptAndFunctionScanner lua_code_scanner_{is_target_new_};
   MovedRows unsent_rows_;
-  // See queue_changed_rows().
+  // Rows that tell the target shard which pages to delete; see queue_changed_rows().
   MovedRows page_deletion_markers_;
   std::map<GroupId, std::uint64_t> last_sequence_by_shard_;
   // The progress of the move, and its current problem, if any.
@@ -427,7 +424,8 @@ class MoveSender final : public MoveTask {
   // Whether queue_changed_rows() has run for the current batch of rows. Blocking access to the
   // moving keys also resets this flag.
   bool has_queued_changed_rows_ = false;
-  // Whether the scan has found all collections, so that later renames need no extra reads.
+  // Whether the scan has found all collections. Until then, a collection that a client renames
+  // could escape the scan, and needs an extra read.
   bool has_found_all_collections_ = false;
   MovingKeysState moving_keys_state_ = MovingKeysState::kOpen;
 };

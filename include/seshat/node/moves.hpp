@@ -28,8 +28,8 @@
 namespace seshat {
 
 // Tells the source and target shards of a key move whether the move succeeded or was cancelled.
-// Repeats the message to each shard until that shard has deleted the rows that it does not own. If
-// a shard keeps these rows for a lagging node, the task waits only a few seconds.
+// Then polls each shard until it has deleted its leftover rows. If a lagging node still needs those
+// rows, the polling stops after a few seconds.
 class MoveFinisher final : public MoveTask {
  public:
   // Creates the task for the move in `map`. Normally the system group's leader runs this task. A
@@ -50,7 +50,8 @@ class MoveFinisher final : public MoveTask {
   [[nodiscard]] bool is_done() const { return shards_to_notify_.empty(); }
 
  private:
-  // Sends the move's final log entry to the next shard, or stops the task if no shard remains.
+  // Tells the next shard in `shards_to_notify_` that the move of keys has ended. Stops this task
+  // after the last shard.
   void start_next_action() override {
     is_done() ? stop() : propose_step(shards_to_notify_.front(), finish_step_);
   }
@@ -80,9 +81,9 @@ class MoveFinisher final : public MoveTask {
   const bool is_fallback_;
 };
 
-// Cleans up a shard after keys have moved to another shard. Once no node needs the shard's old copy
-// of those keys, this task lets the shard delete the copy. If the shard has missed the cancellation
-// of a move, this task repeats the cancellation.
+// Cleans up a shard after keys have moved to another shard. The task allows the old rows to be
+// deleted when no node needs them any more. It also informs a shard that has missed the end of a
+// move.
 class MovedRowsRetentionTask final : public MoveTask {
  public:
   // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the
@@ -112,16 +113,16 @@ class MovedRowsRetentionTask final : public MoveTask {
     if (own.role == Ownership::Role::kSending &&
         store_.routing_table().find_group(shard_)->is_abandoned)
       return finish_abandoned_shard_move();
-    // Cancel a move that has ended without this shard learning the result. This happens only after
-    // `seshat recover --shards`. Cancelling is safe, because that command refuses to run if the
-    // keys have moved.
+    // After `seshat recover --shards`, this shard may still wait for a move that the shard map no
+    // longer lists. Cancel that move. Its keys can't have moved, or the recovery would have refused
+    // to run.
     const bool has_ended =
         map.epoch > move_number() && (!map.move || map.move->number != move_number());
     if (has_ended) propose_step(shard_, {.kind = Kind::kFinish});
   }
 
-  // Tells an abandoned source shard that its move has succeeded. This is safe because the cluster
-  // abandons a shard only after all its keys have moved.
+  // Finishes a move of keys on its source shard, which the cluster no longer uses. The move counts
+  // as successful, because the cluster abandons a shard only after all its keys have moved.
   void finish_abandoned_shard_move() {
     const auto state = detail::read_machine_state(store_.cached_rows(shard_), kMachineStateRowKey);
     if (!state) return;
@@ -160,8 +161,8 @@ class UnownedRowsPurger final : public MoveTask {
                           {.kind = Kind::kPurge, .rows = take_encoded_rows(rows_to_delete_)});
     if (has_read_failed_) return stop();
     if (scanner_.is_finished()) return propose_step(shard_, {.kind = Kind::kPurged});
-    // Use the adaptive rate. A purge sends keys without values, so a limit in MB/s would hardly
-    // slow the purge down.
+    // Passing 0 selects the adaptive rate limit. A fixed limit in MB/s would have little effect,
+    // because deleting rows sends only their keys.
     if (is_rate_limited(0)) return;
     read_in_background(
         shard_, scanner_.has_begun() ? DiskReadKind::kManyLookups : DiskReadKind::kScan,
@@ -407,7 +408,7 @@ class MoveRunner final : private MoveHost {
   const MoveTask::Environment task_environment_;
   const std::uint64_t process_token_;
   std::uint64_t rate_limit_mb_per_sec_ = environment_.rate_limit_mb_per_sec;
-  std::function<Histogram()> get_client_latencies_;  // empty without a Redis server
+  std::function<Histogram()> get_client_latencies_;  // unset if no Redis server is running
   // The task that copies moving keys to their target shard; null unless this node is the sender.
   std::shared_ptr<MoveSender> sender_;
   // The task that tells the source and target shards whether the move has succeeded.
@@ -419,7 +420,8 @@ class MoveRunner final : private MoveHost {
   std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;
   // For each shard, the task that allows old rows to be deleted after keys have moved.
   std::map<GroupId, std::shared_ptr<MovedRowsRetentionTask>> row_retention_tasks_;
-  // The last move whose keys have arrived on this node. Each arrival triggers one status report.
+  // The latest key move that this node has fully received. When it changes, this node sends its
+  // status to its peers.
   std::uint64_t last_received_move_number_ = 0;
   // The shard map's epoch at the last call of announce_shard_map().
   std::uint64_t announced_map_epoch_ = 0;

@@ -78,8 +78,8 @@ inline std::string error_text(const RefusalContext& node, std::optional<Slot> sl
       if (placement.has_local_replica(group)
               ? !node.cluster.can_reach_majority(node.replica)
               : placement.leader_if_no_local_replica(group)->lacks_quorum) {
-        // Send NOQUORUM only if this node knows which peers are alive. Clients do not retry after
-        // this error, so a false alarm would fail their requests.
+        // Send NOQUORUM only if this node knows which peers are alive. The error must be certain,
+        // because clients do not retry after it.
         if (!node.cluster.knows_peer_liveness()) break;
         const std::string nodes = !placement.is_on_selected_nodes(group)
                                       ? "nodes"

@@ -62,9 +62,9 @@ class Shard final : public Group {
 
   [[nodiscard]] StateMachine& state_machine() override { return state_machine_; }
   void start(StartOptions with) override {
-    // A joining node starts from a snapshot if only selected nodes replicate this shard. The log
-    // may list an earlier node with the same id as a voter. By replaying the log, the new node
-    // would mistake itself for that voter.
+    // If this shard is on a subset of the nodes, a joining node must start from a snapshot.
+    // Replaying old log entries could wrongly make it a voter, if a former voter had the same node
+    // id.
     const bool is_new =
         with.restored.base_index == Index{} && with.restored.entries.empty() && with.is_joining;
     with.restored.is_empty =
@@ -130,9 +130,9 @@ class Shard final : public Group {
   }
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
-  // had data when this node stepped down, looks back at least kMaxScanDurationMs. A client may
-  // still be continuing a SCAN that it began on this node.
+  // Returns whether this node may have led the shard in the last `ms` milliseconds. To let clients
+  // finish a SCAN on a former leader, `ms` is raised to kMaxScanDurationMs unless the shard never
+  // had data.
   [[nodiscard]] bool may_have_led_within_ms(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader. For one minute, assume that it was.
@@ -166,7 +166,7 @@ class Shard final : public Group {
   // Returns the work of all entries applied since startup, in the unit of max_steps_per_write.
   [[nodiscard]] std::uint64_t total_work_steps() const { return state_machine_.total_work_steps(); }
   // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP).
-  // Returns false if entries are being applied right now, and their ready keys will be missed.
+  // Returns false if some keys may be missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_ready_keys() {
     return state_machine_.ready_key_reports().try_enable_reporting();
   }
@@ -174,8 +174,8 @@ class Shard final : public Group {
   [[nodiscard]] ReadyKeys take_ready_keys() {
     return state_machine_.ready_key_reports().take_reports_up_to(raft().last_applied());
   }
-  // Starts to collect changed keys, for client-side caching. Returns false if entries are being
-  // applied right now, and their changes will be missed.
+  // Starts to collect changed keys, for client-side caching. Returns false if some changes may be
+  // missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_changed_keys() {
     return state_machine_.changed_key_reports().try_enable_reporting();
   }
@@ -294,8 +294,8 @@ class Shard final : public Group {
   ApplyLagTracker apply_lag_tracker_;
   CommitStallDetector commit_stall_detector_;
   Index last_index_at_startup_;
-  // When this node was last caught up with the leader. Invalidating all client caches also resets
-  // this time.
+  // When client caches were last known to be fresh: this node was caught up with the leader, or it
+  // invalidated all cached keys.
   std::uint64_t caught_up_at_ms_ = 0;
   std::uint64_t apply_rate_sampled_at_ms_ = 0;
   // The applied index when applied_entries_per_sec_ was last computed.
@@ -333,9 +333,9 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
 
 // ---- Clients that cache values ------------------------------------------------------------------
 
-// Returns the keys that have changed since the last call. A node that is behind its leader reports
-// all keys as changed, once every kMaxClientCacheStalenessMs. It can't know which keys have
-// changed, and its clients would otherwise keep stale values.
+// Returns the keys that have changed since the last call. A lagging node can't know which keys have
+// changed. To keep client caches fresh, it reports all keys as changed every
+// kMaxClientCacheStalenessMs.
 inline ChangedKeys Shard::take_changed_keys() {
   ChangedKeys changed =
       state_machine_.changed_key_reports().take_reports_up_to(raft().last_applied());

@@ -68,8 +68,8 @@ struct ShardReport {
 class ShardChangeNotifier final : public KeyChangeTracker {
  public:
   // Creates the notifier for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
-  // In a sharded database, only the shard's leader then delivers keyspace events. Cluster clients
-  // subscribe on every master, and would otherwise get duplicates.
+  // Such clients subscribe on every master. To avoid duplicates, only a shard's leader then
+  // delivers the keyspace events of a sharded database.
   ShardChangeNotifier(LocalGroups& shards, ClusterMember& cluster, PubSubRelay& publishing,
                       const Clock& clock, bool redirects)
       : groups_(shards),
@@ -84,7 +84,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
     set_report_wanted(id, &WantedReports::ready_keys, true);
     return groups_[id].start_tracking_ready_keys();
   }
-  // Turns on the reporting of changed keys. Returns false while changes could still be missed.
+  // Turns on the reporting of changed keys. Returns true if the reporting is already in effect, so
+  // that no change will be missed.
   [[nodiscard]] bool start_tracking_changed_keys(GroupId id) override {
     ShardReportingState& group = state_of(id);
     if (!group.wanted_locally.changed_keys && !placement_.has_local_replica(id)) {
@@ -157,7 +158,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   static constexpr std::uint64_t kKeepaliveIntervalMs = 500;
   // How long a node without a replica waits for the leader's next report.
   static constexpr std::uint64_t kReportTimeoutMs = 2'000;
-  // How long a former leader keeps sending events. It may apply its last entries as a follower.
+  // How long a node keeps sending keyspace events after it loses leadership. Writes that it
+  // accepted as leader may still be applied during this time.
   static constexpr std::uint64_t kFormerLeaderGraceMs = 1'000;
   // How long a node without a replica waits for the first report of changed keys.
   static constexpr std::uint64_t kFirstReportTimeoutMs = 200;
@@ -172,7 +174,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Another node that has asked this leader for reports.
   struct ListeningNode {
     WantedReports wanted_reports;
-    // Whether the last report covered ready keys and changed keys.
+    // Which kinds of key changes the last report to this listener covered.
     WantedReports last_sent_kinds = {};
     std::uint64_t last_report_number = 0;
     std::uint64_t last_sent_at_ms = 0;
@@ -184,7 +186,7 @@ class ShardChangeNotifier final : public KeyChangeTracker {
     ChangedKeys changed_keys;      // collected for take_changed_keys()
     bool has_missed_reports = false;
     std::uint64_t replica_generation = 1;  // changes when this node gains or loses its replica
-    Index last_delivered_index;            // the last entry whose events were delivered
+    Index last_delivered_index;            // keyspace events were delivered up to this log index
     // The next two fields are used only on the shard's leader.
     std::map<NodeId, ListeningNode> listening_nodes;
     std::uint64_t sends_events_until_ms = 0;
@@ -211,8 +213,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& group) const {
     return clock_.now_ms() < group.first_report_deadline_ms;
   }
-  // Makes the shard collect the wanted kinds of keys. Returns false if entries are being applied
-  // right now, because their keys will be missed.
+  // Makes the shard track the kinds of key changes in `wants`. Returns false if some changes may be
+  // missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wants) {
     const bool has_gains = !wants.ready_keys || groups_[id].start_tracking_ready_keys();
     return (!wants.changed_keys || groups_[id].start_tracking_changed_keys()) && has_gains;
@@ -378,9 +380,9 @@ inline void ShardChangeNotifier::tick() {
 
 // ---- Events -------------------------------------------------------------------------------------
 
-// Delivers `events` to local subscribers. If only some nodes have a replica of the shard, the
-// shard's leader also sends the events to all non-voters. Learners are included, because their
-// replicas may be far behind.
+// Delivers keyspace events to local subscribers. If the shard is on a subset of the nodes, its
+// leader also sends the events to every non-voter. Those nodes have no replica, or one that may
+// lag.
 inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const KeyEvent> events) {
   deliver_events_locally(id, events);
   const raft::Raft& raft = groups_[id].raft();

@@ -77,8 +77,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   void update_cluster_view(const raft::Configuration& roles,
                            const std::optional<ClusterMembership>& record, bool disk_low);
   // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
-  // threads read. The view is also updated before Raft sends its messages. A vote or a leadership
-  // transfer lets another node lead, so other threads must stop using this node's lease first.
+  // threads read. Those threads must see that the lease has ended before Raft sends a message that
+  // lets another node lead. The view is therefore also updated first.
   void end_loop_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_leader_and_lease();
@@ -270,8 +270,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
 // Bodies
 // =================================================================================================
 
-// Sends a new commit index to the followers. They replay only committed WAL, so the last commit of
-// a burst would otherwise wait for a heartbeat.
+// Sends a new commit index to the followers. Followers replay only committed WAL, and would
+// otherwise not learn of the latest commit until the next heartbeat.
 inline void SqlGroup::tick() {
   if (raft().is_leader() && announced_commit_index_ != raft().commit_index()) {
     announced_commit_index_ = raft().commit_index();
@@ -293,9 +293,9 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& roles,
     group_view_.transfer_target.reset();
 }
 
-// Runs each callback of await_replica_majority() once a majority of the voters has the awaited log
-// entries. Only voters with a PostgreSQL database count. This node need not have the entries in its
-// Raft log, because its PostgreSQL has already synced the same WAL to disk.
+// Completes the calls of await_replica_majority() whose log entries have reached a majority. A
+// follower counts only if it has a PostgreSQL database. The leader counts without waiting, because
+// its PostgreSQL has already synced the WAL.
 inline void SqlGroup::notify_replication_waiters() {
   std::unique_lock lock(mutex_);
   if (replication_waiters_.empty() || !raft().is_leader()) return;

@@ -74,8 +74,8 @@ class WriteLimits {
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = configured_limits_.max_steps_per_write;
-    // At cluster version 1.0, replace a very high CPU limit with the default. In release 1.0, the
-    // CPU limit also bounds a write's memory, so a high limit could exhaust the memory.
+    // Release 1.0 relies on the CPU limit to bound a write's memory use. At that cluster version, a
+    // very high CPU limit is unsafe, so use the default instead.
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
@@ -86,8 +86,8 @@ class WriteLimits {
   [[nodiscard]] ClusterVersion cluster_version() const {
     return cluster_.membership().cluster_version();
   }
-  // Returns the size limit for oversized requests and replies. Returns 0 at cluster version 1.0,
-  // which does not allow them.
+  // Returns the higher size limit for requests and replies that cluster versions after 1.0 allow.
+  // Returns 0 at cluster version 1.0.
   [[nodiscard]] std::uint64_t extended_size_limit_bytes() const {
     return cluster_version() == ClusterVersion::k1_0 ? 0 : lowest_memory_limit_bytes();
   }

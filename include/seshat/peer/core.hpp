@@ -132,8 +132,8 @@ class OutgoingRpc {
   virtual void abort_call(std::string reason) = 0;
   // Returns whether the stream is up, and needs no timer except the one for keepalive frames.
   [[nodiscard]] virtual bool is_established() const { return false; }
-  // Returns whether this is a stream to `peer`. Returns false once the stream's end has been
-  // reported. Only then may `peer` be dialed again.
+  // Returns whether this is a stream to `peer` that has not yet been reported as closed. Such a
+  // stream prevents a new dial to `peer`.
   [[nodiscard]] virtual bool is_unfinished_stream_to(NodeId /*peer*/) const { return false; }
 };
 
@@ -170,7 +170,7 @@ using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
 
-  const PeerOptions options;  // options.security is only the initial value of `security`
+  const PeerOptions options;  // as at startup; `security` has the current credentials
   ReloadablePeerSecurity security;
   const std::shared_ptr<AddressBook> address_book = std::make_shared<AddressBook>();
   const std::uint64_t tick_interval_ms;
@@ -190,7 +190,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   std::mutex mutex;
   std::condition_variable state_changed;
   bool should_wake_timer = false;   // the timer thread must wake up, to dial or to tick more often
-  bool is_accepting_calls = false;  // gRPC waits for the next incoming call
+  bool is_accepting_calls = false;  // true while the listener accepts gRPC calls
   bool has_callback_thread_ended = false;
   std::optional<Hello> hello;
   std::shared_ptr<const PeerMap> peers;  // the peers to dial; the map is replaced, never modified
@@ -255,8 +255,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   void destroy_on_disk_thread(std::shared_ptr<void> object) {
     static_cast<void>(try_post_disk_work([kept = std::move(object)] {}));
   }
-  // Returns how long a stream may be silent before it counts as broken. This applies even if the
-  // peer is alive.
+  // Returns the timeout for a stream that delivers no data, although the peer still sends
+  // heartbeats.
   [[nodiscard]] std::uint64_t stream_stall_timeout_ms() const {
     return 5 * options.liveness_timeout_ms;
   }

@@ -60,8 +60,8 @@ namespace seshat::peer_detail {
 // Input is untrusted. The stream ends if a value is too large, if its message can't carry a value,
 // or if a piece arrives unannounced.
 
-// Returns the data of the only entry in `message`. Such data can be sent in pieces. Returns null
-// unless the message has exactly one entry.
+// Returns the payload of an AppendEntries with exactly one log entry, or null for any other
+// message. Only such a payload can be sent in pieces.
 inline std::shared_ptr<const std::string> single_entry_payload(const raft::Message& message) {
   const auto* append = std::get_if<raft::AppendEntries>(&message.body);
   return append != nullptr && append->entries.size() == 1 ? append->entries.front().data : nullptr;
@@ -152,8 +152,8 @@ struct PeerQueueLimits {
   // configured size limits, because existing entries and rows may have been written under higher
   // limits.
   std::size_t max_message_size_bytes = 2040u << 20;
-  // The maximum message size that follows from the nodes' configured limits. A peer that runs
-  // release 1.0 refuses larger messages.
+  // The largest message that a peer on release 1.0 accepts. The size depends on the configured
+  // limits.
   std::size_t configured_message_size_bytes = 32u << 20;
   // The preferred size of a frame. The send window can lower it. Each kind of message may fill a
   // quarter of a frame, and a larger value is sent in pieces.
@@ -389,7 +389,7 @@ class PeerLink {
   // replies, and the last holds Pub/Sub messages. Each EncodedMessageKind has its own lane in
   // between.
   struct SendQueue {
-    // Message, size in bytes.
+    // The queued messages, each with its size in bytes.
     std::deque<std::pair<NonRaftMessage, std::size_t>> items;
     std::size_t size_bytes = 0;
   };
@@ -411,7 +411,8 @@ class PeerLink {
   static constexpr std::uint64_t kMinDuplicateIntervalMs = 40;
   // How long is_carrying_bulk_data() stays true after the last bulk data was sent.
   static constexpr std::uint64_t kBulkDataCooldownMs = 3000;
-  // How long a heartbeat is repeated. A leader whose event loop is busy for longer is deposed.
+  // How long the timer thread repeats the last heartbeat while the event loop is busy. After that,
+  // the followers may elect a new leader.
   static constexpr std::uint64_t kMaxHeartbeatRepeatMs = 5000;
 
   // Returns how many bytes each lane (message queue) may put into one frame.

@@ -106,8 +106,8 @@ class IncomingPeerStream final : public IncomingStream,
   // Passes `frame` to PeerEvents::on_frame(). First removes misaddressed messages and any stale
   // status.
   void deliver_frame(Frame frame);
-  // Acknowledges the peer's byte count (Frame::sent_bytes). If a write is in progress, the
-  // acknowledgement follows it. Pass 0 to send only an acknowledgement that is already pending.
+  // Tells the peer that `sent_bytes` bytes have arrived in total. The acknowledgement is postponed
+  // while a write is in progress. Pass 0 to send a postponed acknowledgement, if any.
   void acknowledge_bytes(std::uint64_t sent_bytes);
   // Records in the peer's PeerLink that a frame has arrived.
   void record_frame_receipt() {

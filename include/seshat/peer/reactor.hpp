@@ -77,9 +77,9 @@ class CallbackQueue {
   // once close() was called and all gRPC calls have ended. This is the main function of the
   // callback thread, which is named "seshat-peers".
   void run(const std::function<void()>& then = [] {});
-  // Calls start(), which must start an operation whose callback is `done`. Returns true if the
-  // operation completed within that call, as a small write usually does. `done` is then not called,
-  // which saves waking the callback thread.
+  // Tries to complete a gRPC operation on this thread, to avoid waking the callback thread. `start`
+  // must begin the operation, with `done` as its callback. Returns true if the operation completed
+  // at once; `done` is then not called.
   [[nodiscard]] bool try_complete_inline(const CompletionCallback& done,
                                          const std::function<void()>& start);
   // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must be
@@ -182,9 +182,9 @@ class ClientStreamReactor : public StreamReactor {
     call_->Write(out, write_callback_.completion_queue_tag());
   }
 
-  // Writes `out`, and returns true if the write has already completed; on_write_done() is then not
-  // called. The caller must hold a reference (add_ref()). A large write always completes on the
-  // callback thread, so that a long series of large writes does not occupy the caller.
+  // Writes `out`. Returns true if the write completed at once; on_write_done() is then not called.
+  // Large writes always complete later, on the callback thread. The caller must hold a reference
+  // (add_ref()).
   [[nodiscard]] bool try_write_inline(const grpc::ByteBuffer& out) {
     constexpr std::size_t kMaxInlineWriteBytes = 128 << 10;
     if (out.Length() > kMaxInlineWriteBytes) {
@@ -313,8 +313,8 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
   }
 }
 
-// Starts an operation and returns whether it completed on this thread. Never takes the events of
-// other threads.
+// Starts an operation and returns whether it completed on this thread. Leaves the completion events
+// of other threads in gRPC's queue.
 inline bool CallbackQueue::try_complete_inline(const CompletionCallback& done,
                                                const std::function<void()>& start) {
   grpc_completion_queue_thread_local_cache_init(completion_queue_->cq());

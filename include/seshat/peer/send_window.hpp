@@ -43,8 +43,8 @@ class SendWindow {
     return now_ms - ack_awaited_since_ms_.value_or(now_ms);
   }
 
-  // Counts a frame as sent. The peer must send an acknowledgement after every `interval_bytes`. If
-  // this frame needs one, returns the total number of bytes sent. Otherwise returns 0.
+  // Counts a frame as sent. Returns the byte total that the peer should acknowledge, or 0 if no
+  // acknowledgement is due. An acknowledgement is due every `interval_bytes`.
   [[nodiscard]] std::uint64_t on_bytes_sent(std::size_t size_bytes, std::size_t interval_bytes) {
     total_sent_bytes_ += size_bytes;
     if (total_sent_bytes_ - total_bytes_to_ack_ < interval_bytes) return 0;

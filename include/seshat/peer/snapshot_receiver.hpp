@@ -177,7 +177,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     {
       const std::lock_guard lock(mutex_);
       is_writer_busy_ = false;
-      // Restart the silence timeout, because the stream was not read while the writer was busy.
+      // Restart the idle timeout. Time spent waiting for the disk must not count against the
+      // sender.
       last_received_at_ms_ = core_->now_ms();
     }
     release_writer_if_ending();

@@ -139,7 +139,7 @@ class OutgoingSnapshot final : public SnapshotTransfer,
   std::uint64_t next_dial_at_ms_ = 0;
   std::uint64_t failed_attempts_ = 0;  // failed attempts since the last progress
   std::uint64_t last_progress_at_ms_;
-  std::string highest_resume_key_;  // the highest key after which the receiver has asked to resume
+  std::string highest_resume_key_;  // the receiver's furthest resume point; detects progress
   // The reason to report if the transfer times out without progress.
   std::string last_failure_reason_ = "nothing was heard from it";
   std::int64_t token_bucket_bytes_;  // how many bytes the rate limit allows now
@@ -489,8 +489,8 @@ inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& 
     first = !std::exchange(is_offer_answered_, true);
     if (first) last_queued_key_ = reply.after_key;
     if (first) can_send_partial_chunks_ = reply.takes_partial_chunks;
-    // Once all chunks are acknowledged, any reply counts as progress, because the receiver may take
-    // long to install the snapshot.
+    // Installing the snapshot may take a long time. To avoid a timeout, count every reply as
+    // progress after the last chunk is acknowledged.
     has_progressed = reply.received_chunk > acknowledged_chunk_count_ ||
                      (are_all_rows_queued_ && chunks_in_flight() == 0);
     acknowledged_chunk_count_ = std::max(acknowledged_chunk_count_, reply.received_chunk);

@@ -44,9 +44,9 @@ namespace peer_detail {
 //   start ──> dialing ── accepted ──> up ──┐
 //                └── refused, silent ──────┴──> a read fails ──> on_done: the end is reported
 //
-// A read is always in progress, and its failure reveals the end of the stream. abort_call() only
-// cancels the call. The stream is reported as closed within two more ticks, even if gRPC has not
-// ended the call. gRPC can take much longer if the peer has stopped reading.
+// The stream always has a read pending, and ends when that read fails. After abort_call(), gRPC may
+// take a long time to fail the read. An aborted stream is therefore reported as closed within two
+// ticks, without waiting for gRPC.
 class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc {
  public:
   OutgoingPeerStream(std::shared_ptr<NetworkCore> core, std::shared_ptr<Peer> peer)
@@ -199,8 +199,8 @@ inline void OutgoingPeerStream::write_queued_frames() {
     write_buffer_ = to_grpc_buffer(encode_message(*frame, size_bytes));
     if (!try_write_inline(write_buffer_)) return;
     lock.lock();
-    // After a few frames, leave the writing to the callback thread. Other threads may keep the
-    // queue filled, and the calling thread has other work.
+    // Write only a few frames on this thread, then let the callback thread continue. Otherwise this
+    // thread could be stuck here for as long as other threads queue frames.
     constexpr int kMaxInlineFrameWrites = 4;
     is_writing_ = has_read_failed_ || ++frames == kMaxInlineFrameWrites;
     if (!is_writing_) continue;

@@ -61,8 +61,8 @@ class Arena {
   // Allocates, resizes or frees a block, like a lua_Alloc. `old_size` is the size that was
   // requested for `block`. Returns null if there is no room. Shrinking a block never fails.
   [[nodiscard]] void* reallocate(void* block, std::size_t old_size, std::size_t size);
-  // Makes all later allocations start at kScriptRegionOffset. Returns false if the interpreter has
-  // already reached that offset.
+  // Makes all later allocations start at kScriptRegionOffset. Returns false if earlier allocations
+  // already reach that offset.
   [[nodiscard]] bool try_begin_script_region();
   [[nodiscard]] std::size_t used_bytes() const { return allocator_state().end; }
   // Sets the memory limit. Memory reported through try_charge_external_bytes() also counts towards

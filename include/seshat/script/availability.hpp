@@ -23,8 +23,8 @@ inline constexpr std::string_view kLuaUnavailableError =
     "build it with Lua";
 
 // Reserves address space for `count` threads that run scripts. Returns false if the system refuses.
-// Call this function at startup. Otherwise, a refusal would stop the node later, when it has to run
-// a committed script.
+// Call this function at startup. A later failure would be fatal, because the node can't skip a
+// script in the Raft log.
 [[nodiscard]] inline bool try_reserve_arenas([[maybe_unused]] std::size_t count) {
 #ifdef SESHAT_WITH_LUA
   return Arena::try_reserve_address_space(count);

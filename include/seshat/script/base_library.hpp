@@ -121,7 +121,7 @@ inline constexpr std::size_t kStepsPerSourceByte = 8;
 // A lua_Reader that passes the next piece of the source to Lua's compiler. Each piece is charged to
 // the script's work limit. The charge grows with the longest chain in the compiler's hash tables.
 // Otherwise, an attacker could use colliding names to make 1 MB of source compile for a minute.
-// Large tables are slow to measure, so the pieces grow with the tables.
+// Finding the longest chain is slow in large tables, so larger pieces are used then.
 inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kMinPieceBytes = 1024;
   constexpr std::size_t kMinBytesPerIdentifier = 2;  // one letter plus a separator
@@ -148,7 +148,8 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
 [[nodiscard]] inline std::optional<std::string> charge_and_rewrite_operators(
     lua_State* lua, std::string_view text) {
   constexpr std::size_t kStepsPerByte = 4;
-  // The work charged for each replaced operator. This also bounds the memory used for rewriting.
+  // The cost of rewriting one operator as a call. Charging it limits the number of operators, and
+  // thus the memory that rewriting needs.
   constexpr std::size_t kStepsPerOperator = 100;
   const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
   const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
@@ -228,9 +229,9 @@ inline std::uint64_t key_identity(lua_State* lua, int index) {
   }
 }
 
-// Implements next(). Each traversal of a large table is charged to the work limit in advance, for
-// all slots. A call begins a new traversal unless it passes the key that next() last returned.
-// Otherwise, a script could make next() scan the same empty slots repeatedly at no cost.
+// Implements next(). Skipping the empty slots of a large table takes time. So when a traversal
+// begins, all slots are charged to the script's work limit. A call that continues from the key that
+// next() last returned is not charged for them again.
 inline int next(lua_State* lua) {
   constexpr std::size_t kMaxSmallTableSlots = 256;
   luaL_checktype(lua, 1, LUA_TTABLE);
@@ -409,8 +410,8 @@ inline int create_coroutine(lua_State* lua) {
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,
                 "Lua function expected");
   lua_State* const thread = lua_newthread(lua);
-  // Choose a new interval for the instruction-counting hook. Otherwise, the hook would sample the
-  // same instruction in every coroutine.
+  // Give the coroutine its own random interval for the hook that samples instruction costs. With an
+  // inherited interval, the hook would sample the same instruction in every coroutine.
   Runtime::from_lua_state(lua).schedule_metering_hook(thread);
   lua_pushvalue(lua, 1);
   lua_xmove(lua, thread, 1);

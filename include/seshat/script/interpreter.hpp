@@ -73,7 +73,8 @@ struct Limits {
   std::int64_t max_steps = 50'000'000;
   std::size_t max_reply_bytes = kMaxLuaStringBytes;
   std::uint32_t seed = 0;  // seed of math.random()
-  // Whether the calling thread must return quickly. If so, compiling a large script is aborted.
+  // Set this if the calling thread must not be blocked for long. The interpreter then gives up on a
+  // script that is slow to compile.
   bool must_finish_quickly = false;
   std::size_t max_memory_bytes = Arena::kMaxBytes;
 };
@@ -109,7 +110,7 @@ class Interpreter {
   // The cost and result of compiling a script or library. All
   // fields except `was_cache_miss` are the same on every node.
   struct CompileResult {
-    std::uint64_t steps = 0;  // cost of compiling; includes loading for a library
+    std::uint64_t steps = 0;  // cost of compiling, plus loading if it is a library
     bool succeeded = false;
     bool is_cached = false;       // the compiled code is in the cache now
     bool was_cache_miss = false;  // the compiled code was not in the cache before
@@ -120,8 +121,8 @@ class Interpreter {
   struct LoadedLibrary {
     std::vector<LibraryFunction> functions;
     std::uint64_t steps = 0;  // cost of compiling and loading the library
-    // Whether compiling or loading created a very large value. If so, the cost of every instruction
-    // must be measured.
+    // Whether to measure the cost of every Lua instruction, instead of a sample. Set if compiling
+    // or loading the library has created a very large value.
     bool needs_exact_metering = false;
   };
   // Runs a library and returns the functions that it registered. `body` must not include the
@@ -135,8 +136,8 @@ class Interpreter {
     return script_cache_.contains(cache_key({sha1, {}}));
   }
 
-  // Records that a script or function has executed a write. Next time, the caller can skip the
-  // attempt to run it read-only. The record is lost when the script is evicted from the cache.
+  // Marks a cached script or function as one that writes. The caller then need not try running it
+  // as a read first. The mark is lost when the script is evicted from the cache.
   void record_script_write(const ScriptCall& script) {
     const auto known = script_cache_.find(cache_key(script));
     if (known != script_cache_.end())
@@ -195,7 +196,7 @@ class Interpreter {
   // at different times. If the limit changed in between, the script could fail on only some nodes.
   static constexpr std::size_t kMaxCompileMemoryBytes = 16 << 20;
   static constexpr std::int64_t kMaxCompileSteps = 10'000'000;
-  // The lower step limit for compiling on a thread that must return quickly.
+  // A stricter work limit for compiling, used if the calling thread must not be blocked for long.
   static constexpr std::int64_t kMaxQuickCompileSteps = 1'000'000;
   // The step limit for running a library's body. The limit is low, because loading may block the
   // event loop.
@@ -352,7 +353,7 @@ inline int load_library_in_pcall(lua_State* lua) {
     set_register_function_visible(lua, 1, false);
     return 0;
   }
-  const bool is_redis_error = lua_istable(lua, -1);  // the redis.* functions raise tables
+  const bool is_redis_error = lua_istable(lua, -1);  // errors from redis.* functions are tables
   base_library::unwrap_error_table(lua);
   const bool is_text = lua_isstring(lua, -1) != 0;
   problem =

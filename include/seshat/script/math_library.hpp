@@ -107,8 +107,9 @@ inline void open_math_library(lua_State* lua) {
 
 namespace bit_library {
 
-// Returns the argument at `index` modulo 2^32. Adding 1.5 * 2^52 leaves the rounded number in the
-// lowest bits of the double.
+// Returns the Lua argument at `index` as an integer modulo 2^32. The conversion uses a
+// floating-point trick: after adding 1.5 * 2^52, the lowest bits of the double hold the rounded
+// integer.
 inline std::uint32_t uint32_argument(lua_State* lua, int index) {
   constexpr double kRoundingBias = 6755399441055744.0;
   return static_cast<std::uint32_t>(

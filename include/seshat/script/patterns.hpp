@@ -96,8 +96,9 @@ class PatternMatcher {
     return end;
   }
 
-  // Matches one pattern item, advances `from` and `at`, and returns kContinueMatching. If the item
-  // decides the outcome of the whole match, returns the end of the match or kNoMatch instead.
+  // Matches one item of the pattern. If matching should continue, advances `from` and `at`, and
+  // returns kContinueMatching. Otherwise returns the final result: the end of the match, or
+  // kNoMatch.
   [[nodiscard]] std::size_t match_item(std::size_t& from, std::size_t& at) {
     const char c = pattern_[at];
     const char next = at + 1 < pattern_.size() ? pattern_[at + 1] : '\0';
@@ -200,7 +201,7 @@ class PatternMatcher {
   }
 
   [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
-    const auto number = static_cast<std::size_t>(digit - '1');  // "%0" gives SIZE_MAX: rejected
+    const auto number = static_cast<std::size_t>(digit - '1');  // "%0" wraps, and fails below
     if (number >= capture_count_ || captures_[number].size == kUnfinishedCapture)
       raise_error(lua_, "invalid capture index");
     if (captures_[number].size == kPositionCapture) return kNoMatch;

@@ -24,9 +24,9 @@ namespace seshat::script {
 
 namespace read_only {
 
-// The metatable of a read-only table has the following three integer keys. The first key marks the
-// table as read-only. Its value is the function raise_read_only_error(). Scripts have no access to
-// that function, so they can't forge the mark.
+// A table is read-only if its metatable holds the function raise_read_only_error() under this key.
+// Scripts have no access to that function, so they can't forge the mark. The next two constants are
+// also keys of that metatable.
 inline constexpr int kReadOnlyMarkerKey = 1;
 inline constexpr int kBackingTableKey = 2;      // key of the table that holds the real contents
 inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmetatable() returns
@@ -103,7 +103,8 @@ inline void move_entries_to_new_table(lua_State* lua, int index) {
 }
 
 // Replaces the metatable at the top of the stack with a read-only copy. The copy is only for
-// getmetatable() to return. It can't serve as a real metatable, because a read-only table is empty.
+// getmetatable() to return. It would not work as a real metatable: a read-only table is an empty
+// proxy, so Lua would find no metamethods in it.
 void replace_by_read_only_copy(lua_State* lua);
 
 // Makes the table at the top of the stack read-only.
@@ -172,7 +173,7 @@ inline void make_globals_read_only(lua_State* lua) {
   const int globals = lua_gettop(lua);
   for (lua_pushnil(lua); lua_next(lua, globals) != 0; lua_pop(lua, 1)) {
     if (!lua_istable(lua, -1) || lua_rawequal(lua, -1, globals) != 0) continue;
-    // A table with two global names is visited twice, but must be protected only once.
+    // Skip a table that is already read-only. That happens if two globals refer to the same table.
     read_only::try_push_read_only_metafield(lua, lua_gettop(lua), read_only::kBackingTableKey)
         ? lua_pop(lua, 1)
         : read_only::make_table_read_only(lua);

@@ -83,8 +83,8 @@ class ScriptHost {
       std::span<const std::string_view> /*args*/) const {
     return true;
   }
-  // Reports the script's remaining steps, `left`, to the host. Returns how many remain after the
-  // host has deducted the cost of commands. Called before and after each command.
+  // Lets the host charge Redis commands to the script's work limit. Takes the number of steps that
+  // the script has left, and returns the new number. Called before and after each command.
   [[nodiscard]] virtual std::int64_t sync_step_budget(std::int64_t left) { return left; }
   // Writes a message of redis.log(). Levels range from 0 (debug) to 3 (warning).
   virtual void log(int /*level*/, std::string_view /*text*/) {}
@@ -121,8 +121,8 @@ struct JsonSettings {
   bool decodes_invalid_numbers = true;
 };
 
-// Remembers the last key that Lua's next() returned for each of a few large tables. This shows
-// whether a call continues a traversal that has already been charged.
+// Remembers the last key that Lua's next() returned for each of a few large tables. A call that
+// passes this key continues a traversal, so the script is not charged for a new one.
 class TraversalCursors {
  public:
   [[nodiscard]] bool is_last_returned_key(const void* table, std::uint64_t key) const {
@@ -153,8 +153,8 @@ class Runtime {
   // The instruction hook runs at random intervals of up to about this many instructions; see
   // vm_costs.hpp.
   static constexpr int kMaxInstructionsBetweenHooks = 1024;
-  // The sampling rate for costs that are slow to measure. One call in this many is measured, and is
-  // charged for all of them.
+  // Some costs are too slow to measure on every call. Only one call in this many is measured, and
+  // its cost is multiplied by this number.
   static constexpr std::uint64_t kCallsPerCostSample = 8;
 
   // Returns the Runtime that belongs to `lua`. The Runtime is stored as the allocator's user data.
@@ -199,8 +199,8 @@ class Runtime {
   // Returns the script's cost since begin_script(), in steps (simple Lua instructions). The work
   // inside the Redis commands that the script called is not included.
   [[nodiscard]] std::uint64_t spent_steps() const { return spent_steps_; }
-  // Synchronizes the remaining step budget with the host, whose commands draw on the same budget.
-  // Returns false if the budget is exceeded.
+  // Lets the host charge the cost of Redis commands to the script's work limit. Returns false if
+  // the limit is exceeded.
   [[nodiscard]] bool sync_step_budget() {
     steps_left_ = host->sync_step_budget(steps_left_);
     return steps_left_ >= 0;
@@ -297,7 +297,7 @@ class Runtime {
            (peak_arena_bytes_ - before) / kHeapGrowthBytesPerStep;
   }
   // Returns whether an allocation looks like the hash part of a Lua table: a new block of 2^n hash
-  // nodes. Such a block never requires exact metering, because no Lua instruction copies it.
+  // nodes.
   [[nodiscard]] static bool is_hash_part_allocation(std::size_t old_size, std::size_t size) {
     constexpr std::size_t kNodeBytes = sizeof(vm::HashNode);
     return old_size == 0 && size % kNodeBytes == 0 && std::has_single_bit(size / kNodeBytes);
@@ -322,7 +322,7 @@ class Runtime {
   lua_State* current_thread_ = nullptr;
   // Whether Lua's count hook runs for every instruction, instead of at random intervals.
   bool is_metering_exact_ = false;
-  // The random generator that picks the instructions and calls whose cost is measured.
+  // Costs are measured only for a random sample of operations. This generator picks the sample.
   Random cost_sampling_rng_;
   bool has_allocated_large_string_ = false;
   std::size_t peak_arena_bytes_ = 0;  // peak usage of the arena since begin_script()
@@ -348,8 +348,9 @@ inline void charge_steps(lua_State* lua, std::uint64_t steps) {
     stop_script(lua, StopReason::kStepLimit);
 }
 
-// Aborts the script again if stop_script() has been called. If `has_caught` is set, charges the
-// script for the caught error. Lua errors are slow, because they are C++ exceptions.
+// Keeps a script from evading its limits with pcall(). If the script was stopped, raises the error
+// again. Otherwise, a caught error (`has_caught`) counts towards the work limit, because Lua errors
+// are slow C++ exceptions.
 inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught) {
   constexpr std::uint64_t kStepsPerError = 1000;
   rethrow_if_stopped(lua);
@@ -504,7 +505,7 @@ class StringBuilder {
   // Charges `size` more bytes to the script's memory and work limits. Stops the script if that
   // exceeds either limit.
   void charge_bytes(std::size_t size) {
-    // Includes the cost of page faults.
+    // Appending this many bytes costs one step, including the time for page faults.
     constexpr std::size_t kBytesAppendedPerStep = 8;
     if (size > kMaxLuaStringBytes - bytes_.size() ||
         !runtime_.arena.try_charge_external_bytes(size))

@@ -39,8 +39,8 @@ inline vm::UserData* new_user_data(
     lua_State* lua, std::size_t size,
     const vm::Table* environment) asm("_Z13luaS_newudataP9lua_StatemP5Table");
 
-// The two "white" mark bits. Lua's garbage collector marks unreached objects with one of them, and
-// switches to the other in each cycle.
+// The two bits with which Lua's garbage collector marks an object as "white" (not reached yet). The
+// collector alternates between them from one cycle to the next.
 inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns Lua's internal global_State, which contains the string table.
@@ -51,7 +51,7 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
 // Returns the hash of a string. Changing the algorithm requires a new cluster version. Otherwise,
 // old and new nodes would iterate over a Lua table in different orders.
 [[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
-  const std::size_t stride = text.size() / 32 + 1;  // Lua hashes one byte in every `stride`
+  const std::size_t stride = text.size() / 32 + 1;  // distance between the bytes that Lua hashes
   if (stride > 1 && version >= ClusterVersion::k1_1)
     return static_cast<std::uint32_t>(sip_hash(text, {}));
   auto hash = static_cast<std::uint32_t>(text.size());
@@ -109,8 +109,8 @@ template <class Object>
       continue;
     const bool was_garbage = (text->gc_mark_bits & ~global.current_white & kGcWhiteBits) != 0;
     if (was_garbage) text->gc_mark_bits ^= kGcWhiteBits;
-    // Charge for hashing and comparing the string. If that exceeds the budget, the instruction hook
-    // stops the script. New strings are charged by the allocator instead.
+    // The string already exists. Charge the lookup to the script's work limit. If the limit is
+    // exceeded, the instruction hook stops the script later.
     if (version >= ClusterVersion::k1_1)
       (void)runtime->try_spend_steps(2 * (size / kBytesCopiedPerStep));
     return text;

@@ -160,7 +160,8 @@ inline int default_comparator(lua_State* lua) {
 }
 
 // Calls the sort comparator that is stored in the upvalue. Charges each call to the work limit.
-// Otherwise, a comparator written in C would be free, because only Lua instructions are counted.
+// Otherwise, a comparator written in C would cost nothing, because only Lua instructions are
+// counted.
 inline int call_comparator(lua_State* lua) {
   constexpr std::uint64_t kStepsPerComparatorCall = 30;
   charge_steps(lua, kStepsPerComparatorCall + Runtime::from_lua_state(lua).cache_miss_steps());

@@ -236,7 +236,7 @@ template <class Link>
   return length;
 }
 
-// Returns the index at which the key's hash chain begins, in a table with `size` nodes.
+// Returns the hash bucket of `key` in a Lua table that has `size` buckets.
 [[nodiscard]] inline std::size_t bucket_of(const Value& key, std::size_t size) {
   std::uint32_t hash = 0;
   std::size_t bucket = 0;

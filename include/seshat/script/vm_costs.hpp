@@ -54,8 +54,9 @@ namespace seshat::script {
   return steps;
 }
 
-// Returns the cost of the current instruction beyond the basic one step. The cost depends on the
-// operands. Only the instruction hook may call this function.
+// Returns the extra cost of the current Lua instruction, which depends on its operands. This cost
+// is added to the one step that every instruction costs. Only the instruction hook may call this
+// function.
 [[nodiscard]] inline std::uint64_t extra_instruction_steps(lua_State* lua) {
   constexpr std::uint64_t kStepsPerIteratorCall = 20;
   constexpr std::uint64_t kStepsPerConcat = 12;

@@ -165,7 +165,7 @@ class LookupCostCounter {
   };
   const Frame frame(lua);
   if (!frame.has_current_instruction()) {
-    // Search the top of the stack, where C functions and Lua's compiler keep the table they fill.
+    // A C function or Lua's compiler is filling the table. Look for it near the top of the stack.
     constexpr std::ptrdiff_t kMaxStackSlotsToSearch = 8;
     const Thread& thread = *reinterpret_cast<const Thread*>(lua);
     for (std::ptrdiff_t i = 1; i <= std::min(kMaxStackSlotsToSearch, thread.top - thread.base);
@@ -182,8 +182,8 @@ class LookupCostCounter {
   return found;
 }
 
-// Returns the cost of the collisions when `table` is rehashed. `nodes` is the new number of hash
-// nodes. Keys that are well spread now may all collide at the new size.
+// Returns the cost of the hash collisions that occur when `table` is resized to `nodes` buckets.
+// Keys that are well spread now may all collide at the new size.
 [[nodiscard]] inline std::uint64_t steps_to_rehash(const Table& table, std::size_t nodes) {
   std::vector<std::uint32_t> chain_lengths(nodes);
   std::uint64_t steps = 0;

@@ -90,7 +90,8 @@ class AclLog {
 
   void add(Entry entry) {
     ++denial_counts_[entry.reason];
-    // Truncate the strings that clients control. resize() would not free the excess memory.
+    // Truncate the strings that came from the client. Unlike resize(), assigning a substring frees
+    // the excess memory.
     for (std::string* text : {&entry.denied_object, &entry.user}) {
       if (text->size() > kMaxTextBytes) *text = text->substr(0, kMaxTextBytes);
     }

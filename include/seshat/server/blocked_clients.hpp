@@ -81,13 +81,12 @@ class BlockedClients {
   using Id = std::uint64_t;
 
   // ---- Requests
-  // Registers a blocking request when it first tries to get an element. `request` must stay alive
+  // Registers a blocking request, such as BLPOP, when it first runs. `request` must stay alive
   // until remove() is called.
   [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
-  // Blocks a request whose attempt to get an element has failed. If unblock_request() or stop() was
-  // called during the attempt, ends the request instead. Set `may_have_missed_key_change` if the
-  // attempt was forwarded or was a read. Such an attempt may not have seen elements that arrived
-  // while it ran.
+  // Blocks a request after its command has found no element. If unblock_request() or stop() was
+  // called while the command ran, ends the request instead. Set `may_have_missed_key_change` if the
+  // command may have missed newly added elements. That can happen to reads and forwarded writes.
   void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
   // Schedules the request to run again at time `ms`. Meant for an attempt that failed temporarily
   // without changing any data.
@@ -107,7 +106,7 @@ class BlockedClients {
   // ---- Events
   // Wakes the next request that waits for `key`. Call this function right after proposing a write
   // that may add elements to `key`. The write and the woken request are then committed together. If
-  // the woken request is a BLMOVE, the same is done for its destination key.
+  // the woken request is a BLMOVE, also wakes the next request that waits for its destination key.
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
     wake_oldest_waiter({database, std::string(key)});
@@ -140,15 +139,15 @@ class BlockedClients {
     // The key whose new element woke this request, if any. No other request is woken to take that
     // element.
     std::optional<Key> woken_for_key = {};
-    // Whether one of the awaited keys changed while the request's attempt was in flight.
+    // Whether one of the awaited keys changed while the request's command was running.
     bool has_key_changed = false;
-    // Why the request must end if the current attempt finds nothing. With nullopt, it keeps
-    // waiting.
+    // Set if the request was unblocked while its command was running. If the command then finds no
+    // element, the request ends for this reason instead of waiting again.
     std::optional<UnblockReason> unblock_reason = {};
     std::uint64_t due_at_ms = 0;  // time of the next timeout or retry; 0 if there is none
   };
-  // The requests that wait for one key, grouped by (`takes_elements`, `consumer_group`). Requests
-  // with an attempt in flight are not listed.
+  // The requests that wait for one key, grouped by the fields `takes_elements` and `consumer_group`
+  // of AwaitedKeys. A request is not listed while its command is running.
   using WaitingRequestIds = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
   // Replaces the request's entry in deadlines_ with the time `ms`. If `ms` is 0, removes the entry.
@@ -171,15 +170,15 @@ class BlockedClients {
   void wake_oldest_waiter(const Key& key);
   // Retries all blocked requests that wait for keys of `group`.
   void wake_all_in_group(GroupId group);
-  // Wakes the requests that are blocked on the destination list of a newly proposed BLMOVE. A woken
-  // request may itself be a BLMOVE, hence the loop. A cycle of BLMOVEs ends, because requests in
-  // flight are not woken again.
+  // Wakes the requests that wait for a list to which a BLMOVE is about to add an element. A woken
+  // request may be another BLMOVE, so the function repeats. It can't loop forever, because a
+  // running request is not woken again.
   void wake_blmove_target_waiters() {
     while (!blmove_target_keys_.empty()) {
       for (const Key& key : std::exchange(blmove_target_keys_, {})) wake_oldest_waiter(key);
     }
   }
-  // Redirects each blocked request of `group` if this node can no longer serve the request. Skips
+  // Redirects the Raft group's blocked requests that this node can no longer serve. Skips
   // requests that are being retried.
   void redirect_waiters(GroupId group);
   // Ends the requests that have timed out, and retries those whose retry is due.
@@ -190,12 +189,12 @@ class BlockedClients {
   // The blocking requests whose command is being executed right now.
   std::set<Id> in_flight_request_ids_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
-  // For each Raft group, whether this node was redirecting writes during the last
-  // run_wakeups_and_timeouts(). Index 0 is for clients that can't follow redirects
-  // (client.on_follower = "auto"), index 1 for the others.
+  // Used to detect when this node starts redirecting a Raft group's writes. Each flag says whether
+  // writes were redirected at the last check. Index 1 is for clients that can follow redirects, and
+  // index 0 for those that can't.
   std::map<GroupId, std::array<bool, 2>> last_redirect_state_by_group_;
-  // Retries and wake-ups that are deferred to run_wakeups_and_timeouts(). They can arise while
-  // another request is being woken, so running them at once could recurse.
+  // Work for run_wakeups_and_timeouts(): requests to retry, and keys whose waiters must be woken.
+  // The work is deferred to avoid recursion, because one wake-up can cause another.
   std::vector<Id> request_ids_to_retry_;
   std::vector<Key> keys_with_pending_wakeup_;
   std::vector<Key> blmove_target_keys_;  // see wake_blmove_target_waiters()
@@ -211,8 +210,9 @@ class BlockedClients {
 
 namespace blocked_clients_detail {
 
-// Returns whether a reply holds an element of `key`. An array or map reply (BLPOP) names its key
-// first. A bulk reply (BLMOVE) comes from a command that waits for a single key.
+// Returns whether `reply` holds an element taken from `key`. An array or map reply (BLPOP) must
+// begin with the key's name. A bulk reply (BLMOVE) always counts, because its command waits for
+// only one key.
 inline bool reply_has_element_from_key(std::string_view reply, std::string_view key) {
   const bool names_key = reply.starts_with('*') || reply.starts_with('%');
   while (reply.starts_with('*') || reply.starts_with('%')) {
@@ -238,8 +238,8 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   return id;
 }
 
-// Records whether a request has an attempt in flight. Updates waiting_requests_by_key_ and
-// in_flight_request_ids_ to match. The request may list the same key twice.
+// Marks a request as running or as waiting. Running requests are kept in in_flight_request_ids_,
+// and waiting ones in waiting_requests_by_key_. A request's keys may contain duplicates.
 inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
                                                   bool has_attempt_in_flight) {
   if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;

@@ -64,8 +64,8 @@ struct Client final : ClientSocket {
     return is_writing || !connection.peek_output().empty();
   }
 
-  // Returns whether the client is authenticated and was not refused. A TLS
-  // client must also have sent its first bytes after the handshake.
+  // Returns whether the client has logged in. Always false if protected mode has rejected the
+  // client, or if a TLS client has sent no data yet.
   [[nodiscard]] bool has_completed_login() const {
     return !is_in_first_tls_read && !is_refused && connection.session().authenticated;
   }
@@ -101,8 +101,8 @@ struct Client final : ClientSocket {
            (is_over_soft && now_ms - over_soft_limit_since_ms > limit.soft_secs * 1000);
   }
   // Returns whether the client's next requests must wait because too many replies are unsent.
-  // Otherwise, a slow client would exceed its output limit and be disconnected. The node still
-  // buffers incoming requests, because some clients send everything before they read a reply.
+  // Without this wait, a slow client would exceed its output limit and be disconnected. The node
+  // still buffers incoming requests, because some clients send everything before they read a reply.
   //
   // Always returns false for a TLS client on an I/O thread. Waiting requests would stay in the
   // input buffer, which that thread may reallocate at any time.
@@ -181,7 +181,7 @@ struct Client final : ClientSocket {
   }
 
   Connection connection;
-  // Excludes messages shared with other clients.
+  // This client's memory usage, excluding messages that it shares with other clients.
   ClientMemoryCounter memory_counter;
   // The cached sizes of the buffers `input` and `send_buffer`. The buffers themselves must not be
   // accessed while a read or write is in flight.
@@ -196,7 +196,7 @@ struct Client final : ClientSocket {
   bool is_in_serve_queue = false;  // the client will be served at the end of this loop iteration
   // Too many replies are unsent, so new requests must wait.
   bool is_waiting_for_output_drain = false;
-  bool is_refused = false;  // the client gets an error in place of its first reply
+  bool is_refused = false;  // rejected by protected mode; its first request gets an error
   // The client is in Clients::unauthenticated_connections_.
   bool is_login_pending = false;
   bool has_eof = false;       // the client sends nothing more, but may still read
@@ -215,8 +215,8 @@ using ClientPtr = std::shared_ptr<Client>;
                                                     const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
-  // Cap the value size limit at the request size limit. The two settings can conflict if SIGHUP has
-  // changed one and CONFIG SET the other.
+  // A value must fit in a request, so use the smaller of the two limits. They can conflict after
+  // being changed separately, by a configuration reload and by CONFIG SET.
   limits.max_value_size_bytes =
       std::min(config.limits.max_value_size_bytes, config.limits.max_request_size_bytes);
   limits.max_request_size_bytes = config.limits.max_request_size_bytes;

@@ -311,7 +311,7 @@ inline bool ClientSockets::write(ClientSocket& client, asio::error_code& error) 
   client.sent_bytes = 0;
   if (client.tls && !client.tls->encrypt(client.send_buffer)) {
     error = asio::error::invalid_argument;
-    client.sent_bytes = client.send_buffer.size();  // nothing was sent, and nothing will be
+    client.sent_bytes = client.send_buffer.size();  // discard the output
     return true;
   }
   const bool all_sent = client_sockets_detail::try_send_all_output(client, error);
@@ -389,8 +389,8 @@ inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size
   if (decrypted_bytes > 0) return complete_read(client, {}, decrypted_bytes);
   if (status == Status::kClosed) return complete_read(client, asio::error::eof);
   if (status == Status::kFailed) return complete_read(client, asio::error::invalid_argument);
-  // Continue the handshake even if these bytes have just established the session. A TLS 1.2 server
-  // still has to send its last message.
+  // Decide by the TLS state from before this read. Even if the read has established the session, a
+  // TLS 1.2 server must still send its last handshake message.
   was_established ? read(client) : continue_handshake(client);
 }
 

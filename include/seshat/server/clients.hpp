@@ -82,17 +82,17 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Applies the limits in `config` that can change while the node runs.
   void apply_config(const Config& config);
-  // Applies a new shard map. Disconnects all clients if this is the node's first map and it has
-  // several shards. Without a map, the node may have given those clients wrong information about
-  // databases and slots.
+  // Applies a new shard map. Before the node has any map, it may give clients wrong information
+  // about databases and slots. So if the first map has several shards, all clients are
+  // disconnected.
   void apply_shard_map(const Config& config, bool is_first) {
     limits_ = make_request_limits(config, store().routing_table());
     if (!is_first || store().routing_table().is_unsharded_cluster())
       return unsubscribe_moved_shard_channels();
     for (const ClientPtr& client : connected_clients()) close(client);
   }
-  // Ends the SSUBSCRIBE subscriptions that another node must serve. Must be called when the leader
-  // has changed.
+  // Unsubscribes all clients from shard channels (SSUBSCRIBE) that now belong to another node. Must
+  // be called when the leader has changed.
   void unsubscribe_moved_shard_channels() {
     for (const ClientPtr& client : connected_clients())
       client->connection.unsubscribe_moved_shard_channels();
@@ -223,14 +223,14 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // A refused TLS client gets an error reply only if fewer than this many handshakes are pending.
   // Sending the error requires a handshake, which is expensive.
   static constexpr std::size_t kMaxRefusedClientHandshakes = 64;
-  // How long the node waits for a client to disconnect before closing the connection by force.
+  // How long a graceful close of a connection may take. After that, the node closes it by force.
   static constexpr std::uint64_t kLingerTimeoutMs = 10'000;
   // During shutdown, a client is disconnected once it has been idle for this long.
   static constexpr std::uint64_t kShutdownIdleTimeoutMs = 200;
   static constexpr std::string_view kMaxClientsError = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
-  // How long requests wait for the cluster's ACL users to arrive. The time starts when a leader is
-  // elected.
+  // Requests wait until this node has loaded the cluster's ACL users, but at most this long after a
+  // leader is elected.
   static constexpr std::uint64_t kAclUsersLoadTimeoutMs = 3000;
 
   // Accepting connections
@@ -240,8 +240,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     if (std::exchange(client.is_login_pending, false))
       unauthenticated_connections_.remove(client.id());
   }
-  // Starts a TLS session and its timeout. The first read performs the handshake. A refused client
-  // must also send a request and read the error within this timeout.
+  // Creates the client's TLS session, and starts the handshake timeout. The handshake itself
+  // happens during the first read.
   void start_tls_handshake(const ClientPtr& client) {
     client->tls = std::make_unique<tls::Session>(*dependencies_.credentials.client_tls_context);
     client->is_in_first_tls_read = true;
@@ -288,7 +288,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void send_monitor_output();
   // Queues `client` for the next serve(), unless the client is already queued.
   void add_to_serve_queue(const ClientPtr& client) {
-    client->update_memory_usage();  // count now: many large replies may pile up before serve()
+    client->update_memory_usage();  // large replies may pile up before serve() runs
     if (std::exchange(client->is_in_serve_queue, true)) return;
     serve_queue_.push_back(client);
   }
@@ -346,7 +346,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   bool disconnects_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
-  // 0 until the wait for ACL users has begun.
+  // When requests stop waiting for the cluster's ACL users to load. 0 before the wait begins.
   std::uint64_t acl_users_load_deadline_ms_ = 0;
 
   // Limits from the configuration that can change while the node runs
@@ -423,7 +423,8 @@ inline void Clients::apply_config(const Config& config) {
   max_memory_bytes_ = max_total_client_memory_bytes(config);
   output_limits_ = output_buffer_limits(config);
   idle_timeout_ms_ = config.client.timeout * 1000;
-  // Cap a reply at half of each memory limit, because a growing string takes up to twice its size.
+  // While a reply is being built, its string can allocate twice the reply's size. So limit replies
+  // to half of the clients' memory limit, and to half of the output buffer limit.
   max_reply_bytes_ = kMaxReplyBytes;
   for (const std::uint64_t limit : {max_memory_bytes_, output_limits_.normal.hard_bytes}) {
     if (limit != 0) max_reply_bytes_ = std::min<std::size_t>(max_reply_bytes_, limit / 2);
@@ -697,8 +698,8 @@ inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
   return receivers;
 }
 
-// Adds the size of `text` to memory_bytes_ until the last reference is dropped. Only the event loop
-// may drop that reference.
+// Wraps `text` in a shared pointer. The text counts towards memory_bytes_ until it is freed, which
+// must happen on the event loop.
 inline SharedText Clients::make_shared_text(std::string text) {
   auto owned = std::make_unique<const std::string>(std::move(text));
   const std::size_t size_bytes = owned->capacity();
@@ -793,7 +794,8 @@ inline void Clients::evict_largest_clients() {
   }
 }
 
-// Checks the idle timeout and the soft output limits once a second, as long as either applies.
+// Starts a timer that checks every second for clients that are idle or above their soft output
+// limit. The timer runs only while there is something to check.
 inline void Clients::schedule_idle_check() {
   idle_check_timer_.stop();
   if ((idle_timeout_ms_ == 0 && !is_soft_output_limit_exceeded_) || is_stopping_) return;

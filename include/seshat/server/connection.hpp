@@ -69,7 +69,7 @@ class Connection {
     std::uint64_t now_us = server_control_.now_us();
     const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
     while (can_process_input()) {
-      // Yield after a full block of output or at the end of the time slice. The server can then
+      // Stop if the output buffer is full or this client's time slice is over. The server can then
       // serve other clients and check this client's memory use.
       if (reply_queue_.end_block_if_full() || now_us > slice_ends_us) break;
       parser_.set_trusted(session_.authenticated);
@@ -80,8 +80,8 @@ class Connection {
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
     }
-    // Check whether a blocked client's input is used up. The loop above may miss this, because it
-    // exits early if a command such as BLPOP fills the reply queue.
+    // A blocking command such as BLPOP can end the loop above before the parser asks for more
+    // input. In that case, set `needs_input_` here if all input was consumed.
     if (is_blocked() && used == input.size()) needs_input_ = true;
     return used;
   }
@@ -217,7 +217,8 @@ class Connection {
     is_closing_ = true;
   }
   // Stops accepting requests, because the node is shutting down. A client that has sent SHUTDOWN
-  // stays connected until the node exits, because that client takes the disconnect as confirmation.
+  // stays connected until the node exits, because a disconnect tells it that the shutdown is
+  // complete.
   void mark_closing_for_shutdown() { is_closing_ = is_closing_ || !session_.has_sent_shutdown; }
   // Cleans up after the socket was closed. Further replies are discarded.
   void on_disconnected() {
@@ -271,8 +272,8 @@ class Connection {
     session_.skips_reply = std::exchange(session_.skips_next_reply, false);
     session_.last_active_at_ms = server_control_.now_ms();
     ++server_control_.stats.commands_processed;
-    // Remember where the output ends, so that the reply can be removed again if CLIENT REPLY
-    // suppresses it. A reply that enters the reply queue is marked as muted instead.
+    // CLIENT REPLY may suppress this request's reply. If the reply queue is empty, the reply can go
+    // straight to the output buffer. Save the buffer's size, so that the reply can be removed.
     const bool is_direct = reply_queue_.empty();
     const std::size_t output_size = reply_queue_.output_buffer().size();
     is_executing_request_ = true;
@@ -293,8 +294,8 @@ class Connection {
                                           session_.transaction.is_in_multi());
     return true;
   }
-  // Executes a command and records its statistics and trace. If the reply is not complete yet,
-  // starts a CommandTimer that records both when the reply is ready.
+  // Executes a command and records its statistics and trace. If the command finishes later, a
+  // CommandTimer does the recording at that time.
   void execute_and_record_stats(const Command& command, Args args, std::uint64_t& now_us) {
     if (session_.should_queue(command)) return executor_.execute(command, args);
     const std::uint64_t began_us = now_us;
@@ -310,8 +311,8 @@ class Connection {
       queued_request->timer.emplace(command, args, began_us);
       ++server_control_.stats.requests_in_flight;
       queued_request->timer->trace_handle = std::exchange(session_.current_trace, {});
-      // Read the clock again. A read or script may have spent time on the event loop before being
-      // moved to another thread.
+      // Update `now_us`. Although the command has not finished, it may have run here for a while
+      // before it moved to another thread.
       if (command.is_read() || command.has_flag(kScripting)) now_us = server_control_.now_us();
       return;
     }
@@ -338,7 +339,8 @@ class Connection {
     session_.current_trace =
         server_control_.tracer.maybe_begin_trace(std::exchange(session_.next_trace_id, 0));
   }
-  // Sends the messages that the client's own command has caused. They follow the command's reply.
+  // Sends the Pub/Sub and invalidation messages that were held back while the client's command ran.
+  // The client receives them after the command's reply.
   void send_deferred_push_messages() {
     if (!reply_queue_.empty()) reply_queue_.hold_messages_behind(reply_queue_.back());
     for (SharedText& message : deferred_push_messages_)
@@ -365,7 +367,8 @@ class Connection {
   // Decides whether each request runs now, waits, or is refused.
   AdmissionControl admission_control_{in_flight_requests_};
   RequestExecutor executor_;
-  // Pub/Sub and invalidation messages that the running command has caused for its own client.
+  // Pub/Sub and invalidation messages for this client, held back until its running command has
+  // replied.
   std::vector<SharedText> deferred_push_messages_;
   bool needs_input_ = true;
   // Whether a request is executing. If so, messages for the client go to deferred_push_messages_.

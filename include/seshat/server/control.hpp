@@ -73,7 +73,7 @@ struct Session {
   std::uint64_t topology_sent_at_ms = 0;   // time of the last CLUSTER SLOTS, SHARDS or NODES
   std::string_view last_command = "NULL";  // name of the latest command, for CLIENT LIST
   std::string user{acl::kDefaultUserName};
-  // Account::id of `user`, to detect that the user was deleted and created again.
+  // The Account::id of `user`. It tells this user apart from a later one with the same name.
   std::uint64_t user_id = 0;
   std::shared_ptr<const Permissions> permissions;  // null if the user may do everything
   bool authenticated = true;                       // the password was right, or none is needed
@@ -84,7 +84,7 @@ struct Session {
   bool no_touch = false;                           // set by CLIENT NO-TOUCH
   bool replies_off = false;                        // set by CLIENT REPLY OFF
   bool skips_reply = false;                        // CLIENT REPLY SKIP came before this request
-  bool skips_next_reply = false;                   // this request is CLIENT REPLY SKIP
+  bool skips_next_reply = false;                   // set by CLIENT REPLY SKIP
   std::uint64_t next_trace_id = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
   TraceHandle current_trace;        // trace of the request that is being executed
   bool uses_tls = false;            // the client uses TLS, so redirections name TLS ports
@@ -121,7 +121,7 @@ class ServerControl {
   TrackedKeys tracked_keys;  // keys that clients cache (CLIENT TRACKING)
   // Announces a new leader to Redis Sentinel clients.
   SwitchMasterAnnouncer switch_master_announcer;
-  const Logger* clients_log = nullptr;  // log for limit violations and audit records
+  const Logger* clients_log = nullptr;  // logs exceeded limits and audited commands
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
@@ -171,8 +171,8 @@ class ServerControl {
       switch_master_announcer.add_master_name(name);
   }
   // Counts and logs a request that exceeded a configured limit. Many client libraries hide such
-  // errors, so operators would otherwise miss them. Does nothing unless `error` names a limit
-  // setting.
+  // errors, so operators would otherwise miss them. Does nothing unless the text `error` contains
+  // the name of such a limit.
   void record_limit_error(const Session& session, std::string_view command,
                           std::string_view error) {
     constexpr std::size_t kMaxSearchedErrorBytes = 256;
@@ -232,8 +232,8 @@ class ServerControl {
   // ---- Publish/subscribe
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
-  // Records that a script has published Pub/Sub messages in the given log entry. Messages that are
-  // published later are then delivered after the script's messages.
+  // Keeps Pub/Sub messages in order: makes later messages wait for those that a script has
+  // published. The arguments identify the Raft log entry that ran the script.
   virtual void record_script_publish(GroupId /*group*/, Index /*entry*/) {}
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries the command when that queue is empty.

@@ -62,17 +62,18 @@ class EventLoop {
     virtual void on_iteration_end(std::uint64_t duration_us) = 0;
     virtual void tick() = 0;
     [[nodiscard]] virtual std::uint64_t tick_interval_ms() const = 0;
-    // Returns whether run() should return. It is checked after each iteration of the loop's thread.
+    // Returns whether the event loop should exit. The loop's thread calls this after each
+    // iteration.
     [[nodiscard]] virtual bool should_exit_loop() const = 0;
-    // Returns whether the node is stopping. During shutdown, every iteration on another thread
-    // wakes the loop's thread to check should_exit_loop().
+    // Returns whether the node is stopping. If so, other threads wake the loop's thread after their
+    // iterations, so that it checks should_exit_loop().
     [[nodiscard]] virtual bool is_stopping() const = 0;
 
    protected:
     ~Owner() = default;
   };
 
-  // Creates the loop. The owner counts as idle while its tick interval is longer than
+  // Creates the event loop. `owner` counts as idle while its tick interval is longer than
   // `busy_tick_interval_ms`.
   EventLoop(Owner& owner, std::uint64_t busy_tick_interval_ms)
       : owner_(owner), busy_tick_interval_ms_(busy_tick_interval_ms) {}
@@ -105,9 +106,9 @@ class EventLoop {
   void wake() {
     post([this] { owner_.handle_pending_work(); });
   }
-  // Runs one iteration with Owner::handle_pending_work() on the calling thread. If another thread
-  // is in an iteration, leaves the work to that thread. Work that arrives later goes to the loop's
-  // thread, so the caller can return to its own I/O. The caller must hold no lock.
+  // Runs one event loop iteration on the calling thread, to call Owner::handle_pending_work(). If
+  // another thread is already in an iteration, that thread does the work instead. The caller must
+  // hold no lock.
   void run_or_delegate_iteration() {
     const bool has_more = iteration_lock_.run_or_delegate_to_holder([this] {
       if (!is_running_) return wake();
@@ -174,15 +175,15 @@ class EventLoop {
   }
   // Ends a loop iteration: calls Owner::flush(), and adjusts the tick schedule of an idle node.
   void flush() {
-    // Tick early on an idle node. The node is awake anyway, usually for a heartbeat, and ticking
-    // now saves a wake-up by the timer.
+    // An idle node runs its tick early, to save a later wake-up by the timer. Something else has
+    // already woken the node, usually a heartbeat.
     if (is_idle() &&
         iteration_began_at_ - last_tick_at_ >= std::chrono::milliseconds(tick_interval_ms_) / 4) {
       tick();
     }
     owner_.flush();
     if (!is_idle() || owner_.tick_interval_ms() >= tick_interval_ms_) return;
-    // Make the tick timer fire earlier, because the owner is no longer idle. Only the loop's thread
+    // The node is no longer idle, so make the tick timer fire earlier. Only the loop's thread
     // may reset the timer, since that thread may be waiting on it.
     if (is_loop_thread_iterating_) return schedule_tick();
     tick_interval_ms_ = owner_.tick_interval_ms();

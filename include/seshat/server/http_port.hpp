@@ -61,8 +61,8 @@ struct BoundHttpEndpoint {
   if (opened || config.admin.http_addr != Config().admin.http_addr) return opened;
   for (int i = 1; i < kPortsToTry && config.admin.can_use_fallback_port(); ++i) {
     const auto port = static_cast<std::uint16_t>(address->port + i);
-    // Skip this node's other ports. They are bound but not listening yet, so the OS would let the
-    // endpoint bind them, too.
+    // Skip the ports that this node uses for other services. The OS would not report a conflict,
+    // because those sockets are not listening yet.
     const std::string suffix = ":" + std::to_string(port);
     if (config.node.client_addr.ends_with(suffix) || config.node.internal_addr.ends_with(suffix) ||
         config.client.tls_port == port)

@@ -67,8 +67,8 @@ class InvalidationSender {
         store.key_change_tracker().stop_tracking_changed_keys(shard);
       return;
     }
-    // When the shard map changes, track key changes in every shard and invalidate all keys. A
-    // cached key may have moved to an untracked shard and changed there unnoticed.
+    // After a change of the shard map, invalidate all cached keys. A key may have moved to a shard
+    // that does not report its writes yet. First turn those reports on in every shard.
     const auto reports = [&](GroupId shard) {
       return store.key_change_tracker().start_tracking_changed_keys(shard);
     };
@@ -157,9 +157,9 @@ class InvalidationSender {
       const auto form = is_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
       text = host_.make_shared_text(encode_invalidation(stale, form));
     }
-    // With REDIRECT, delay the invalidation until the client's pending requests are answered. Their
-    // replies may contain the old value. Don't wait for a blocked request such as BLPOP, which may
-    // never end.
+    // With REDIRECT, the invalidation goes to another connection, and could overtake a reply with
+    // the old value. So delay it until the client's pending requests are answered. Don't wait for a
+    // blocked request such as BLPOP, which may never end.
     const bool must_hold =
         redirect != 0 && !client.are_all_requests_answered() && !client.is_oldest_request_blocked();
     if (must_hold)

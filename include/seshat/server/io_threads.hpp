@@ -261,9 +261,9 @@ inline IoThreads::IoThreads(EventLoop& loop, std::function<void(SocketEvent&)> h
 }
 
 // Returns the I/O thread with the fewest clients, or null if the event loop should serve the
-// socket. A single I/O thread gets only half of the sockets. If it had all of them, it and the
+// socket. A single I/O thread gets only half of the sockets. With all sockets, that thread and the
 // event loop would mostly wait for each other. Two or more I/O threads get all sockets, because
-// executing requests then keeps the event loop busy.
+// they supply enough requests to keep the event loop busy.
 inline IoThread* IoThreads::thread_for_new_client(std::size_t clients) const {
   const auto least_loaded = std::min_element(
       threads_.begin(), threads_.end(),

@@ -337,11 +337,11 @@ class LiveEventPublisher final : private EventSink {
   const Environment environment_;
   std::optional<EventWriter> event_writer_;     // set while an HTTP client reads the events
   std::uint64_t last_update_at_ms_ = 0;         // time of the last periodic update in tick()
-  std::vector<std::string> member_http_addrs_;  // addresses last passed to the endpoint
+  std::vector<std::string> member_http_addrs_;  // as last passed to the HTTP endpoint
   RequestTotals baseline_totals_;               // totals at the time of the last statistics event
   std::uint64_t next_request_id_ = 1;
 
-  // Unix time / kRateLimitWindowUs.
+  // The number of the current rate limit window: the Unix time divided by kRateLimitWindowUs.
   std::uint64_t rate_limit_window_index_ = 0;
   std::array<unsigned, kEventNames.size()> events_in_window_{};  // indexed by EventKind
   std::uint64_t dropped_event_count_ = 0;

@@ -71,7 +71,8 @@ class MessageBacklog {
     return receivers;
   }
 
-  // Resets the work budget and delivers queued messages. Call it once per event loop iteration.
+  // Delivers queued Pub/Sub messages, up to a limit on pattern matching work. Call it once per
+  // event loop iteration.
   void resume_delivery() {
     match_steps_this_iteration_ = 0;
     while (!queued_messages_.empty() && match_steps_this_iteration_ < kMatchStepsPerIteration) {
@@ -104,9 +105,9 @@ class MessageBacklog {
   [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
     return subscriptions_.subscriber_count(message.subscription_kind(), message.channel);
   }
-  // Sends the message to matching subscribers and returns their number. Each call may take a full
-  // kMatchStepsPerIteration steps, regardless of earlier calls. Otherwise matching would often stop
-  // early, and PUBLISH would report too few receivers.
+  // Sends the message to matching subscribers and returns their number. The limit on pattern
+  // matching (kMatchStepsPerIteration) applies to each call separately. Otherwise matching would
+  // often stop early, and PUBLISH would report too few receivers.
   [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
                                                 Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;

@@ -112,8 +112,8 @@ class RedisServer final : public Server,
   [[nodiscard]] Result<void> start_services();
   // Opens the SQL service, if SQL is enabled.
   [[nodiscard]] Result<void> open_sql();
-  // Tells the SQL service whether access to Redis keys is restricted. Also retries a shutdown that
-  // waits for the handover of the SQL primary.
+  // Tells the SQL service whether access to Redis keys is restricted. During shutdown, also checks
+  // whether another node has taken over as the SQL primary.
   void tick_sql();
 
   // Starts an asynchronous loop that accepts connections on `listener`.
@@ -338,7 +338,7 @@ class RedisServer final : public Server,
   std::unique_ptr<SqlServer> sql_server_;        // null unless sql.enabled is set
   std::unique_ptr<HttpEndpoint> http_endpoint_;  // null if the node serves no HTTP
   std::string http_addr_;  // address at which browsers reach http_endpoint_, or empty
-  // Nullopt without HTTP.
+  // Nullopt if the node does not serve HTTP.
   std::optional<LiveEventPublisher> live_event_publisher_;
 
   std::optional<CpuContentionDetector> cpu_contention_detector_;  // watches the loop's thread
@@ -411,7 +411,7 @@ inline RedisServer::~RedisServer() {
   node_.reset();
 }
 
-// Binds without listening, so clients can't connect before start_services().
+// Binds the client ports, but does not listen yet. Clients can't connect before start_services().
 inline Result<void> RedisServer::bind_client_ports() {
   if (startup_config_.node.client_addr.empty()) return {};
   const std::optional<HostPort> address = split_host_port(startup_config_.node.client_addr);
@@ -425,7 +425,8 @@ inline Result<void> RedisServer::bind_client_ports() {
   return tls_listener_.bind(address->host, startup_config_.client.tls_port, "client.tls_port");
 }
 
-// Runs before the node is opened, so that liveness probes succeed while the node loads its data.
+// Opens the HTTP port. This happens early in startup, so that liveness probes succeed while the
+// node loads its data.
 inline Result<void> RedisServer::open_http() {
   HttpEndpoint::Options options;
   options.tls = credentials_.https_credentials;
@@ -493,8 +494,8 @@ inline Result<void> RedisServer::run() {
     asio::error_code ignored;
     for (const int signal : {SIGINT, SIGTERM}) signals_.add(signal, ignored);
     arm_signal_handler();
-    // Tell systemd that the node is ready, without waiting for a quorum. The other nodes may be
-    // started only after this one is ready.
+    // Tell systemd that the node is ready, without waiting for a quorum. A deployment tool might
+    // wait for this signal before it starts the other nodes.
     systemd::notify_ready();
   }
   cpu_contention_detector_.emplace();
@@ -681,8 +682,8 @@ inline void RedisServer::begin_shutdown() {
   node_->begin_shutdown();
 }
 
-// Closes the client connections once the node may stop. Near the shutdown deadline, first fails all
-// pending requests. Their clients would otherwise get no reply.
+// Closes the client connections when the node is ready to stop, or when the shutdown deadline is
+// near. In the second case, pending requests first get an error reply.
 inline void RedisServer::tick_shutdown() {
   const bool is_late = now_ms() + kFinalRepliesGracePeriodMs >= shutdown_deadline_ms_;
   if (is_late) node_->fail_pending_requests();

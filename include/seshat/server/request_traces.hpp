@@ -54,7 +54,7 @@ class RequestTracer {
   static constexpr std::uint64_t kMaxTracesPerSecond = 100;
   // How long a trace waits for the responses of slow peers after its request is complete.
   static constexpr std::uint64_t kPeerTimeoutUs = 10'000;
-  // Replaces kPeerTimeoutUs for a trace that a client has requested.
+  // How long a trace waits for slow peers if a client has explicitly requested the trace.
   static constexpr std::uint64_t kExplicitTracePeerTimeoutUs = 1'000'000;
   // The initial delay before an incomplete trace is checked again. The delay doubles each time,
   // because every check has to read all recorded events.

@@ -220,7 +220,7 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] virtual bool has_ever_blocked() const { return false; }
   // Blocks a command such as BLPOP after it has found no data. The call may delete the request.
   virtual void block_on_keys() {}
-  // Called when an attempt to run a blocking command was refused. Returns whether the command stays
+  // Handles a failed attempt to run a blocking command. Returns whether the command stays
   // blocked.
   virtual bool try_stay_blocked(Refusal /*refusal*/) { return false; }
   // Unblocks a blocking command, as if it had timed out.
@@ -234,7 +234,7 @@ class Request : public Waiter, public QueuedReply {
   WriteTicket write_ticket;                      // identifies the request's log entry, if any
   std::optional<CommandTimer> timer;             // measures the command until its reply is complete
   std::vector<std::string> args;                 // arguments, kept for reads and blocking commands
-  // State for CLIENT TRACKING of the keys that the request's scripts read.
+  // The logical time at which the request's scripts were submitted, for CLIENT TRACKING.
   ScriptTrackingTime script_tracking_time;
 
   // Finishes the request with the error for `refusal`. The error tells the client either that the
@@ -251,7 +251,7 @@ class Request : public Waiter, public QueuedReply {
   virtual void on_rerouted() {}
   // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
   void retry_later_or_refuse(RetryWaitReason reason);
-  // Changes the request's state. Exactly one of the old and the new state must be kRunning.
+  // Changes the request's state. Every transition must either enter or leave kRunning.
   void set_state(State next) {
     raft::require((state_ == State::kRunning) != (next == State::kRunning),
                   "a request is in two states");
@@ -278,8 +278,8 @@ class Request : public Waiter, public QueuedReply {
   std::size_t reply_value_count_ = 0;    // number of stored values that the reply may contain
 };
 
-// Estimates the size of a stored value, so that memory for a reply can be reserved before the read.
-// Reserving the maximum value size instead could limit a pipeline to one read at a time.
+// Estimates the size of a stored value. The server uses the estimate to reserve memory for a read's
+// reply. Reserving the maximum value size instead could limit a pipeline to one read at a time.
 //
 // The estimate follows the client's recent replies. A larger reply raises it at once, and a smaller
 // reply at most halves it. It never falls below 1/32 of the maximum value size. Values in flight
@@ -414,7 +414,8 @@ class InFlightRequests {
     return host.store().format_refusal_error(route.group, slot, refusal, session.uses_tls);
   }
 
-  // Replies with an error and returns false if the operation needs Lua and a member lacks it.
+  // Checks that all nodes support Lua, if the operation needs it. On failure, replies with an error
+  // and returns false.
   [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
 
   // ---- What later reads must see
@@ -452,9 +453,9 @@ class InFlightRequests {
   void delay_later_requests(Request& request) {
     if (!std::exchange(request.delays_later_requests_, true)) ++barrier_request_count_;
   }
-  // Returns whether the next request must wait until all earlier requests are answered. This is the
-  // case after delay_later_requests(). Requests also wait after a change of the shard map, because
-  // a request with a new route could overtake earlier requests.
+  // Returns whether the next request must wait until all earlier requests are answered. It must
+  // wait after a call of delay_later_requests(). It must also wait after the shard map has changed,
+  // because its new route could let it overtake earlier requests.
   [[nodiscard]] bool must_wait_for_earlier_requests() {
     if (replies.empty()) routing_epoch_ = routing.routing_epoch();
     return barrier_request_count_ != 0 || routing_epoch_ != routing.routing_epoch();
@@ -503,7 +504,8 @@ class InFlightRequests {
   }
 
   // ---- The client has stopped sending, or is gone
-  // Ends any blocking command. The client may be gone, so an element popped for it could be lost.
+  // Cancels any blocking command when the client's input ends. Otherwise BLPOP could pop an element
+  // for a client that is gone, and the element would be lost.
   void on_end_of_input() {
     has_input_ended = true;
     if (blocking_request != nullptr) blocking_request->unblock_as_timed_out();
@@ -566,7 +568,7 @@ class InFlightRequests {
   [[nodiscard]] bool defer_retry_if_electing();
   // Refuses the queued writes that a later request of this connection has overtaken.
   void refuse_overtaken_writes();
-  // Records that `request` was executed. The record shows whether a queued write was overtaken.
+  // Remembers that `request` was executed, so that an earlier write is not retried out of order.
   void record_executed_sequence(const Request& request) {
     if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
     std::uint64_t& last = last_executed_sequence_[request.route.group];
@@ -576,19 +578,19 @@ class InFlightRequests {
   // Set by mark_next_as_sub_request(), and consumed by the next add().
   SubRequestReceiver* next_reply_receiver_ = nullptr;
   std::map<GroupId, WriteTicket> last_write_tickets_;
-  // For each group, the highest sequence_number() of an executed request; see
-  // refuse_overtaken_writes().
+  // For each shard, the sequence number of the newest executed request. It is used to detect
+  // retries that would reorder writes.
   std::map<GroupId, std::uint64_t> last_executed_sequence_;
   ValueSizeEstimate value_size_estimate_;
   // The requests that wait to be retried, in request order.
   Queue retry_queue_;
-  // The number of unanswered requests that keep later requests from starting.
+  // The number of requests that must be answered before any later request may start.
   std::size_t barrier_request_count_ = 0;
   std::uint64_t routing_epoch_ = 0;  // epoch of the shard map that routed the requests in flight
   std::uint64_t last_retry_at_ms_ = 0;
   bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
-  // Callbacks hold a weak_ptr to it.
+  // Lets callbacks detect that this object was destroyed. They hold a weak_ptr to the token.
   std::shared_ptr<InFlightRequests*> lifetime_token_;
 };
 
@@ -661,8 +663,8 @@ inline void InFlightRequests::finish(Request& request) {
     value_size_estimate_.record_reply(request.reply.size(), request.reply_value_count_);
   }
   if (SubRequestReceiver* const part = request.reply_receiver) {
-    // Pass the sub-request's reply to its parent. Both requests stay alive after
-    // replies.complete(), because the unfinished parent comes first in the reply queue.
+    // Pass the sub-request's reply to its parent. The call of replies.complete() frees neither
+    // request: the queue frees requests in order, and the unfinished parent comes first.
     part->parent_request().discards_remaining_output =
         part->parent_request().discards_remaining_output || request.discards_remaining_output;
     std::string reply = std::exchange(request.reply, {});
@@ -734,7 +736,8 @@ inline bool Request::try_reroute(const RouteBuilder& router) {
 }
 
 inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitReason reason) {
-  // Don't queue a request while the node is stopping. The retry could not be forwarded to a leader.
+  // Don't queue a request while the node is stopping. A stopping node can't forward the retry to a
+  // leader.
   if (host.control().is_shutting_down || is_disconnected ||
       (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
     return false;
@@ -785,8 +788,8 @@ inline void InFlightRequests::retry_queued_requests() {
   } while (!is_alone && !has_newly_queued_request_ && !retry_queue_.empty());
 }
 
-// Returns whether any running request is routed to a data group or accesses keys. A command such as
-// BLPOP does not count once it has blocked, because it may never end.
+// Returns whether a request that uses a shard or a key is still running. Ignores commands that have
+// blocked, such as BLPOP, because they may never end.
 inline bool InFlightRequests::has_running_request() {
   bool found = false;
   replies.for_each([&](const Request& other) {

@@ -69,9 +69,8 @@ class AsioSocketPoller {
   [[nodiscard]] asio::error_code watch_socket(WatchedSocket& socket, SocketInterest interest);
   // Stops watching a socket. Call this before the socket is closed.
   void unwatch_socket(WatchedSocket& /*socket*/) {}
-  // Returns whether take_ready_sockets() can find all ready sockets without another poll of the
-  // io_context. Always false for AsioSocketPoller, which learns of each socket through a separate
-  // handler.
+  // Returns whether the event loop may skip polling the io_context for ready sockets. Always false
+  // here, because AsioSocketPoller learns of ready sockets only through that poll.
   [[nodiscard]] bool has_ready_sockets() const { return false; }
   // Calls on_ready(WatchedSocket&, SocketReadiness) for each socket that is ready. `on_ready` must
   // not destroy any watched socket.

@@ -229,9 +229,9 @@ class SqlRedisBridge final : public sql::RedisBridge {
     return command;
   }
 
-  // Returns whether the row's command needs a newer cluster version than this node has seen. If so,
-  // the caller can retry later. An earlier SQL primary accepted the command, so the cluster already
-  // has that version. This node just does not know it yet.
+  // Returns whether the command in an outbox row needs a newer cluster version than this node knows
+  // of. If so, the caller can retry later. The cluster must already have that version, because an
+  // earlier SQL primary accepted the command.
   [[nodiscard]] bool needs_newer_cluster_version(const OutboxRow& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);

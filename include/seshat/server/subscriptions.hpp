@@ -168,7 +168,7 @@ class Subscriptions {
     }
     const SubscribersByName& patterns = subscribers_by_name(SubscriptionKind::kPattern);
     auto next = search.next_pattern ? patterns.lower_bound(*search.next_pattern) : patterns.begin();
-    if (message.is_sharded) next = patterns.end();  // patterns match no shard channels
+    if (message.is_sharded) next = patterns.end();  // sharded Pub/Sub has no patterns
     std::uint64_t steps = 0;
     for (; next != patterns.end() && steps < max_steps; ++next) {
       steps += visit_if_pattern_matches(message, *next, visit);
@@ -236,8 +236,8 @@ class Subscriptions {
   [[nodiscard]] const SubscribersByName& subscribers_by_name(SubscriptionKind kind) const {
     return subscribers_by_kind_[static_cast<std::size_t>(kind)];
   }
-  // Removes `client` from the subscribers of `name`. `name` may safely point into the map entry,
-  // even though removing the last subscriber erases that entry.
+  // Removes `client` from the subscribers of `name`. It is safe to pass a view of the stored name,
+  // although this call may free that string.
   void remove_subscriber(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
     SubscribersByName& names = subscribers_by_kind_[static_cast<std::size_t>(kind)];
     const auto found = names.find(name);

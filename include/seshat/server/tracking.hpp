@@ -87,7 +87,7 @@ struct ClientTracking {
 // Keys to invalidate, each with the index of the log entry that changed it.
 struct StaleKeys {
   std::vector<std::pair<std::string_view, Index>> keys;
-  bool is_prefix_match = false;  // whether the keys matched a BCAST prefix instead of being read
+  bool is_prefix_match = false;  // true: tracked by a BCAST prefix; false: tracked after a read
 };
 
 // Records which clients cache which keys, for CLIENT TRACKING.
@@ -110,8 +110,8 @@ class TrackedKeys {
     return tracking_client_ids_;
   }
 
-  // Whether a CLIENT TRACKING request is waiting for the store to report all key changes. The
-  // request is retried in the next iteration of the event loop.
+  // Whether a CLIENT TRACKING request is waiting for the shards to start reporting changed keys.
+  // The request is retried in the next iteration of the event loop.
   bool awaits_key_change_reports = false;
 
   // ---- Keys
@@ -138,9 +138,9 @@ class TrackedKeys {
   // ---- Scripts, whose keys are known only after the script has run
   // Returns how many batches of changed keys have been processed. The count is a logical clock.
   [[nodiscard]] std::uint64_t change_epoch() const { return change_epoch_; }
-  // Remembers the keys that a script has read; nullopt means that the keys are unknown.
-  // `change_clock_at_start` is the value of change_epoch() when the script was sent. A key that may
-  // have changed since then is added to `uncacheable_keys` instead.
+  // Tracks the keys that a script has read for `client`. If a key may have changed after the script
+  // was submitted, marks the key as uncacheable instead. `keys` is nullopt if the keys are unknown.
+  // `change_clock_at_start` is the value of change_epoch() at submission.
   void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
                           std::uint64_t change_clock_at_start) {
     if (!keys) {

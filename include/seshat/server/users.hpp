@@ -75,9 +75,9 @@ class Users {
     for (const auto& [name, user] : users) set_account(acl_file_accounts_, name, user, commands);
   }
 
-  // Restricts access while a new node waits for the users of its cluster. Until
-  // mark_cluster_users_loaded(), find() hides those users, and the default user may only query the
-  // node's state.
+  // Restricts access until a new node has loaded the cluster's ACL users. Those users can't log in
+  // yet, and the default user may only query the node's state. mark_cluster_users_loaded() lifts
+  // the restriction.
   void restrict_until_users_loaded(CommandTable commands) {
     constexpr std::string_view kRestrictedAclRules =
         "+acl|whoami +client|getname +client|id +client|info +client|reply +client|setinfo "

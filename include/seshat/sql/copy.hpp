@@ -48,9 +48,9 @@ enum class CopyRole : std::uint8_t {
   const bool is_primary = copy.kind == LocalCopyMetadata::Kind::kPrimary;
   const bool is_same_database = copy.database == log.database.token;
   if (is_primary && !log.has_timeline(copy.timeline)) {
-    // A new timeline may begin only if the Raft log has gained no WAL since `copy` was saved. Such
-    // WAL may come from another server that chose the same timeline number. pg_rewind could not
-    // tell the two timelines apart.
+    // This primary may begin its new timeline only if no WAL was added to the Raft log after `copy`
+    // was saved. Otherwise another server may already have used the same timeline number, and
+    // pg_rewind would confuse the two timelines.
     const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
     return may_begin ? CopyRole::kPrimary : CopyRole::kNone;
   }

@@ -81,9 +81,9 @@ class RaftGroup {
   // committed and took effect. It gets false if the entry failed or its outcome is unknown.
   // Callbacks may run inside this call, so hold no lock.
   virtual void propose(Term term, std::string entry, Done done) = 0;
-  // Calls `done` once all currently committed entries are stored on a majority of the voters. Only
-  // voters with a copy of the SQL database count towards that majority. `done` is dropped when
-  // `term` ends. A later call may replace `done` with its own callback.
+  // Calls `done` when a majority of the voters has stored all log entries committed so far. Only
+  // voters with a copy of the SQL database count. `done` may never run: it is dropped when `term`
+  // ends, and a later call may replace it.
   virtual void await_replica_majority(Term term, std::function<void()> done) = 0;
   // Tells await_replica_majority() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;

@@ -16,7 +16,7 @@ struct Metrics {
   bool is_primary = false;
   std::uint64_t primary_node_id = 0;   // 0: there is no primary
   std::string restart_blocked_reason;  // why a rolling restart must wait for this node, or empty
-  bool are_commits_blocked = false;    // true while no majority has a copy of the SQL database
+  bool are_commits_blocked = false;    // true while too few nodes have a copy of the SQL database
   bool is_archiving_failing = false;
   std::uint64_t archive_lag_secs = 0;
   // The number of gaps that this node has left in its WAL archive.

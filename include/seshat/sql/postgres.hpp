@@ -54,9 +54,9 @@ class Postgres {
     // Why the server or begin_database_copy() has failed. poll() reports a failure only once, in
     // the state kStopped.
     std::optional<Error> failure = {};
-    // Set when begin_database_copy() has finished and synced the new data directory. The directory
-    // has the WAL at least up to this position. poll() reports it only once, in the state kStopped.
-    // Every change in a cloned or rewound directory is also in the Raft log.
+    // Reports that begin_database_copy() has finished. The new data directory is synced, and has
+    // the WAL at least up to this position. poll() sets this field only one time, in the state
+    // kStopped. Every change in a cloned or rewound directory is also in the Raft log.
     std::optional<Lsn> copied_to_lsn = {};
   };
   // The progress of a standby's WAL replay.
@@ -69,7 +69,7 @@ class Postgres {
   struct PrimaryWalState {
     std::uint32_t timeline = 0;
     std::uint32_t parent_timeline = 0;  // the timeline from which `timeline` has branched
-    Lsn fork_lsn = 0;                   // WAL position of the branch
+    Lsn fork_lsn = 0;                   // where `timeline` branches off its parent
     std::string timeline_history = {};  // contents of the timeline history file
     Lsn redo_lsn = 0;                   // WAL position at which crash recovery would begin
     Lsn flushed_lsn = 0;                // end of the WAL on disk
@@ -83,7 +83,7 @@ class Postgres {
       const DatabaseIdentity& database) = 0;
   // Checks on the PostgreSQL server and its background work, and returns the current status.
   [[nodiscard]] virtual Status poll() = 0;
-  // Returns why the server has failed since its last start.
+  // Returns the cause of PostgreSQL's failure. Only failures after its last start count.
   [[nodiscard]] virtual FailureCause failure_cause() = 0;
   // Returns whether free disk space is low for the system user that runs PostgreSQL.
   [[nodiscard]] virtual bool is_disk_low() = 0;
@@ -95,8 +95,8 @@ class Postgres {
   [[nodiscard]] virtual Result<void> save_copy_metadata(const LocalCopyMetadata& copy) = 0;
   // Writes `piece` to the WAL files. Writing the same piece again is harmless.
   [[nodiscard]] virtual Result<void> write_wal(const WalPiece& piece) = 0;
-  // Returns whether the stopped server is still a standby. It is one until a promotion takes
-  // effect.
+  // Returns whether the stopped server is still a standby. A server remains a standby until its
+  // promotion to primary takes effect.
   [[nodiscard]] virtual bool is_still_replica() = 0;
 
   // ---- while the server is stopped

@@ -53,9 +53,9 @@ class RedisBridge {
   // Runs a Redis command that accesses keys. `done` gets the reply in RESP2.
   virtual void run_command(RedisCommand command, bool may_write,
                            std::function<void(std::string)> done) = 0;
-  // Validates a Redis command that an SQL transaction wants to run at commit. Returns the id of the
-  // command's outbox queue, or an error. The id is the shard that owned the command's keys when the
-  // cluster was created.
+  // Validates a Redis command that an SQL transaction wants to run at commit. Returns an error, or
+  // the outbox queue to put the command in. There is one queue for each of the cluster's original
+  // shards, and the command's keys select the queue.
   [[nodiscard]] virtual Result<raft::GroupId> validate_outbox_command(
       const RedisCommand& command) const = 0;
   // Returns whether `command` is a script and some node can't run scripts now.

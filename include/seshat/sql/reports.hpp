@@ -50,8 +50,8 @@ struct PostgresReport {
   PostgresState state = PostgresState::kWaiting;
   // What is wrong with SQL on the node; empty if nothing is.
   std::string problem = {};
-  // Identifies the database in the node's data directory. It is 0 if the node has no data directory
-  // that could become the primary.
+  // The id of the node's PostgreSQL database, or 0 if the node has no database from which it could
+  // start a primary.
   RandomId database = 0;
   // The number of the first WAL piece (chunk of WAL in the Raft log) that the node's WAL files may
   // lack.
@@ -61,11 +61,11 @@ struct PostgresReport {
   Term primary_in = {};   // the Raft term in which the node runs the primary; 0: none
   RandomId timeline = 0;  // the current WAL timeline, as far as the node knows
   bool admits_clients = false;
-  // The node's Raft term if its PostgreSQL replica is ready to follow any new primary's timeline;
-  // otherwise 0.
+  // Announces that the node's PostgreSQL replica is ready to follow a new primary. The value is the
+  // node's Raft term, or 0 for "not ready".
   Term replica_in = {};
-  // The node's Raft term if the node is the leader and lets others clone its PostgreSQL replica;
-  // otherwise 0.
+  // A leader sets this field to offer its PostgreSQL replica for cloning. The value is the leader's
+  // Raft term, or 0 for "no offer".
   Term source_in = {};
   // Whether the node's data directory can start as the primary without a promotion.
   bool can_resume = false;
@@ -142,8 +142,8 @@ class PostgresReportTable {
     return {};
   }
 
-  // Returns how far a majority of the voters has synced the WAL to PostgreSQL's files. A result of
-  // n covers all WAL pieces below n. Returns nullopt if no majority has a copy of the database.
+  // Returns the highest n such that a majority of the voters has synced all WAL pieces below n to
+  // PostgreSQL's files. Returns nullopt unless a majority reports having the database.
   [[nodiscard]] std::optional<std::uint64_t> pieces_synced_by_majority(const RaftGroupView& view,
                                                                        std::uint64_t now_ms) const {
     std::vector<std::uint64_t> synced;

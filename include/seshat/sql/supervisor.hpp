@@ -436,10 +436,10 @@ inline void PostgresSupervisor::step_as_leader() {
     promote_if_ready();
 }
 
-// Handles a promotion that must wait because too few nodes have a replica. At first, does nothing,
-// because the missing status reports are usually in flight. Then tries to transfer leadership to
-// the old primary. If that is not possible, lets the other nodes clone this node's replica. No
-// transfer is tried while a node is cloning that replica.
+// Runs when this leader can't promote its PostgreSQL server, because too few nodes have a replica.
+// 1. Waits briefly, because the other nodes' status reports may still be in flight.
+// 2. Tries to transfer leadership to the old primary, unless a node is cloning from this one.
+// 3. Failing that, lets the other nodes clone this node's replica.
 inline void PostgresSupervisor::handle_too_few_replicas() {
   if (term_as_clone_source_ != group_view_.term &&
       now_ms_ - awaiting_primary_since_ms_ < 2 * PostgresReportTable::kReportIntervalMs)
@@ -645,9 +645,9 @@ inline void PostgresSupervisor::step_as_follower() {
   local_copy_role_ == CopyRole::kReplica ? run_replica() : stop_postgres();
 }
 
-// Writes new WAL to pg_wal, and runs PostgreSQL as a standby. PostgreSQL starts only after all
-// missing WAL is written. A crash can lose WAL whose changes are already in the tables, and
-// PostgreSQL needs that WAL to recover.
+// Writes new WAL to pg_wal, and runs PostgreSQL as a standby. PostgreSQL is started only when
+// pg_wal has caught up with the Raft log, because a crash may have lost WAL that PostgreSQL needs
+// for its recovery.
 inline void PostgresSupervisor::run_replica() {
   if (now_ms_ < restart_backoff_until_ms_) return;
   if (write_next_wal_batch() && can_start_postgres()) {

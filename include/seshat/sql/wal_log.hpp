@@ -98,8 +98,8 @@ struct WalMetadata {
   static constexpr std::size_t kMaxTimelines = 64;
 
   DatabaseIdentity database;
-  // Whether a majority of the nodes has ever had a copy of the database. Until then, no client has
-  // used the database, so a leader without a copy may create a new database instead.
+  // Whether a majority of the nodes has ever had a copy of the database. While this is false, no
+  // client has used the database yet, so a leader that lacks it may safely create a new one.
   bool is_established = false;
   std::vector<Timeline> timelines;  // the most recent timelines; the current one is last
   std::uint64_t first = 0;          // sequence number of the oldest WAL piece that is kept

@@ -44,8 +44,8 @@ class CacheResizer {
   void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
-    // Halve the memory set aside by make_room_for_write(). Assume that the writes have allocated
-    // half of it by now, so that half already counts as used memory.
+    // Let the reservation made by make_room_for_write() decay. As the writes allocate their memory,
+    // it shows up in `used_bytes` and should not be counted twice.
     expected_allocation_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));

@@ -183,8 +183,8 @@ class EmptiedDatabaseTracker {
   struct DatabaseStorageNumbers {
     std::uint32_t next_number = 0;  // the number that the next FLUSHDB will assign
     std::vector<std::uint32_t> live_numbers = {};
-    // The dead numbers that are above `next_number`. A Redis database with an index of 16 or more
-    // starts with such a high number. That number is added here when the database is first emptied.
+    // Redis databases 16 and up start with an internal number above `next_number`. When such a
+    // database is first emptied, its initial number is added to this list.
     std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
@@ -192,7 +192,8 @@ class EmptiedDatabaseTracker {
         return std::ranges::find(dead_initial_numbers, number) != dead_initial_numbers.end();
       return std::ranges::find(live_numbers, number) == live_numbers.end();
     }
-    // Returns whether any database number is dead, that is, abandoned by FLUSHDB or FLUSHALL.
+    // Returns whether FLUSHDB or FLUSHALL has retired any internal database number. Rows stored
+    // under such a number are garbage.
     [[nodiscard]] bool has_dead_numbers() const {
       const auto below = [&](std::uint32_t number) { return number < next_number; };
       return std::ranges::count_if(live_numbers, below) != next_number ||
@@ -216,8 +217,8 @@ class EmptiedDatabaseTracker {
         storage_numbers_.dead_initial_numbers.push_back(first);
     });
   }
-  // Returns a token that pauses the removal of dead rows. While the token exists, compactions keep
-  // the rows of databases that are emptied after this call.
+  // Stops compactions from removing the rows that a later FLUSHDB or FLUSHALL deletes. The pause
+  // lasts as long as the caller keeps the returned token.
   [[nodiscard]] std::shared_ptr<const void> pause_row_cleanup() const {
     const std::lock_guard lock(mutex_);
     return cleanup_pause_token_;
@@ -243,7 +244,7 @@ namespace store_detail {
 // Returns the database number in the row key `row`. Returns nullopt if the row belongs to no
 // database; the compaction filter keeps such rows.
 [[nodiscard]] inline std::optional<std::uint32_t> storage_number_of_row(std::string_view row) {
-  // The size of the row key's slot (2 bytes) and of its reserved "copy" field (4 bytes).
+  // The size of two fields of the row key: the hash slot (2 bytes) and a reserved field (4 bytes).
   constexpr std::size_t kSlotAndReservedBytes = 6;
   const auto number_at = [&](std::size_t at) -> std::optional<std::uint32_t> {
     if (row.size() < at + sizeof(std::uint32_t)) return std::nullopt;

@@ -62,8 +62,8 @@ class CompactionPicker {
   static constexpr std::size_t kLevel0CompactionTrigger = 16;
   static constexpr std::uint64_t kLevelSizeRatio = 8;
 
-  // Creates a picker for the tables of `family`. Each picked compaction reads at most
-  // `max_step_bytes`. Only a compaction with a single table from each level may read more.
+  // Creates a picker for the tables of `family`. A compaction reads at most `max_step_bytes`,
+  // unless it is already as small as possible (one table from each level).
   CompactionPicker(rocksdb::ColumnFamilyMetaData family, std::uint64_t max_step_bytes)
       : family_metadata_(std::move(family)),
         max_level_0_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
@@ -73,7 +73,7 @@ class CompactionPicker {
   [[nodiscard]] std::size_t level_0_table_count() const { return tables_in_level(0).size(); }
 
   // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized.
-  // Level 0 has the lowest priority, so any backlog of compactions makes level 0 grow.
+  // Level 0 is compacted last, so its size shows how far compactions have fallen behind.
   [[nodiscard]] std::optional<CompactionStep> pick_next_step() const {
     for (int level = next_nonempty_level(0); level < bottom_level();
          level = next_nonempty_level(level)) {

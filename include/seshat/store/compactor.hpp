@@ -149,8 +149,8 @@ class StoreCompactor {
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool were_memtables_flushed = true;
-    // Baselines for two RocksDB counters. Only a counter's growth above its baseline can trigger a
-    // compaction.
+    // Earlier values of two RocksDB counters that measure wasted read work. A large increase over
+    // these values triggers a compaction.
     std::uint64_t baseline_filter_misses = 0;
     std::uint64_t baseline_skipped_rows = 0;
   };
@@ -172,8 +172,8 @@ class StoreCompactor {
   // ---- Steps
 
   // Runs one step of leveled compaction if `group` needs one, and returns whether a step ran.
-  // Level 0 may be merged before it is full, because each of its tables slows down lookups. That
-  // happens if the data is small, or once lookups have wasted as much time as the merge would take.
+  // Each level-0 table slows down lookups, so level 0 is merged early in two cases: the group has
+  // little data, or the slower lookups have already cost more time than the merge would.
   bool try_leveled_compaction(StoreGroup& group) {
     constexpr std::size_t kMinTablesToMerge = 4;
     const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
@@ -260,8 +260,7 @@ class StoreCompactor {
   }
   // Estimates the dead (deleted or overwritten) bytes of all groups, and starts full compactions
   // where needed. The next run is scheduled so that estimating takes about 1 % of the time, or 10 %
-  // while disk space is low. Estimating continues for a while after the last write, because
-  // memtable flushes and FLUSHDB take effect with a delay.
+  // while disk space is low. Estimates stop ten seconds after the last write.
   void begin_needed_full_compactions() {
     constexpr std::chrono::seconds kMaxEstimateInterval{20};
     constexpr std::chrono::seconds kIdleThreshold{5};

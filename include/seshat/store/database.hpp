@@ -406,7 +406,7 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   background_event_listener_ =
       std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
   db_options_.listeners.push_back(background_event_listener_);
-  if (options_.read_only) db_options_.sst_file_manager.reset();  // the manager would delete files
+  if (options_.read_only) db_options_.sst_file_manager.reset();  // so no file gets deleted
   if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
   const std::vector<std::string> empty_wals =
       find_empty_wals(*options_.env, data_dir_->rocksdb_path());

@@ -82,9 +82,9 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
  private:
   static constexpr std::size_t kMaxSamples = 64;
 
-  // Ends a table block at the offset `file_bytes`. Adds `candidate_row_` to the samples, once for
-  // each offset in the block that is a multiple of sample_distance_bytes_. At kMaxSamples, drops
-  // every second sample and doubles the distance.
+  // Samples the table block that ends at the offset `file_bytes`. One sample is due every
+  // sample_distance_bytes_, so a large block may add `candidate_row_` several times. When there are
+  // kMaxSamples, drops half of them and doubles the distance.
   void sample_finished_block(std::uint64_t file_bytes) {
     block_offset_ = file_bytes;
     block_bytes_ = 0;

@@ -119,8 +119,8 @@ class CurrentGenerationView final : public OrderedMap {
 // Returns a point-in-time view of the data in `generation`. The view omits changes that are still
 // in the write-behind buffer. RocksDB keeps overwritten rows while the view exists. Destroying the
 // view may delete files, so do that on a thread that may block. `hold` is a token from
-// EmptiedDatabaseTracker::pause_row_cleanup(). The token preserves the rows of Redis databases that
-// are emptied later.
+// EmptiedDatabaseTracker::pause_row_cleanup(). It keeps a later FLUSHDB from removing rows from the
+// view.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> hold) {

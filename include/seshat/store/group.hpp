@@ -80,7 +80,7 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
   // Applies committed entries on the applier thread, reading from disk as needed. Applies only a
   // prefix of `entries` if their output would be too large. After an error, the store can't
-  // continue. Scans call `write_out` to wait until all earlier changes are in RocksDB.
+  // continue. `write_out` must flush the buffered changes to RocksDB, so that range scans see them.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
       std::function<bool()> write_out);
@@ -125,7 +125,7 @@ class StoreGroup {
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
   RowTable batch_changes;  // changes of the batch being applied; empty between batches
-  // Set by apply_with_disk_reads().
+  // The size of the changes that the last apply_with_disk_reads() made.
   std::uint64_t last_batch_changed_bytes = 0;
 
   std::atomic<std::uint64_t> applied_index{0};          // index of the last applied entry
@@ -184,8 +184,8 @@ class StoreGroup {
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void publish_applied_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
-    // Set `applied_index` before announcing the batch. A scan reads RocksDB, and waits only for the
-    // changes up to `applied_index`. With the old index, a scan could miss the batch's rows.
+    // Set `applied_index` before on_batch_visible(). A scan waits until RocksDB has all changes up
+    // to `applied_index`, so with the old value it could miss this batch's rows.
     applied_index = last.value;
     machine->on_batch_visible();
   }

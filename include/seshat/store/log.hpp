@@ -103,8 +103,8 @@ class LogReader {
   // Decodes the iterator's current row into `row_entries_`. Fails if the row lacks entry
   // next_index_.
   [[nodiscard]] Result<void> read_row();
-  // Moves the iterator to the next row. That row replaces all entries from its first index on, so
-  // those entries are dropped from `row_entries_`.
+  // Removes from `row_entries_` the log entries that the next row has overwritten: all entries at
+  // or after that row's first index. Leaves the iterator at the next row.
   [[nodiscard]] Result<void> drop_overwritten_entries() {
     row_iterator_->Next();
     if (!row_iterator_->status().ok()) return make_read_error();
@@ -393,8 +393,8 @@ class StoreLog {
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
   void reclaim_disk_space(std::uint64_t min_compaction_bytes) {
-    // Keep the row that holds the last deleted entry, and drop all earlier rows. A crash could make
-    // that row needed again, because the row after it may not be durable yet.
+    // Drop only the rows before the one that holds the last compacted log entry. That row may also
+    // hold later entries, which the log can need after a crash.
     advance_low_watermark(Index{durable_compacted_index_});
     store_detail::reclaim_log_space(db_, log_family_, low_watermark_->first_needed_key(),
                                     min_compaction_bytes);
@@ -459,9 +459,9 @@ class StoreLog {
   }
   [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
                                        rocksdb::WriteBatch& batch);
-  // Adds the record of `base`, the last deleted entry, to `batch`. The record has a format version
-  // that older releases refuse. Otherwise they would wrongly report missing entries whenever `base`
-  // is in the middle of a row.
+  // Adds a write to `batch` that stores `base`, the index and term of the last compacted log entry.
+  // Older releases can't read a log that starts in the middle of a row, so `base` is stored in a
+  // format version that they reject.
   [[nodiscard]] rocksdb::Status stage_last_compacted_entry(IndexAndTerm base,
                                                            rocksdb::WriteBatch& batch) {
     std::string bytes;
@@ -516,7 +516,7 @@ inline Result<void> StoreLog::load() {
       return first.error();
   }
   estimate_initial_size();
-  advance_low_watermark(last_compacted_entry_.index + 1);  // the loaded base is durable
+  advance_low_watermark(last_compacted_entry_.index + 1);  // compaction is durable
   return {};
 }
 
@@ -635,8 +635,8 @@ inline Result<std::optional<raft::HardState>> StoreLog::hard_state() const {
   return std::optional<raft::HardState>{*state};
 }
 
-// Walks back from the entry `applied` over about `size_bytes` of entries, and returns the index
-// reached.
+// Returns the first log index to load into memory, chosen so that the entries from there to
+// `applied` take about `size_bytes`.
 inline Result<Index> StoreLog::first_index_to_preload(Index applied, std::size_t size_bytes) const {
   Index from = applied + 1;
   std::size_t gathered_bytes = 0;

@@ -203,7 +203,8 @@ class CachedColumnFamilyMap final : public OrderedMap {
   }
 
  private:
-  // Limits of get_many_in_memory(). Beyond them, the read is left to a thread that may block.
+  // get_many_in_memory() gives up at these limits. A thread that is allowed to block then does the
+  // read.
   static constexpr std::size_t kMaxInMemoryReadBytes = 1 << 20;
   static constexpr int kMaxReadAttempts = 3;
 
@@ -281,7 +282,7 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
       const std::size_t at = found.lookup ? next : next++;
       Lookup lookup = found.lookup ? *found.lookup : lookups[at];
       std::string_view value = found.lookup ? found.value : values[at].ToStringView();
-      std::string skipped_value;  // holds a value that multi_get() skipped at its size limit
+      std::string skipped_value;  // used if multi_get() hit its size limit before this key
       if (lookup == Lookup::kNotInMemory) {
         lookup = rocksdb_map_.view_at_snapshot(*snapshot).get(key, skipped_value);
         value = skipped_value;
@@ -301,9 +302,9 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
 // batch see its own changes.
 class StoreBatch final : public Batch {
  public:
-  // Starts a batch that reads from `base_state` and commits to `buffer`. `buffer` must be the
-  // write-behind buffer of `base_state`. The batch collects its changes in `changes`, which must be
-  // empty. After `max_read_bytes` were read, further lookups fail with Lookup::kNotInMemory.
+  // Starts a write batch on top of `base_state`. The batch collects writes in the empty table
+  // `changes`. Committing adds them to `buffer`, the write-behind buffer of `base_state`. After the
+  // batch has read `max_read_bytes`, its lookups fail with Lookup::kNotInMemory.
   StoreBatch(WriteBehindBuffer& buffer, const CachedColumnFamilyMap& base_state, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
       : write_behind_buffer_(buffer),

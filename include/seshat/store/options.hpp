@@ -77,8 +77,8 @@ struct StoreOptions {
   // memory is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
 
-  // While the data is no larger than this, level-0 tables are always compacted early. With more
-  // data, they are compacted early only if they slow down reads.
+  // A store up to this size is cheap to compact, so it compacts RocksDB's level 0 before that level
+  // is full. A larger store does so only if level 0 slows down reads.
   std::uint64_t small_data_size_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
@@ -167,8 +167,8 @@ inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
 [[nodiscard]] inline std::shared_ptr<rocksdb::SstFileManager> make_throttled_file_manager(
     rocksdb::Env& env) {
   constexpr std::uint64_t kFileDeletionChunkBytes = 1 << 20;
-  // RocksDB stops throttling when the files awaiting deletion exceed this multiple of the
-  // database's size.
+  // RocksDB ignores the deletion rate limit if the ratio of obsolete files to live data exceeds
+  // this value. A huge value prevents that.
   constexpr double kUnlimitedTrashRatio = 1e9;
   return std::shared_ptr<rocksdb::SstFileManager>(rocksdb::NewSstFileManager(
       &env, std::make_shared<NullLogger>(), "", kFileDeletionBytesPerSecond, true, nullptr,
@@ -193,8 +193,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects
   // whether that loses synced data.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
-  // Flush the recovered data before the database opens, because Raft treats its initial state as
-  // durable.
+  // Flush the recovered data before the database opens, because Raft assumes that everything it
+  // reads at startup is durable.
   db.avoid_flush_during_recovery = false;
 
   // Limit the total size of all memtables (96 MB by default).
@@ -206,17 +206,17 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   db.max_total_wal_size = options.write_buffer_size_bytes / 4 * 3 -
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
-  // With unordered_write, WriteBehindFlusher's batches do not block log writes, unless a memtable
-  // or the WAL is full. The cost is that a RocksDB snapshot may contain part of a batch that is
-  // being written. Checkpoints are not affected, because they flush and wait for running batches.
+  // Let Raft log writes proceed while WriteBehindFlusher writes a large batch. The cost is that a
+  // RocksDB snapshot may contain only part of that batch. A checkpoint never does, because it waits
+  // for running writes.
   db.unordered_write = true;
   db.max_manifest_file_size = 16 << 20;  // by default, the manifest would grow to 1 GB
   db.compaction_readahead_size = 256 << 10;
   // Write table files to disk gradually, so that their final fsync does not delay WAL syncs.
   db.bytes_per_sync = 1 << 20;
-  // Limit the open table files, because writes fail without free file descriptors. Seshat's default
-  // limit suffices for 32 GB of data. With a low limit, do not shard the table cache, because each
-  // of its shards keeps a file open.
+  // Limit the number of open table files, so that writes do not run out of file descriptors. Each
+  // partition of RocksDB's table cache keeps a file open, so use only one partition if the limit is
+  // low.
   db.max_open_files = static_cast<int>(options.max_open_files / 2);
   db.table_cache_numshardbits = db.max_open_files >= 256 ? 4 : 0;
   // Obsolete files are deleted in the background, not by a reading thread.

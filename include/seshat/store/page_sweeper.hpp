@@ -37,8 +37,8 @@ inline constexpr std::size_t kMaxRowsPerSweep = 2000;
 // Removes the pages of deleted collections from RocksDB, a batch at a time.
 class PageSweeper {
  public:
-  // Remembers the markers of deleted collections among `rows`. The caller must write
-  // `rows` to `generation` before the next sweep_one_batch().
+  // Finds the rows in `rows` that mark a collection as deleted, and remembers them for sweeping.
+  // The caller must write `rows` to `generation` before the next sweep_one_batch().
   void track_deletion_markers(const DataGeneration& generation, const RowTable& rows) {
     const std::uint32_t family = generation.column_family().GetID();
     if (std::exchange(column_family_id_, family) != family) {
@@ -116,7 +116,7 @@ class PageSweeper {
 
   // The id of the column family that `sweep_position_by_marker_` belongs to.
   std::optional<std::uint32_t> column_family_id_;
-  // Maps each deletion marker to the last page removed so far.
+  // For each deleted collection (identified by its marker row), the last page removed so far.
   std::map<std::string, std::string> sweep_position_by_marker_;
   // The key at which find_deletion_markers() continues its scan; empty if the scan is complete.
   std::string marker_scan_resume_key_;

@@ -128,7 +128,7 @@ class StorageWorkQueue {
     take_log_writes(round);
     round.identity_to_write = std::exchange(pending_identity_, std::nullopt);
     round.log_compactions.swap(log_compactions_);
-    // Install a snapshot only after all queued log writes of its group have been taken.
+    // A snapshot installation stays in the queue as long as its Raft group has queued log writes.
     const auto is_earlier = [this](const LogWrite& write) {
       return write.group == snapshot_installs_.front().group;
     };

@@ -134,8 +134,8 @@ class OfflineRecovery {
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
   // The node's subdirectory `sql`, which holds a metadata file and PostgreSQL's data directory.
-  // Their names differ from the defaults below if the node stopped while it was replacing
-  // PostgreSQL's files.
+  // The next two members name them. Other names are used if the node stopped in the middle of
+  // replacing its database.
   std::optional<postgres::Directory> sql_directory_;
   std::string sql_metadata_file_name_ = "copy";
   std::string sql_data_dir_name_ = "data";
@@ -232,8 +232,8 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
       node.group_log_ends.push_back(
           {info.id, info.kind, data.last_term(), data.last_index(), written_ms});
     node.last_term = std::max(node.last_term, data.last_term());
-    // Add the SQL group's last index to the node's totals too. The totals show which surviving node
-    // is the most up to date.
+    // The indexes in `node` are sums over its Raft groups, used to find the most up-to-date
+    // survivor. The SQL group contributes its last log index to each sum.
     if (info.kind != GroupKind::kData) {
       for (Index* sum : {&node.last_index, &node.applied_index, &node.commit_index})
         sum->value += data.last_index().value;
@@ -319,8 +319,8 @@ inline Result<RecoveryPlan> OfflineRecovery::make_recovery_plan() {
 inline Result<void> OfflineRecovery::bootstrap_single_node_cluster() {
   const Result<RecoveryPlan> plan = make_recovery_plan();
   if (!plan) return plan.error();
-  // Update the metadata of PostgreSQL's files. After a crash, the next recovery safely repeats
-  // this.
+  // Update the metadata of PostgreSQL's files. This step is safe to repeat if the recovery is
+  // interrupted.
   if (!plan->sql_metadata.empty()) {
     if (Result<void> saved = sql_directory_->write_file_atomically(
             sql_metadata_file_name_, plan->sql_metadata, postgres::Directory::Sync::kYes);

@@ -154,8 +154,9 @@ class CompactRowTable {
 // A cache of the key-value pairs (rows) that were recently read from or written to RocksDB.
 class RowCache {
  public:
-  // Creates a cache of about `limit_bytes`; 0 disables it. Other rows never evict the row
-  // `pinned_key`. A row is never cached if the first byte of its key is in `skipped_prefixes`.
+  // Creates a cache of about `limit_bytes`; 0 disables it. The row `pinned_key` is never evicted to
+  // make room for another row. A row is never cached if the first byte of its key is in
+  // `skipped_prefixes`.
   explicit RowCache(std::size_t limit_bytes, std::string_view pinned_key = {},
                     std::string skipped_prefixes = {})
       : pinned_key_(pinned_key),
@@ -176,8 +177,8 @@ class RowCache {
   }
 
   // Returns whether to cache a row that RocksDB has read without disk access. A full cache admits
-  // one in eight of these rows at random. A hot row is still cached soon, but one-off reads evict
-  // fewer rows.
+  // only one in eight of these rows at random, so that rarely read rows do not crowd out the
+  // others. A frequently read row still gets in soon.
   [[nodiscard]] bool should_cache_nonblocking_read() const {
     thread_local std::minstd_rand random;
     return !has_filled_up_.load(std::memory_order_relaxed) || random() % 8 == 0;
@@ -197,8 +198,8 @@ class RowCache {
     if (still_fits && write_version_ == version) put(shard, hash, key, value, evicted);
   }
   // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
-  // buffer until this call returns. A concurrent read can't leave a stale row: either
-  // put_unless_stale() sees the new version, or this call replaces the row.
+  // buffer until this call returns. If a concurrent reader tries to cache an old value, either
+  // put_unless_stale() rejects the value or this call replaces it.
   void on_rows_written(const RowTable& rows) {
     ++write_version_;
     if (partition_limit_bytes_ == 0) return;

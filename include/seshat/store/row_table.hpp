@@ -120,9 +120,9 @@ class RowTable {
     row.set_value(value);
     return row;
   }
-  // Swaps `row` into the table without copying, and returns the stored row. `row` receives the old
-  // row with that key, if any, so its memory can be reused. Sets `*was_inserted` to whether the
-  // key is new.
+  // Swaps `row` into the table without copying, and returns the stored row. If the key already
+  // existed, the argument `row` holds the replaced row afterwards, and the caller can reuse its
+  // memory. Sets `*was_inserted` to whether the key is new.
   Row& put_by_swapping(Row& row, bool* was_inserted = nullptr) {
     bool is_new = false;
     Row& stored = find_or_add_row(hash_of(row.key()), row.key(), is_new);
@@ -135,7 +135,8 @@ class RowTable {
   [[nodiscard]] Row* end() { return rows_.data() + size_; }
   // Returns the number of rows that fit without allocation.
   [[nodiscard]] std::size_t capacity() const { return rows_.size(); }
-  // Removes all rows. Keeps the memory of small rows, unless the capacity exceeds `kept_rows`.
+  // Removes all rows. Small rows keep their memory for reuse. If capacity() exceeds `kept_rows`,
+  // all memory is freed instead.
   void clear(std::size_t kept_rows = kMaxRowsKeptForReuse) {
     if (size_ == 0) return;
     if (capacity() > kept_rows) {

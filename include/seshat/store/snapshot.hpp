@@ -641,8 +641,8 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::un
 // ---- Receiving a snapshot -----------------------------------------------------------------------
 
 // Returns a writer for an incoming snapshot. The writer fails before the disk is full, so that the
-// node keeps running. The first transfer may always start, because the snapshot's size on disk is
-// not known yet. If it runs out of space, later transfers are refused until enough space is free.
+// node keeps running. Such a failure yields an estimate of the disk space that the snapshot needs.
+// Later transfers are refused until that much space is free.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
     DiskSpace& space) {
@@ -699,9 +699,9 @@ inline Result<void> IncomingSnapshot::finish() {
   return {};
 }
 
-// Moves the table files into `family`. The family must be empty. Otherwise RocksDB would have to
-// give the rows a sequence number that never appears in the WAL. store/wal.hpp would mistake that
-// gap for lost data.
+// Moves the table files into `family`. The family must be empty, so that RocksDB does not use up a
+// sequence number for them. That number would be missing from the WAL, and the check at startup
+// (store/wal.hpp) would report lost data.
 inline rocksdb::Status IncomingSnapshot::ingest(rocksdb::DB& db,
                                                 rocksdb::ColumnFamilyHandle& family) {
   rocksdb::IngestExternalFileOptions options;

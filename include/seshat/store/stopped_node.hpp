@@ -66,8 +66,8 @@ struct StoppedNodeSummary {
   // The data that a recovery would lose. Only a dry run (RecoveryMode::kDryRun) fills `losses` and
   // `lagging_shards`.
   RecoveryLosses losses = {};
-  // The subset of `shards_without_quorum` where this node's log is known to be behind. Keys were
-  // moved between shards, and the log lacks the last entries of that move.
+  // The shards in `shards_without_quorum` whose local log is provably incomplete: it lacks the last
+  // entries of a key migration between shards.
   std::vector<GroupId> lagging_shards = {};
 
   // Returns whether the node has ever received an entry of a data shard from a leader.

@@ -66,8 +66,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Records durably whether this node founds or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
   // Records the cluster's founding members and initial number of shards in identity(). Call this
-  // and the next three setters after start(). Each change is durable no later than the next log
-  // write.
+  // and the next three setters after start(). They write in the background: a change reaches the
+  // disk with the next Raft log write, or earlier.
   virtual void set_founded(NodeOrigin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.

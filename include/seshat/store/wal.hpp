@@ -57,7 +57,7 @@ class WalGapDetector final : public rocksdb::WalFilter {
   enum class Mode : std::uint8_t { kReplay, kCheckOnly };
 
   explicit WalGapDetector(Mode mode) : mode_(mode) {}
-  // Makes the filter also stop if records are missing before the first WAL record.
+  // Enables the check for a gap between the table files and the start of the WAL.
   // `flushed_sequence` is the last sequence number in the table files.
   void set_flushed_sequence(std::uint64_t flushed_sequence) {
     max_allowed_first_sequence_ = flushed_sequence + 1;
@@ -68,8 +68,8 @@ class WalGapDetector final : public rocksdb::WalFilter {
                                      const rocksdb::WriteBatch& batch, rocksdb::WriteBatch*,
                                      bool*) override;
 
-  // These return the first sequence number in the WAL, and the number that follows the last good
-  // record. Both return 0 if the filter has seen no record.
+  // The range of sequence numbers that the WAL's valid records cover; the end is exclusive. Both
+  // functions return 0 if no record was read.
   [[nodiscard]] std::uint64_t first_sequence() const { return first_sequence_; }
   [[nodiscard]] std::uint64_t next_expected_sequence() const { return next_expected_sequence_; }
   // Returns the WAL file that contains the last good record.
@@ -172,7 +172,7 @@ namespace wal_detail {
 inline constexpr std::size_t kZeroFillAheadBytes = 256 * 1024;
 // A WAL append larger than this does not write zeros ahead.
 inline constexpr std::size_t kZeroFillAppendLimitBytes = 128 * 1024;
-// The file is not pre-filled with zeros while the mean size of recent appends exceeds this.
+// Zero-filling of the WAL file pauses while recent appends are larger than this on average.
 inline constexpr std::size_t kBulkAppendThresholdBytes = 48 * 1024;
 inline constexpr std::size_t kMaxPreallocationBytes = 4 << 20;
 
@@ -248,7 +248,7 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     return written;
   }
 
-  // A second handle to the same file.
+  // A second handle to the WAL file, used to write the zeros.
   const std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file_;
   std::uint64_t appended_bytes_ = 0;  // bytes appended by RocksDB
   std::uint64_t zero_fill_end_offset_ = 0;
@@ -354,7 +354,7 @@ class SyncedSequenceFile {
   }
 
  private:
-  // The distance between the file's slots, each of which holds one copy of the record.
+  // The file stores the synced sequence number in slots that are this far apart.
   static constexpr std::size_t kRecordSpacingBytes = 4096;
   static constexpr std::size_t kRecordSizeBytes = 28;
   static constexpr std::string_view kMagic = "SESHMARK";

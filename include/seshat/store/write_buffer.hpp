@@ -46,9 +46,9 @@ class WriteBehindBuffer {
     std::optional<Lookup> lookup;
     std::string value;
   };
-  // Looks up all `keys` atomically. Returns false if flushed_batch_count() is not
-  // `expected_write_count`. In that case, rows have moved from the buffer to RocksDB, and an
-  // earlier RocksDB snapshot may lack them. The caller must retry with a new snapshot.
+  // Looks up all `keys` atomically. `expected_write_count` is the flushed_batch_count() from before
+  // the caller took its RocksDB snapshot. Returns false if a flush has completed since then,
+  // because the flushed rows may be in neither the buffer nor the snapshot.
   [[nodiscard]] bool try_get_many(std::span<const std::string_view> keys,
                                   std::uint64_t expected_write_count,
                                   std::vector<LookupResult>& found) const {
@@ -88,7 +88,8 @@ class WriteBehindBuffer {
     active_rows_bytes_ = size_bytes;
     changes.clear();
   }
-  // Returns the approximate size of the changes not yet being written. Any thread may call it.
+  // Returns the approximate size of the changes that wait for the next flush. Any thread may call
+  // it.
   [[nodiscard]] std::size_t active_rows_bytes() const { return active_rows_bytes_; }
   // Returns active_rows_bytes() plus the size of the changes being written. Any thread may call it.
   [[nodiscard]] std::size_t total_memory_bytes() const {

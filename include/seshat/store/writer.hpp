@@ -67,11 +67,11 @@ class WriteBehindFlusher {
   // Sets the size at which a group's buffered changes are written without waiting for the interval.
   // Any thread may call it.
   void set_flush_threshold_bytes(std::size_t limit_bytes) { flush_threshold_bytes_ = limit_bytes; }
-  // Returns the flush threshold that keeps unwritten changes within `size_bytes` of memory. The
-  // batch that is being written counts as unwritten.
+  // Returns the buffer size at which to flush, so that the buffer and a running flush together use
+  // at most `size_bytes` of memory.
   [[nodiscard]] static constexpr std::size_t flush_threshold_for_budget(std::size_t size_bytes) {
-    // The changes can fill three places at once: both tables of the WriteBehindBuffer, and a
-    // WriteBatch.
+    // Three things use memory during a flush: the newly buffered rows, the rows being flushed, and
+    // their copy in a RocksDB WriteBatch.
     return size_bytes / (3 * kMaxBufferGrowthFactor);
   }
 
@@ -104,9 +104,9 @@ class WriteBehindFlusher {
     return group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
            kMaxBufferGrowthFactor * flush_threshold_bytes_;
   }
-  // Waits until the write-behind buffer of `group` has room. on_entries_applied() must already have
-  // requested the write that empties the buffer. If large writes arrive faster than RocksDB flushes
-  // them, also waits for a memtable flush.
+  // Waits until the write-behind buffer of `group` has room. Call on_entries_applied() first, which
+  // schedules the emptying of the buffer. If RocksDB's memtables are about to overflow, this
+  // function also flushes them.
   void wait_for_buffer_space(StoreDatabase& database, StoreGroup& group) {
     if (database.would_overfill_memtables(group.last_batch_changed_bytes) &&
         flush_and_wait(group)) {
@@ -126,10 +126,9 @@ class WriteBehindFlusher {
   // Waits until everything that `group` has applied so far is in RocksDB. Returns false if
   // cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group);
-  // Waits until all applied changes of `group` are in RocksDB, and then calls `callback`. No batch
-  // of `group` is written during that call, so `callback` can take a consistent RocksDB snapshot.
-  // At any other time, a snapshot may contain part of a batch. Returns false if cancel_waits()
-  // ended the wait.
+  // Waits until all applied changes of `group` are in RocksDB, and then calls `callback`. Flushing
+  // is paused while `callback` runs, so it can take a RocksDB snapshot that contains no
+  // half-written flush. Returns false if cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group, const std::function<void()>& callback);
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. The wait
   // is limited because clients may keep deleting collections. Call this function after
@@ -169,7 +168,7 @@ class WriteBehindFlusher {
   }
 
  private:
-  // While the previous batch is written, the buffer may grow to this multiple of the flush
+  // While a flush is running, the write-behind buffer may grow to this multiple of the flush
   // threshold.
   static constexpr std::size_t kMaxBufferGrowthFactor = 4;
   // An upper bound for the bytes that a WriteBatch adds to each row's key and value.
@@ -206,8 +205,8 @@ class WriteBehindFlusher {
   std::mutex mutex_;
   std::condition_variable state_changed_;
   bool are_waits_cancelled_ = false;
-  // The number of flush_and_wait() calls that are waiting to run their callback. No write
-  // batch starts until this number is 0.
+  // The number of flush_and_wait() calls that are waiting to run their callback. No new flush
+  // starts until this number is 0.
   std::size_t flush_pause_request_count_ = 0;
   ThreadPool flush_thread_;
 };
@@ -216,9 +215,8 @@ class WriteBehindFlusher {
 // Bodies
 // =================================================================================================
 
-// Starts writing the buffered changes that are due. The system group's changes are due at once,
-// because a starting node reads that group's data before it replays any log. Such changes are rare,
-// so this costs little.
+// Starts writing the buffered changes that are due. The system group's changes are written without
+// delay, because after a restart the node reads that group's data before it replays any Raft log.
 inline WriteBehindFlusher::Clock::time_point WriteBehindFlusher::start_due_flushes(
     StoreDatabase& database, StoreGroups& groups) {
   const Clock::time_point now = Clock::now();
@@ -243,9 +241,8 @@ inline WriteBehindFlusher::Clock::time_point WriteBehindFlusher::start_due_flush
   return next;
 }
 
-// Hands the buffered changes of `group` to the writer thread. Does nothing while the previous batch
-// is being written or a callback of flush_and_wait() is waiting. The storage thread calls
-// start_due_flushes() again afterwards.
+// Hands the buffered changes of `group` to the writer thread. Does nothing if the group's previous
+// flush is still running, or if flushing is paused. The storage thread then tries again later.
 inline void WriteBehindFlusher::start_flush_unless_busy(StoreDatabase& database,
                                                         StoreGroup& group) {
   {
@@ -259,7 +256,7 @@ inline void WriteBehindFlusher::start_flush_unless_busy(StoreDatabase& database,
   const auto frozen = generation->write_behind_buffer().freeze_active_rows();
   {
     const std::lock_guard lock(mutex_);
-    group.is_flushing = frozen.has_value();  // an earlier batch may have emptied the buffer
+    group.is_flushing = frozen.has_value();  // an earlier flush may have emptied the buffer
   }
   state_changed_.notify_all();
   if (!frozen) return;

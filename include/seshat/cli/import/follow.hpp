@@ -94,9 +94,8 @@ class ContinuousImport {
     return source_.connect_to_masters(replication_positions_);
   }
 
-  // Starts a new import, or takes over an unfinished import that is recorded in the cluster. A
-  // takeover is retried after a conflict, because the previous importer's last batch may still
-  // arrive.
+  // Starts a new import, or takes over an unfinished import that is recorded in the cluster.
+  // Retries the takeover if it conflicts with a late write from the previous import process.
   [[nodiscard]] CommandOutcome start_or_take_over_import() {
     if (Result<void> opened = target_.open(); !opened) return to_outcome(opened);
     if (Result<void> empty = are_all_shards_importing() ? Result<void>() : check_target_is_empty();
@@ -330,8 +329,8 @@ class ContinuousImport {
       return found->front().info_field("cluster_enabled") == "1"
                  ? schedule_delayed_full_copy()
                  : CommandOutcome{kInProgress, "the URL names other databases"};
-    // The import is in sync if the previous check was recent, and all writes made before that check
-    // have been applied.
+    // The import is in sync if it has reached the masters' offsets from the previous call. That
+    // call must have been recent.
     const Deadline now = SteadyClock::now();
     bool is_in_sync = now - std::exchange(last_master_check_at_, now) < kMaxRetryDelay &&
                       !master_offsets_.empty();
@@ -478,7 +477,7 @@ class ContinuousImport {
   // Fingerprint of the source's slot assignment when the last full copy was attempted.
   std::string slot_map_fingerprint_;
   Deadline earliest_full_copy_at_;
-  bool has_skipped_keys_ = false;  // whether unsupported keys in the dumps were skipped
+  bool has_skipped_keys_ = false;  // whether the import skipped keys of unsupported types
   // Whether another process has changed the shards' import progress records.
   bool was_import_taken_over_ = false;
   std::string last_reported_state_;
@@ -489,8 +488,8 @@ class ContinuousImport {
 // ---- --finish -----------------------------------------------------------------------------------
 
 // Returns an error unless all masters are paused by CLIENT PAUSE WRITE. Redis does not report a
-// pause, so it is detected with PFCOUNT. That command changes nothing, but a paused master blocks
-// it like a write. The connections can't be used afterwards.
+// pause, so this function sends PFCOUNT and checks that no reply arrives. PFCOUNT is harmless, but
+// a paused master delays it like a write. The connections can't be used afterwards.
 inline Result<void> check_masters_paused(const std::vector<MasterConnection>& masters) {
   for (const MasterConnection& master : masters) {
     std::string key;
@@ -593,9 +592,9 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     has_skipped_data = has_skipped_data || shard.progress.has_skipped_data;
   }
   if (has_skipped_data) text += ", but --skip-unsupported has left some out";
-  // Delete the shards' import progress records. Retry if the --follow process has just updated a
-  // record. This can happen even while the masters are paused, because their PINGs advance the
-  // recorded offsets.
+  // Delete the shards' import progress records. This may conflict with an update by `seshat import
+  // --follow`, so retry. Such updates continue while the masters are paused, because masters still
+  // replicate PINGs.
   for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
     if (!target.take_progress_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};

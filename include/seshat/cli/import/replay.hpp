@@ -29,8 +29,8 @@ struct ReplayAction {
     kSelect,
     kWrite,
     kFunctionCommand,  // a FUNCTION command that changes libraries; safe to repeat
-    // A slot has migrated between two masters. The import must copy all keys again. The slot's
-    // writes are spread over two replication streams, and their order is unknown.
+    // A slot has migrated between two masters. Its writes are now split between two replication
+    // streams, and can't be put in order. So the import must copy all keys again.
     kSlotMigration,
     kUnsupported,
   };
@@ -41,9 +41,9 @@ struct ReplayAction {
 
 namespace detail {
 
-// Removes an option and its `value_count` arguments from `words`. The search for `name` starts at
-// index `from`. `skipped_options` lists other options that take one argument, so that such an
-// argument is not mistaken for `name`.
+// Removes the option `name` and its `value_count` arguments from `words`, searching from index
+// `from`. The search skips the argument of each option in `skipped_options`, because that argument
+// could happen to equal `name`.
 inline void remove_option(Words& words, std::size_t from, std::string_view name,
                           std::size_t value_count, const Words& skipped_options) {
   for (std::size_t i = from; i + value_count < words.size(); ++i) {

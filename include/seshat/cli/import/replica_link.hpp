@@ -63,8 +63,8 @@ class ReplicaLink {
     const std::lock_guard lock(mutex_);
     return status_;
   }
-  // Returns the received RDB file. The file is complete and safe to use once status() reports the
-  // start of the write stream.
+  // Returns the received RDB file. It is incomplete until status() shows that the master has moved
+  // on to streaming its writes. Do not use it before then.
   [[nodiscard]] backup::TempFileBuffer& rdb_file() { return rdb_file_; }
 
   // Returns the next replicated command and advances `offset` past it. The result is empty if no
@@ -132,9 +132,9 @@ class ReplicaLink {
     for (detail::Deadline due; spool_input_to_disk() && receive_more_input();) {
       if (detail::SteadyClock::now() < due) continue;
       due = detail::deadline_after_ms(kAckIntervalMs);
-      // Send an ACK to keep the link alive, but always report offset 0. With the real offset, this
-      // link would count as a replica for WAIT, and FAILOVER could choose this link as the new
-      // master.
+      // Send an ACK to keep the link alive, but always report offset 0. With the real offset, Redis
+      // would treat the importer as an up-to-date replica: WAIT would count it, and FAILOVER could
+      // promote it.
       if (!send_command({"REPLCONF", "ACK", "0"})) break;
     }
     return link_error_;

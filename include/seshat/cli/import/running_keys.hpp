@@ -60,8 +60,8 @@ class ServerKeyScanner final : public backup::RecordSource {
   // command succeeded or the server does not support functions.
   [[nodiscard]] const std::string& function_list_error() const { return function_list_error_; }
 
-  // Counts all keys, finds the largest sizes and detects unsupported types. Afterwards, next()
-  // starts at the first key again. Reads the values of collections, but not those of strings.
+  // Scans the source to count its keys, find the largest keys and values, and detect unsupported
+  // types. String values are not downloaded. Afterwards, next() starts at the first key again.
   [[nodiscard]] Result<backup::RecordStats> collect_key_stats(ProgressLine& progress,
                                                               std::ostream& err) {
     backup::RecordStats contents;
@@ -219,8 +219,9 @@ class ServerKeyScanner final : public backup::RecordSource {
     return Error{"slots of the cluster have moved, so keys may be missing"};
   }
 
-  // Reads the server's function libraries (Redis 7 and later). An error reply is recorded, and the
-  // import continues. This lets an ACL user without access to functions still copy the keys.
+  // Reads the server's function libraries (Redis 7 and later). If the server refuses, this function
+  // saves the error in `function_list_error_` and still succeeds. A user who may not list functions
+  // can therefore still import the keys.
   [[nodiscard]] Result<void> read_function_libraries() {
     const Result<resp::Value> reply = current_master().client->call(
         {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_after_ms(reply_timeout_ms_));

@@ -85,7 +85,7 @@ struct ReplicationPosition {
   std::string keyspace_fingerprint;  // fingerprint of the master's slots and databases
   std::string replication_id = {};   // the master's replication id; empty: nothing was copied yet
   std::uint64_t offset = 0;
-  std::uint32_t database = 0;  // the database that the stream has selected at `offset`
+  std::uint32_t database = 0;  // set by the last replicated SELECT before `offset`
 
   // Returns whether replication from `master` can resume at this position. The master must have the
   // same replication history up to this offset, and its backlog must still contain all later
@@ -99,8 +99,8 @@ struct ReplicationPosition {
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. It is
   // safe after a failover. It is unsafe if the master is an unrelated server or has restarted from
-  // an older RDB file, because a new copy would then lose data. A restart is recognized by the
-  // backlog: it has nothing from before the replication id changed.
+  // an older RDB file, because a new copy would then lose data. Unlike a failover, a restart
+  // empties the master's replication backlog.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
     const std::uint64_t end = master.info_field_as_number("second_repl_offset");
     const bool is_older = replication_id == master.info_field("master_replid2") && offset >= end &&
@@ -165,9 +165,9 @@ class ImportSource {
   }
 
   // Connects to all masters of the source, and returns them in the order of their slots. `copied`
-  // holds the replication positions that the import has reached. Fails if one of those positions
-  // matches no master. This check detects an unrelated server that has taken over a master's
-  // address.
+  // holds the replication positions that the import has reached. Fails unless each position belongs
+  // to the replication history of one of the masters. This keeps the import from following an
+  // unrelated server at the same address.
   [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_masters(
       const std::vector<ReplicationPosition>& copied = {}) {
     std::string problem;
@@ -255,7 +255,8 @@ class ImportSource {
   }
 
   // Returns the addresses of the server's replicas, from INFO lines such as
-  // "slave0:ip=10.0.0.2,port=6379,state=online". Skips `seshat import` links, which have port 0.
+  // "slave0:ip=10.0.0.2,port=6379,state=online". Skips replicas with port 0, which is how `seshat
+  // import` itself is listed.
   [[nodiscard]] static std::vector<HostPort> replica_addresses(const MasterConnection& server) {
     std::vector<HostPort> replicas;
     for (int i = 0;; ++i) {

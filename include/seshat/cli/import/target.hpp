@@ -48,7 +48,8 @@ struct ImportProgress {
   std::vector<ReplicationPosition> positions;  // the replication position for each source master
   bool has_skipped_data = false;  // whether --skip-unsupported has skipped keys or writes
 
-  // Serializes this progress record. `batch` is a batch id that makes the text unique.
+  // Serializes this progress record. The text includes the id `batch`, so it differs with every
+  // update.
   [[nodiscard]] std::string serialize(const std::string& batch) const {
     std::ostringstream out;
     out << (is_copy_complete ? "following " : "copying ") << batch
@@ -84,7 +85,7 @@ class ImportTarget {
   // The import state of one shard of the target cluster.
   struct Shard {
     std::string routing_slot;  // any one of the shard's slots; routes requests to the shard
-    // The shard's serialized progress record; empty: no import is in progress.
+    // `progress` in the form that the shard stores. Empty if the shard has no unfinished import.
     std::string serialized_progress = {};
     ImportProgress progress = {};
     std::deque<QueuedCommand> queue = {};
@@ -138,8 +139,8 @@ class ImportTarget {
     return read ? check_no_other_import() : read.error();
   }
 
-  // Fails if an import into a different database is in progress. The check sends an empty batch to
-  // the first shard. During such an import, the shard refuses the batch.
+  // Fails if an import into a different database is in progress. To find out, sends an empty
+  // SESHAT.IMPORT request, which the first shard refuses in that case.
   [[nodiscard]] Result<void> check_no_other_import() {
     const Shard& shard = shards_.front();
     if (shard.serialized_progress.empty()) return {};
@@ -157,8 +158,8 @@ class ImportTarget {
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
-  // Call this after storing the first progress records. Only from then on does the cluster refuse
-  // such moves.
+  // Call this after the first write_progress_records(), which makes the cluster refuse further
+  // moves.
   [[nodiscard]] Result<void> abort_if_shard_map_changed() {
     const Result<resp::Value> shards = cluster_writer_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();
@@ -188,9 +189,9 @@ class ImportTarget {
     return std::exchange(has_progress_conflict_, false);
   }
 
-  // Discards the queued commands, and stores `progress` in all shards. A record without replication
-  // positions ends the import. Pass nullopt to take over from an earlier importer. The shards then
-  // keep their positions, but refuse further batches from that importer.
+  // Discards the queued commands, and stores `progress` in all shards. Pass an empty ImportProgress
+  // to end the import. Pass nullopt to take over from another import process: each shard then keeps
+  // its progress, but refuses further writes from that process.
   [[nodiscard]] Result<void> write_progress_records(const std::optional<ImportProgress>& progress) {
     std::vector<Batch> batches;
     for (Shard& shard : shards_) {
@@ -247,9 +248,9 @@ class ImportTarget {
     return queued_bytes_ >= kPreferredBatchBytes || queued_command_count_ >= kMaxBatchCommands;
   }
 
-  // Sends the queued commands to the shards. `reached` is the master's replication position after
-  // these commands. Each shard records it, unless the shard is already further ahead. Pass null
-  // during the initial copy.
+  // Sends the queued commands to the shards. Also advances each shard's saved replication position
+  // for the source `master` to `reached`. A position never moves backwards. `reached` is null
+  // during the initial copy of all keys.
   [[nodiscard]] Result<void> flush(std::size_t master = 0,
                                    const ReplicationPosition* reached = nullptr) {
     queued_command_count_ = queued_bytes_ = 0;
@@ -359,7 +360,7 @@ class ImportTarget {
     return {};
   }
 
-  // Returns a batch of the shard's first queued commands, within the count and size limits. If
+  // Builds a batch from the front of the shard's queue, with as many commands as fit. If
   // `reached` is set, the batch also records the shard's new position in the replication stream of
   // `master`.
   [[nodiscard]] Batch build_next_batch(Shard& shard, std::size_t master,

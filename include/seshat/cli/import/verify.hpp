@@ -43,8 +43,8 @@ class KeyspaceComparison {
     std::vector<std::string> examples;
   };
 
-  // Stores a digest of each key on one side of the import. Returns the number of keys. If
-  // `database` is set, other databases are skipped.
+  // Stores a digest of each key of the import's source or target, as `side` specifies. Returns the
+  // number of keys. If `database` is set, other databases are skipped.
   [[nodiscard]] Result<std::uint64_t> collect_digests(backup::RecordSource& source, Side side,
                                                       std::optional<std::uint16_t> database,
                                                       ProgressLine& progress) {
@@ -102,7 +102,8 @@ class KeyspaceComparison {
  private:
   static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
 
-  // The unit of comparison: a key, or a hash field that has its own expiry time.
+  // The digest and expiry time of one key. A hash field with its own expiry time gets a separate
+  // KeyDigest.
   struct KeyDigest {
     std::string name;
     std::uint64_t expires_at_ms = 0;
@@ -171,7 +172,8 @@ class KeyspaceComparison {
   }
 
   Side current_side_ = kSource;
-  // If set, the keys of source and target are compared and reported under this database number.
+  // The source database, if only one is imported. The target's keys are given this number too, so
+  // that they match even if they were imported into a different database.
   std::optional<std::uint16_t> source_database_;
   std::optional<KeyDigest> current_digest_;  // digest of the key that is being read
   // The digests, partitioned by key hash. Each bucket has a temporary file and a write buffer.

@@ -119,8 +119,8 @@ class CollectionReader {
     const std::uint64_t max_bytes = call_.budget.max_memory_bytes;
     return buffered_bytes_ <= max_bytes && reply_.size() - reply_start_offset_ <= max_bytes;
   }
-  // Charges the memory for holding one element outside the reply, and the work for sorting it.
-  // Returns false if a limit is exceeded.
+  // Counts an element that the command keeps in a temporary buffer against the request's memory and
+  // work limits. Returns false if a limit is exceeded.
   [[nodiscard]] bool charge_buffered_element(std::size_t size_bytes) {
     buffered_bytes_ += size_bytes + kElementOverheadBytes;
     return charge_work(collections::kWorkPerElementSort) && is_within_memory_limit();
@@ -129,17 +129,17 @@ class CollectionReader {
   // limit is exceeded: the reply is then discarded, and the command should end.
   [[nodiscard]] bool charge_lookup_work() { return charge_work(kWorkPerLookup); }
 
-  // Returns whether the command may take longer than about a millisecond on this thread. If not,
-  // the command should return. Its reply is then discarded, and the command runs again on another
-  // thread.
+  // Call this function before work that takes more than about a millisecond. Returns false if the
+  // current thread must not be delayed that long. The command should then return, and will be run
+  // again on another thread.
   [[nodiscard]] bool try_begin_long_work() {
     if (call_.budget.must_finish_quickly && read_status_ == Lookup::kFound)
       read_status_ = Lookup::kNotInMemory;
     return !call_.budget.must_finish_quickly;
   }
 
-  // Charges work to the command, and to the enclosing transaction or script. The unit of work is
-  // the time to read one byte. Returns false if the work limit is exceeded.
+  // Counts the cost of reading `bytes` bytes against the work limit of the command, and of its
+  // transaction or script. Returns false if the work limit is exceeded.
   [[nodiscard]] bool charge_read_bytes(std::uint64_t bytes) {
     call_.scratch.read_bytes += bytes;
     return charge_work(bytes);
@@ -168,9 +168,9 @@ class CollectionReader {
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   Contents<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. Also adds the expiry times to `opened_keys_`. This second
-  // item makes finish_and_validate() read the key again. Otherwise a write between reading the key
-  // and reading the clock would go unnoticed.
+  // Opens a hash whose fields can expire. A write may change the hash after the key was read but
+  // before the clock is read. To detect such a write, this function adds an extra item to
+  // `opened_keys_`, which forces finish_and_validate() to read the key again.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiring_fields(std::string_view key,
                                                                      const StoredValue& value) {
     const ExpiryCheckTimes times = call_.times();
@@ -255,8 +255,8 @@ class WritableCollection {
       : call_(call), key_(key) {
     open({});
   }
-  // Fails the log entry if a page of the collection was unreadable. This covers commands that never
-  // call save().
+  // Marks the current log entry as failed if a part of the collection could not be read. The check
+  // is needed here because some commands never call save().
   ~WritableCollection() { check_reads_succeeded(); }
   WritableCollection(const WritableCollection&) = delete;
   WritableCollection& operator=(const WritableCollection&) = delete;
@@ -404,7 +404,8 @@ Contents<kType>* CollectionReader::open_stored_collection(std::string_view key,
   }
   Collection* collection = &collection_calls_detail::underlying_collection(*contents);
   opened_keys_.push_back({std::string(key), value.mod_index, contents, collection});
-  // Charge the memory of small collections too, because one command can open a million of them.
+  // Even small collections count against the memory limit, because one command can open a million
+  // of them.
   if (opened_keys_.size() > 1 && collection->is_packed()) {
     (void)charge_buffered_element(value.data.size() + collection->size() * kElementOverheadBytes);
   }
@@ -435,8 +436,8 @@ inline Lookup CollectionReader::finish_and_validate() {
     call_.scratch.read_bytes += opened.collection->bytes_read();
     if (read_status_ == Lookup::kFound) read_status_ = opened.collection->read_status();
   }
-  // Check that no key changed during the read. Reading a single row is atomic and needs no check. A
-  // failed read is checked too, because a concurrent change can make pages look damaged.
+  // Check that no key changed during the read. Reading a single row is atomic and needs no check.
+  // Do this even if the read failed, because a concurrent write may have caused the failure.
   if (read_status_ != Lookup::kFound && read_status_ != Lookup::kFailed) return read_status_;
   if (!has_pages && opened_keys_.size() < 2) return read_status_;
   const std::uint64_t hits = call_.scratch.hits;

@@ -104,8 +104,8 @@ struct CompiledLibrary {
 #ifdef SESHAT_WITH_LUA
 
 // Runs a library's code to find the functions that it registers. On failure, writes an error reply
-// and returns nullopt. Also returns nullopt if this node can't apply the entry now. During
-// validation, only the header is checked, and the result is always nullopt.
+// and returns nullopt. Also returns nullopt if this node can't apply the log entry now. A
+// validation-only call checks just the library's first line, and always returns nullopt.
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::thread_local_interpreter();
   if (!lua.init_error().empty()) {
@@ -147,8 +147,8 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 // ---- Changes ------------------------------------------------------------------------------------
 
 // Adds libraries to `store`, and saves the store. On failure, writes an error reply, saves nothing
-// and returns false. `quote` is the quotation mark for library names in errors. With several
-// shards, loading the same code twice is allowed, because clients send the code to every master.
+// and returns false. `quote` is the quotation mark for library names in errors. Cluster clients
+// send a library to every master, so a sharded cluster accepts the same code twice.
 inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
                                        std::vector<CompiledLibrary> added, bool replaces,
                                        std::string_view quote) {

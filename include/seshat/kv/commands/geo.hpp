@@ -308,7 +308,8 @@ inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSe
   constexpr std::uint64_t kMaxCandidatesOnEventLoop = 2000;
   // The work charged to the command's budget for each member that the search examines.
   constexpr std::uint64_t kWorkPerCandidate = 1000;
-  // With COUNT, the matches are sorted and trimmed when they exceed 2 * (COUNT + this number).
+  // Bounds the memory of a search with COUNT. When about 2 * (COUNT + this number) matches have
+  // been collected, only the best COUNT are kept.
   constexpr std::size_t kMaxSurplusMatches = 1000;
   std::vector<GeoMatch> found;
   std::size_t peak_matches = 0;
@@ -504,8 +505,8 @@ inline void geoadd(WriteCall& call) {
     return call.reply.error(arguments::kSyntaxError);
   }
   std::vector<double> scores;
-  // Score-member pairs in the layout of ZADD. Only the members are read from this vector; the real
-  // scores are in `scores`.
+  // add_members_and_reply() expects ZADD's arguments: score, member, score, member... It takes the
+  // scores from `scores`, so the score positions here hold only placeholders.
   std::vector<std::string_view> pairs;
   for (std::size_t i = 0; i < places.size(); i += 3) {
     const auto place = parse_geo_point(places.subspan(i), call.reply);

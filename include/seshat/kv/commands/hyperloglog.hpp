@@ -213,7 +213,7 @@ inline std::uint64_t murmur_hash64a(std::string_view bytes) {
   return hash ^ hash >> kShift;
 }
 
-// The result of hashing an element: a register, and a new minimum for its value.
+// The effect of adding one element: one register is raised to at least `value`.
 struct RegisterUpdate {
   std::size_t index;
   std::uint8_t value;
@@ -324,11 +324,11 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
   }
 }
 
-// Adds `elements` to the HyperLogLog. For a large batch, the registers are first decoded into an
-// array. Most elements change no register, and the array shows this without a slow search of the
-// sparse encoding.
+// Adds `elements` to the HyperLogLog. Searching the sparse encoding for a register is slow. If
+// there are many elements, a decoded copy of the registers is therefore used to skip the elements
+// that would change nothing.
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
-  // The minimum number of elements for which decoding a copy of the registers pays off.
+  // With at least this many elements, it is faster to decode all registers into an array first.
   constexpr std::size_t kMinElementsForRegisterCopy = 100;
   const bool has_copy = elements.size() >= kMinElementsForRegisterCopy;
   const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;

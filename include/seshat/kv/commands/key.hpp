@@ -130,7 +130,7 @@ inline bool copy_key_if_exists(Keyspace& keys, std::string_view from, std::strin
     collections::String text(keys.rows(), data, true);
     const std::uint64_t min_written_bytes = keys.written_bytes() + text.size();
     data = text.copy_pages_to(keys.rows(), keys.new_collection_id(to));
-    keys.raise_written_bytes_to(min_written_bytes);  // all-zero pages count as written, too
+    keys.raise_written_bytes_to(min_written_bytes);  // count the string's full size as written
     if (text.read_status() != Lookup::kFound) keys.mark_read_failed();
   } else if (header) {
     if (copy_pages(keys.rows(), *header, keys.new_collection_id(to)) != Lookup::kFound) {
@@ -191,9 +191,9 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// Returns the reason why a large collection could not be read. If the key changed during the read,
-// returns kNotInMemory so that the command is retried. Such a change can make intact pages look
-// damaged.
+// Returns the reason why a large collection could not be read. A concurrent write can make an
+// intact collection look damaged. If the key has changed, the result is therefore kNotInMemory,
+// which makes the command run again.
 inline Lookup classify_read_failure(const Collection& collection, const ReadCall& call,
                                     std::string_view key, Index mod_index) {
   if (collection.read_status() != Lookup::kFailed) return collection.read_status();
@@ -278,8 +278,8 @@ inline std::uint64_t estimate_collection_size_bytes(Collection& collection, std:
       (void)collection.visit(i * size / samples, 1, Direction::kForward, sample);
     }
   }
-  // Scale the sample up. B-tree pages are three quarters full on average, and a sorted set stores
-  // its members in two trees.
+  // Extrapolate from the sampled elements to the whole collection. B-tree pages are three quarters
+  // full on average, and a sorted set stores its members in two trees.
   const std::uint64_t trees = collection.member_to_score_tree() != nullptr ? 2 : 1;
   return sampled_bytes * size / samples * trees * 4 / 3;
 }
@@ -455,8 +455,8 @@ inline void swapdb(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// Returns whether FLUSHDB or FLUSHALL should flush now. If the arguments are invalid, writes an
-// error reply and returns false. During validation, the result is always false.
+// Checks the arguments of FLUSHDB or FLUSHALL, and writes an error reply if they are invalid.
+// Returns true if they are valid and the call is a real execution, not just a validation.
 inline bool check_flush_can_run(const WriteCall& call) {
   const bool is_option = call.args.size() == 2 && (equals_ignoring_case(call.args[1], "async") ||
                                                    equals_ignoring_case(call.args[1], "sync"));

@@ -46,9 +46,9 @@ inline constexpr std::uint64_t kEndScanPosition = std::uint64_t{kSlotCount} << 4
 //   slot: 14 bits | top of the key's hash: 17 bits | part: 6 bits | kCursorMagic: 16 bits
 //
 // The slot and hash bits select a range of keys, called a bucket. Most buckets have at most one
-// key, and SCAN normally returns a whole bucket in one reply. An oversized bucket is divided into
-// parts by a second hash, because the first hashes of its keys may all be equal.
-// A cursor without kCursorMagic, such as 0, is taken as a key position.
+// key, and SCAN normally returns a whole bucket in one reply. If a bucket is too large for one
+// reply, a second hash function divides its keys into parts. A cursor without kCursorMagic, such as
+// 0, is taken as a key position.
 inline constexpr int kKeyHashBits = 48;
 // How many top bits of a key's hash the cursor contains.
 inline constexpr int kBucketHashBits = 17;
@@ -104,8 +104,8 @@ inline std::uint64_t bucket_part_of_key(std::string_view key) {
 }
 
 // Selects the storage rows of one database during a scan. Row keys identify the database by a
-// storage number (format/databases.hpp). The scan reads this number from the same snapshot as the
-// rows. A number that was read earlier could be out of date after SWAPDB or FLUSHDB.
+// storage number (format/databases.hpp). SWAPDB and FLUSHDB change that number, so the scan reads
+// it from the same snapshot as the rows.
 class DatabaseRowFilter {
  public:
   DatabaseRowFilter(std::uint32_t database, std::uint64_t from, std::uint64_t to)
@@ -190,8 +190,8 @@ class ScanWorkMeter {
     return charge_work_and_passed_slots(position,
                                         kWorkPerRow + kWorkPerKeyByte * key.size() + record.size());
   }
-  // Charges a scan's fixed cost, plus the work for each slot that was crossed to reach `position`.
-  // Returns false if the work budget is exceeded.
+  // Counts the remaining cost of a scan that has ended at `position`. Returns false if the work
+  // limit is exceeded.
   [[nodiscard]] bool charge_finished_scan(std::uint64_t position) {
     return charge_work_and_passed_slots(position, kWorkPerScan);
   }
@@ -205,8 +205,9 @@ class ScanWorkMeter {
   // skipping deleted rows and rows of other databases.
   static constexpr std::uint64_t kWorkPerSlot = 250;
 
-  // Charges `work_units`, plus the work for each slot that the scan has passed to reach `position`.
-  // Returns false if the work limit is exceeded. Only scans in a transaction or script are charged.
+  // Counts the scan's work against the work limit of its transaction or script, if it has one. The
+  // cost is `work_units`, plus kWorkPerSlot for each hash slot passed on the way to `position`.
+  // Returns false if the limit is exceeded.
   [[nodiscard]] bool charge_work_and_passed_slots(std::uint64_t position,
                                                   std::uint64_t work_units) {
     const std::uint64_t before =
@@ -221,8 +222,9 @@ class ScanWorkMeter {
 
 // Calls visit(position, key, exists) for the keys of the selected database, until `visit` returns
 // false. Only keys whose position (slot and hash) is in [from, to) are visited. `exists` is false
-// if the key has expired or does not match `type`. After a long run of deleted rows, `visit` is
-// also called with `exists` false, so that the caller can stop. A damaged row fails the scan.
+// if the key has expired or does not match `type`. Skipping deleted rows can take long, so `visit`
+// may also be called without a key, just to let the caller stop. Returns kFailed if a row is
+// damaged.
 template <class Visit>
 Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint64_t to,
                              Visit visit, std::optional<ValueType> type = {}) {
@@ -274,8 +276,8 @@ inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply
   for (const std::string& key : keys) reply.bulk(key);
 }
 
-// Matches keys against the glob pattern of KEYS or SCAN. Matching is limited to about the time it
-// takes to read the keys. This limit stops pathological patterns.
+// Matches keys against the glob pattern of KEYS or SCAN. To stop extremely slow patterns, the
+// filter limits the number of matching steps. The limit grows with each key.
 class KeyPatternFilter {
  public:
   explicit KeyPatternFilter(std::string_view pattern) : pattern_(pattern) {}
@@ -346,9 +348,9 @@ struct ScanPage {
 };
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
-// full. The scan never stops inside a bucket.
-// If the first bucket exceeds kMaxUnsplitBucketRows, no keys are added and `needs_parts` is set.
-// The caller must then use scan_bucket_part().
+// full. Keys that share a slot and a hash prefix form a bucket, and are returned together. If the
+// first bucket is too large for that, sets `needs_parts` and adds no keys. The caller must then use
+// scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
                                  bool& needs_parts) {
   std::uint64_t bucket = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet

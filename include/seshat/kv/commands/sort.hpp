@@ -81,7 +81,8 @@ inline bool parse_sort_options(Args options, bool may_store, SortQuery& query,
 inline std::optional<std::string> lookup_by_pattern(CollectionReader& in, std::string_view pattern,
                                                     std::string_view element) {
   if (pattern == "#") return std::string(element);
-  // Count the key name towards the memory limit, because the reader stores every name it looks up.
+  // Count the key name towards the memory limit, because `in` keeps the name of every key that it
+  // reads.
   if (!in.charge_buffered_element(pattern.size() + element.size())) return std::nullopt;
   const std::size_t star = pattern.find('*');
   if (star == pattern.npos || !in.charge_read_bytes(pattern.size())) return std::nullopt;

@@ -193,7 +193,7 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, 
     return false;
   });
   std::string member(bound.member);
-  // To include `bound.member` in the count, append a zero byte. That gives the next larger string.
+  // Only members below `member` are counted. Append a zero byte to count the bound itself too.
   if (bound.is_exclusive != is_end) member += '\0';
   return set.count_scores_below(score, member);
 }

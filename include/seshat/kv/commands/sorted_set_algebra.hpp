@@ -286,8 +286,7 @@ inline void store_set_operation_result(WriteCall& call, SetOperation operation) 
 inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   SetOperationQuery query;
   query.operation = SetOperation::kIntersection;
-  // Aggregate by MIN, because with SUM a repeated key could not be skipped. The scores do not
-  // matter to ZINTERCARD.
+  // ZINTERCARD ignores scores. MIN, unlike SUM, lets open_input_sets() skip duplicate keys.
   query.aggregate = AggregateFunction::kMin;
   Args options;
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {

@@ -297,8 +297,8 @@ class TrimOptionsParser {
       ++at;
     } else {
       const std::string_view id = args[at];
-      // Reject a malformed id such as `5-3-*` only from cluster version 1.1 on. Nodes that run 1.0
-      // accept it as `5-*`, so rejecting it earlier would make the replicas diverge.
+      // Version 1.0 accepts a malformed id such as `5-3-*`. All replicas must behave alike, so
+      // reject such ids only after the whole cluster has been upgraded to 1.1.
       const bool is_strict =
           !call.is_validation_only() && call.keys->cluster_version() >= ClusterVersion::k1_1;
       xadd_arguments.has_explicit_sequence =

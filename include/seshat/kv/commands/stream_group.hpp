@@ -414,8 +414,8 @@ class PendingEntryClaimer {
   [[nodiscard]] ArrayReplyBuffer& claimed_entries() { return claimed_entries_; }
 
   enum class Result : std::uint8_t { kClaimed, kSkipped, kDeleted };
-  // Tries to claim entry `id`. `pending_entry` is its record in the pending entries list (PEL), if
-  // any. If the entry was deleted from the stream, removes that record and returns kDeleted.
+  // Tries to claim the stream entry `id`. `pending_entry` holds its delivery details, if it is
+  // pending. If the stream no longer has `id`, acknowledges it and returns kDeleted.
   Result try_claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
     const auto fields = stream_.find_encoded_fields(id);
     if (!fields) {

@@ -595,8 +595,8 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
         texts.emplace_back(value != nullptr ? value->data : std::string_view());
         return true;
       });
-  // Write no reply unless both strings were read. Reading stops early if the enclosing transaction
-  // exceeds its limit, and the reply would then be discarded.
+  // `texts` is incomplete if the enclosing transaction has exceeded its read limit. No reply is
+  // needed then.
   if (lookup != Lookup::kFound || texts.size() < 2) return lookup;
   if (call.budget.must_finish_quickly &&
       !LongestCommonSubsequence::is_quick_to_compute(texts[0], texts[1]))

@@ -103,9 +103,8 @@ template <class Answer>
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
-  // Visit the keys in two passes, because pages can't be read during get_all(). The first pass
-  // visits the keys before the first paged string, and records the versions of the rest. The second
-  // pass reads and visits the rest.
+  // A large string's pages can't be read inside get_all(). So from the first such string onwards,
+  // only record each key's version. The loop below then reads and visits those keys.
   std::size_t next = 0;
   std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {

@@ -60,7 +60,7 @@ inline constexpr std::string_view kAbortAndRefusalRowKey = "\x7c";
 // lock.
 struct ReadWriteSet {
   struct LockId {
-    KeyUnit unit;            // the key's slot if the key is in database 0; otherwise its database
+    KeyUnit unit;            // the key's location: a slot of database 0, or another database
     std::uint32_t hash = 0;  // hash of the key; 0 stands for all keys of `unit`
 
     friend auto operator<=>(const LockId&, const LockId&) = default;
@@ -230,7 +230,8 @@ class PublishedAccessState {
   std::atomic<std::uint64_t> last_change_version_{0};
   // The state version at which the shard's key ownership last changed.
   std::atomic<std::uint64_t> last_ownership_change_version_{0};
-  // For each bucket of slots and databases, the state version that last locked one of its keys.
+  // When a key was last locked, as a ShardAccessState::version. Keys are grouped into buckets by
+  // slot or database.
   std::array<std::atomic<std::uint64_t>, 1024> last_lock_version_by_bucket_{};
   mutable std::mutex mutex_;  // protects `published_state_`
   std::shared_ptr<const ShardAccessState> published_state_;

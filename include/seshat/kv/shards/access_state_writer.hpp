@@ -75,8 +75,8 @@ class AccessStateWriter {
     mutable_state().ownership = std::make_shared<const Ownership>(std::move(next));
     if (affects_readers) published_state_.announce_ownership_change(last_state_version_);
   }
-  // Stores a prepared transaction with its locks, or a commit decision. `operation` is the prepare
-  // operation, or the commit operation without its commands.
+  // Stores a transaction that is prepared or committed, but not yet finished. For a committed
+  // transaction, `operation` omits the Redis commands.
   void store_open_transaction(const CommitStep& step, const Operation& operation, Index index,
                               std::uint64_t time_ms, Batch& rows) {
     rows.put(transaction_row_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
@@ -122,8 +122,8 @@ class AccessStateWriter {
     return *list.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
-  // Stores the state that decides which later entries are refused: `max_aborted_stamp` and
-  // `last_refused_index`.
+  // Persists `max_aborted_stamp` and `last_refused_index`, because they affect how later log
+  // entries are applied.
   void write_abort_and_refusal_row(Batch& rows) const {
     std::string row;
     append_big_endian(row, state_->max_aborted_stamp, 8);
@@ -163,7 +163,7 @@ class AccessStateWriter {
   std::shared_ptr<const ShardAccessState> state_ = std::make_shared<const ShardAccessState>();
   // The state that undo_batch() restores; null if this batch has changed nothing.
   std::shared_ptr<const ShardAccessState> state_before_batch_;
-  // This batch's modifiable copy of the state. Readers can't see the copy until publish().
+  // The working copy that the current batch of log entries changes. publish() shows it to readers.
   ShardAccessState* unpublished_state_ = nullptr;
   // The last version number that was given to a ShardAccessState.
   std::uint64_t last_state_version_ = 0;

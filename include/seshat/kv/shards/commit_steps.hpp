@@ -129,9 +129,9 @@ struct CommitStepApplier {
            std::ranges::none_of(kv::keys_of(part.commands[0].args), exists);
   }
 
-  // Returns a copy of the operation in which each EVALSHA is an EVAL. Otherwise the stored script
-  // could be deleted between prepare and commit. An unknown SHA-1 is replaced by an invalid one, so
-  // that the call fails in both phases.
+  // Returns `operation` with each EVALSHA turned into an EVAL, in case the script is deleted
+  // between prepare and commit. A call of an unknown script gets an invalid SHA-1, so that it still
+  // fails if the script is loaded before the commit.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
                                                const DecodedTransaction& part, Scripts& scripts) {
     Operation inlined = operation;
@@ -227,9 +227,9 @@ struct CommitStepApplier {
     return Outcome{};
   }
 
-  // Executes a prepared transaction after its commit. Raises the limits first, because a committed
-  // transaction must not fail. This run can cost more than the dry run: EVAL may have to store a
-  // script again after SCRIPT FLUSH.
+  // Executes a prepared transaction after its commit. It must not fail now, so it gets higher
+  // resource limits than in the prepare phase. It may need them: after SCRIPT FLUSH, for example,
+  // EVAL has to store its script again.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
     constexpr std::uint64_t kBudgetHeadroomFactor = 64;
     std::string bytes;

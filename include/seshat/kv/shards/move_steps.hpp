@@ -139,7 +139,7 @@ class MoveStepApplier {
     for (collections::ByteReader in(step.rows); !in.at_end() && !keyspace_.failed();)
       row.decode_from(in) ? visit(row) : keyspace_.mark_read_failed();
   }
-  // Returns the current move's key counter for `database`, and creates the counter if needed.
+  // Returns the counter of moved keys in `database`. Creates it if needed.
   [[nodiscard]] KeyCount& moved_key_count_for(std::uint32_t database) {
     const auto found = std::ranges::find(ownership_.counts, database, &KeyCount::database);
     return found != ownership_.counts.end() ? *found

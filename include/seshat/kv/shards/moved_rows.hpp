@@ -236,7 +236,7 @@ class MovedRowScanner {
   std::string next_row_key_;
   std::deque<std::string> unread_collection_prefixes_;
   std::string next_page_key_suffix_;  // the next page to read in the first unread collection
-  // The collections that queue_renamed_collection() has queued, to avoid duplicates.
+  // Keeps queue_renamed_collection() from queuing a collection twice.
   std::set<std::string> renamed_collections_;
   // How many more bytes the current read_next_chunk() may process.
   std::int64_t remaining_chunk_bytes_ = 0;
@@ -279,12 +279,12 @@ class LeftoverRowScanner {
 
  private:
   MovedRowScanner scanner_;
-  // Held back until their pages have been returned.
+  // The main rows of keys. Each is deleted only after the pages of its value.
   MovedRows value_rows_to_delete_last_;
 };
 
-// Reads the stored scripts and functions, to send them to another shard. A scan covers those that
-// exist when it starts. It skips any that an earlier scan has returned.
+// Reads the stored scripts and functions, to send them to another shard. A repeated scan returns
+// only the new ones.
 class ScriptAndFunctionScanner {
  public:
   explicit ScriptAndFunctionScanner(bool with_functions) : includes_functions_(with_functions) {}
@@ -348,8 +348,8 @@ class ScriptAndFunctionScanner {
 };
 
 // A Batch wrapper that records changes to the keys that are moving to another shard. It keeps
-// only the last value of each row. The move fails if the changes exceed kMaxRecordedBytes. To
-// prevent that, the source shard blocks access to the keys much earlier.
+// only the last value of each row. The move fails if the changes exceed kMaxRecordedBytes. The
+// source shard normally blocks access to the keys well before that limit is reached.
 class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
  public:
   // The size limit for recorded changes. The key move fails if they exceed it.
@@ -424,7 +424,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
       record_changed_row({std::string(key), {}, *database});
     wrapped_batch_->erase(key);
   }
-  // Forgets the changes recorded for this batch. The caller must undo the wrapped batch itself.
+  // Forgets the recorded changes that are not published yet. Does not roll back `wrapped_batch_`.
   void roll_back() override {
     unpublished_rows_.clear();
     unpublished_bytes_ = 0;
@@ -440,9 +440,8 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   }
 
  private:
-  // Records a changed row. Drops the row if this batch has already recorded too much; the move must
-  // then copy the keys again. Without this limit, a write that changes millions of pages could
-  // exhaust memory.
+  // Records a changed row. To bound memory, recording stops if one batch of log entries changes too
+  // much data. The key move must then copy its keys again.
   void record_changed_row(MovedRow row) {
     has_dropped_rows_ = unpublished_bytes_ > 4 * kMaxRecordedBytes;
     if (has_dropped_rows_) return;
@@ -455,9 +454,9 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     published_changes_ = {};
     size_bytes_ = 0;
   }
-  // Returns the database of a row that moves, or nullopt if the row does not move. A collection's
-  // page is assumed to belong to the key that was accessed last. That is safe, because no command
-  // may transfer a value between a moving and a non-moving slot.
+  // Returns the row's database if the row is moving to another shard, otherwise nullopt. A
+  // collection page counts as moving if the most recently accessed key is moving. That is safe,
+  // because no command may transfer a value between a moving and a non-moving slot.
   [[nodiscard]] std::optional<std::uint32_t> find_database_of_moving_row(
       std::string_view row) const {
     if (row[0] == outbox::kProgressKeyPrefix)
@@ -472,23 +471,23 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
 
   // The state of the batch that is being applied
   Batch* wrapped_batch_ = nullptr;
-  // The number of the key move for which this batch's changes are recorded.
+  // Identifies the key move to which `unpublished_rows_` belong.
   std::uint64_t move_number_of_batch_ = 0;
   // The slots and databases that are moving to another shard.
   KeySet moving_keys_;
   MovedDatabases moving_databases_;
   // Whether the key that was accessed last is moving to another shard.
   bool is_current_key_moving_ = false;
-  // The rows of moving keys that this batch has changed.
+  // The changes that the current batch of log entries has made to moving keys.
   std::vector<MovedRow> unpublished_rows_;
   std::deque<std::string> renamed_collections_;
   std::size_t unpublished_bytes_ = 0;  // total size of `unpublished_rows_`
-  // Whether changes were dropped because the batch was too large. The move must then copy the keys
-  // again.
+  // Whether a batch of log entries changed too many rows to record. The key move must then copy its
+  // keys again.
   bool has_dropped_rows_ = false;
 
   std::mutex mutex_;  // held while the members below change
-  // The number of the key move whose changes are being recorded; 0: none.
+  // Identifies the key move whose changes are being recorded; 0: none.
   std::atomic<std::uint64_t> recorded_move_number_{0};
   // The approximate memory usage of `published_changes_`.
   std::atomic<std::size_t> size_bytes_{0};

@@ -115,7 +115,7 @@ class ShardReconciler {
   [[nodiscard]] ShardWorkingCopy* shard_with_newest_copy(KeyUnit unit);
   // Returns whether the slot or database `unit` was empty when it moved to the shard `owner`.
   [[nodiscard]] bool was_empty_when_moved(GroupId owner, KeyUnit unit) const;
-  // Updates the shard's ownership record, key counts and map entry to match its assigned keys.
+  // Makes the shard own exactly its assigned keys, and updates its key counts and the shard map.
   [[nodiscard]] Result<void> rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
                                                const KeyUnitBitset& lost);
   // Recounts the keys that are assigned to the shard, and stores the counts in the shard's state.
@@ -264,9 +264,9 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
   return {};
 }
 
-// If several shards have a copy of `unit`, picks the shard that took part in the latest move.
-// Between the source and the target of one move, picks the target if it has received all rows. But
-// if the source has recorded that the move was cancelled, picks the source.
+// Returns the shard with the newest data for a slot or database, or null if no shard has any. If a
+// key move was interrupted, the move's target wins only if it has received all rows and the move
+// was not cancelled.
 inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   ShardWorkingCopy* newest = nullptr;
@@ -286,8 +286,8 @@ inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_cop
   return newest;
 }
 
-// Tells an empty slot or database from a lost one. The two look alike after a move in version 1.0,
-// because the target shard did not record what it had received.
+// Returns whether a slot or database without rows is really empty, rather than lost. This must be
+// inferred, because in version 1.0 a shard did not record what was moved to it.
 inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& ownership = shards_.at(owner).ownership;
@@ -341,7 +341,7 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
   return {};
 }
 
-// Rewrites the shard's ownership, key counts and entry in the shard map to match its assigned keys.
+// Makes the shard own exactly its assigned keys, and updates its key counts and the shard map.
 // Deletes the leftover rows of `lost` slots. Rows of slots assigned to another shard stay until the
 // restarted node purges them.
 inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingCopy& shard,

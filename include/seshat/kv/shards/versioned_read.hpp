@@ -20,9 +20,9 @@
 
 namespace seshat::versioned_read {
 
-// Computes a version number that changes whenever one of the command's keys changes. For an absent
-// key, the version includes the index of the last removal. That index is read after the key. In the
-// opposite order, a removal between the two reads would be missed.
+// Computes a version number that changes whenever one of the command's keys changes. An absent key
+// contributes the log index of its last removal. The key must be read before that index, so that a
+// concurrent removal is not missed.
 [[nodiscard]] inline Lookup compute_version_of_keys(const ReadCall& call, std::uint64_t& version) {
   const auto add = [&](std::uint64_t number) {
     version += number;
@@ -51,8 +51,8 @@ namespace seshat::versioned_read {
   return Lookup::kFound;
 }
 
-// Executes SESHAT.VERSIONED. Replies with an array of the version and the wrapped command's reply.
-// Only per-key reads such as MGET are run. For any other command, the array holds just the version.
+// Executes SESHAT.VERSIONED. Replies with a version number for the wrapped command's keys. If that
+// command is a per-key read such as MGET, also runs it and appends its reply.
 inline Lookup read_with_version(const ReadCall& call, resp::Writer& reply) {
   std::uint64_t version = 0;
   if (const Lookup lookup = compute_version_of_keys(call, version); lookup != Lookup::kFound)

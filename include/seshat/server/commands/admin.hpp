@@ -102,11 +102,11 @@ struct StatusRow {
   const MemberStatus* member = nullptr;
   GroupId group;
   std::optional<GroupStatus> status = {};  // nullopt if the member has not reported this group
-  // The number of entries by which the member's applied index trails the leader's commit index.
+  // The number of committed log entries that the member has not applied yet.
   std::optional<std::uint64_t> apply_lag_entries = {};
   std::string_view role = "unknown";  // Raft role; "unknown" while the node is disconnected
-  // "down" if the member is disconnected, and "restoring" if it is restoring this group. Otherwise
-  // the state from the member list.
+  // The member's state, normally taken from the member list. It is "down" while the member is
+  // disconnected, and "restoring" while the member restores this Raft group.
   std::string_view state = "unknown";
 };
 
@@ -141,7 +141,8 @@ inline std::string_view displayed_role_name(const MemberStatus& member, const Gr
   return raft::role_name(status.role);
 }
 
-// Returns the SESHAT.STATUS row for `group` on `member`. The lag is measured against `commit`.
+// Returns the SESHAT.STATUS row for `group` on `member`. `commit` is the Raft group's commit index,
+// from which the member's lag is computed.
 inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Index commit) {
   StatusRow row{&member, group};
   row.state = member.connected ? member_state_name(member.info.state) : "down";
@@ -478,8 +479,8 @@ inline std::optional<std::string> check_admin_access(const Command& command,
          "any node and send it from there, to an address of that machine";
 }
 
-// Writes the cluster's response to an admin request as a RESP reply. INPROGRESS means that the
-// change may still happen. After any other error, nothing was changed.
+// Writes the cluster's response to an admin request as a RESP reply. The error INPROGRESS means
+// that the requested change may still take effect. After any other error, nothing was changed.
 inline void write_admin_reply(const CallReply& reply, resp::Writer& writer) {
   switch (reply.status) {
     case CallStatus::kAccepted:

@@ -159,7 +159,7 @@ inline std::size_t kill_matching_clients(const LocalCall& call, const KillFilter
 inline void kill(const LocalCall& call) {
   const Args options = call.args.subspan(2);
   detail::KillFilter filter;
-  if (options.size() == 1) {  // the old form, ip:port, may kill the caller's own connection
+  if (options.size() == 1) {  // old syntax: CLIENT KILL ip:port
     filter.address = options[0];
     filter.skip_me = false;
     if (detail::kill_matching_clients(call, filter) == 0)

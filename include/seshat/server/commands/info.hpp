@@ -332,9 +332,9 @@ inline void cluster_slots(const LocalCall& call) {
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable_nodes_of_shard(topology, *shard);
-    // For older client libraries, list the master as its own replica. phpredis would otherwise wait
-    // forever for a replica to read from. Newer libraries identify themselves with CLIENT SETINFO.
-    // They get no duplicate, because it makes node-redis lose track of the master.
+    // Workaround for phpredis, which waits forever if it finds no replica to read from: list the
+    // master again, as a replica. This duplicate confuses node-redis. Newer libraries, which send
+    // their name with CLIENT SETINFO, therefore don't get it.
     if (shard->is_on_selected_nodes && call.session.lib_name.empty())
       nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());

@@ -232,8 +232,9 @@ inline void time(const LocalCall& call) {
 
 // Returns how many followers have all committed entries, for WAIT. With several shards, returns the
 // minimum over the shards that the client has written to. If the client has written nothing, all
-// shards are included. If another node leads a shard, assumes that a bare majority has the entries.
-// Only the leader knows the exact count. Returns nullopt on a follower of an unsharded cluster.
+// shards are included. Only a shard's leader knows the exact count. For a shard that another node
+// leads, the count is the number of followers needed for a majority. Returns nullopt on a follower
+// of an unsharded cluster.
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
@@ -345,8 +346,8 @@ inline void last_save(const LocalCall& call) {
 }
 
 // Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC. "capa
-// eof" means that the client reads up to an end marker. "rdb-only 1" means that the client wants
-// only the RDB file. See server/requests/backup.hpp.
+// eof" means that the client accepts a file with an end marker instead of a length. "rdb-only 1"
+// means that the client wants only the RDB file. See server/requests/backup.hpp.
 inline void replconf(const LocalCall& call) {
   const Args options = call.args.subspan(1);
   for (std::size_t i = 0; i + 1 < options.size(); i += 2) {

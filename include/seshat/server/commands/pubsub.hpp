@@ -188,8 +188,8 @@ inline bool is_subscriber_count_query(Args args) {
   return query != nullptr && !(query->takes_glob_pattern && args.size() > 3);
 }
 
-// Counts this node's subscribers for the names selected by the PUBSUB request in `args`. Returns
-// nullopt if matching the pattern takes too long.
+// Returns this node's subscriber count for each channel or pattern that the PUBSUB request `args`
+// asks about. Returns nullopt if glob matching takes too long.
 inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptions& subscriptions,
                                                                Args args) {
   SubscriberCounts counts;
@@ -200,7 +200,8 @@ inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptio
   };
   if (query->takes_glob_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
-    // The work that the glob matcher may do per name. This is about what it costs to list a name.
+    // The glob matcher's work limit grows by this much for each subscribed name. Listing a name
+    // costs about as much.
     constexpr std::uint64_t kGlobStepsPerName = 128;
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
                      kGlobStepsPerName * subscriptions.subscribed_name_count(query->kind));

@@ -53,8 +53,8 @@ struct ArgumentSpec {
 // Returns the usage text for `arguments`, such as "key value [NX | XX]".
 [[nodiscard]] std::string format_usage(const std::vector<ArgumentSpec>& arguments);
 
-// For each type, the space-separated names of the arguments that have this type.
-// Arguments that are not listed are strings.
+// An argument's name determines its type. Each row holds a type and a space-separated list of
+// argument names. Arguments that are not listed are strings.
 inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kArgumentNamesByType =
     {{
         {"key", "key source destination newkey"},
@@ -170,7 +170,7 @@ class SyntaxParser {
   }
 
   // Consumes the next word and returns it without a trailing ":" or "@version". Stores the version
-  // in the argument's `since`.
+  // in `parsed.since`.
   std::string_view take_word_and_version(ArgumentSpec& parsed) {
     const std::string_view word =
         next_word_.substr(0, next_word_.size() - (next_word_.ends_with(':') ? 1 : 0));

@@ -278,7 +278,7 @@ class AdmissionControl {
   std::string refusal_reply_;  // error or HELP text for the last request
   // What the last checked request must wait for before it may run.
   DelayReason delay_reason_ = DelayReason::kNothing;
-  PublishStages pending_publish_stages_;  // the stages at which pending requests may publish
+  PublishStages pending_publish_stages_;  // when pending requests may send Pub/Sub messages
 };
 
 }  // namespace seshat

@@ -54,8 +54,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     if (is_watch_command()) ++requests.watches_in_flight;
   }
 
-  // Starts the request. If `replaced` is not null, the reply is passed to that request. This is
-  // used when resharding has split the keys of `replaced` among shards. The call may delete this
+  // Starts the request. `replaced` is null, or an earlier request whose keys now span several
+  // shards because of resharding. That request then receives the reply. The call may delete this
   // object.
   void begin(Args words, Request* replaced);
 
@@ -97,7 +97,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     GroupId group;
     std::string reply;
     std::optional<Refusal> refusal;
-    KeySet keys;  // the shard's slots and databases when a write began; empty for a read
+    KeySet keys;  // writes only: the keys that the shard owned when the write began
   };
 
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
@@ -122,9 +122,10 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   void run_sub_requests();
   // ---- Dividing
 
-  // Returns whether the request covers only the shards that this node leads. This applies to
-  // database-wide reads by Redis Cluster clients. Such a client sends the command to every master.
-  // Writes always cover all shards. Otherwise a write could miss a shard whose leader is changing.
+  // Returns whether the request covers only the shards that this node leads. This is true when a
+  // Redis Cluster client reads the whole database, because that client sends the command to every
+  // master itself. Writes always cover all shards. Otherwise a write could miss a shard whose
+  // leader is changing.
   [[nodiscard]] bool targets_only_shards_we_lead() const {
     return command->access_scope == AccessScope::kDatabase && command->is_read() &&
            !requests.should_forward();
@@ -160,12 +161,13 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   void merge_and_finish(SplitCommand::Replies replies);
 
   const RunSubRequest run_sub_request_;
-  // The original request, if this one took over because the keys now span several shards.
+  // The single-shard request that this request replaces, or null. A request is replaced when its
+  // keys have moved and now span several shards.
   Request* replaced_request_ = nullptr;
   // The sub-requests, one for each shard that the request uses.
   std::deque<SubRequest> sub_requests_;
   std::optional<SplitCommand> split_command_;
-  std::map<GroupId, std::string> first_round_replies_;  // only for a versioned read
+  std::map<GroupId, std::string> first_round_replies_;  // only for two-round reads, such as MGET
 
   // False once this read has proved too large to run through the Raft log.
   bool fits_in_log_entry_ = true;
@@ -228,7 +230,8 @@ inline void MultiShardRequest::run_sub_requests() {
     const SplitCommand::Words& part_words = split_command_->commands_by_shard().at(each.group);
     std::vector<std::string_view> words(part_words.begin(), part_words.end());
     const Slot slot = key_scope::can_split_by_shard(*command) ? slot_of(words[1]) : 0;
-    // Clear the command name in the second round. That round needs only the version of the keys.
+    // The second round of a multi-shard read only checks that the keys are unchanged. An empty
+    // command name asks the shard for just their version.
     if (!first_round_replies_.empty()) words[0] = "";
     if (is_versioned_read())
       words.insert(words.begin(), versioned_read::kVersionedReadCommand.name);
@@ -254,9 +257,9 @@ inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   return groups;
 }
 
-// Returns the groups to which the request is broadcast. SCAN also covers shards that this node led
-// until recently. The client may have already scanned the new leader, or may not know it. The
-// client would then miss the shard. The overlap is safe, because SCAN may return a key twice.
+// Returns the Raft groups to which the request is broadcast. SCAN also covers shards that this node
+// led until recently. Otherwise a client that scans one master after another could miss a shard
+// whose leader has changed. Scanning a shard twice is safe, because SCAN may return duplicates.
 inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
   if (command->group == "scripting") return routing().data_groups();
   std::vector<GroupId> shards = routing().shards();
@@ -401,9 +404,9 @@ inline void MultiShardRequest::continue_versioned_read() {
                                       {OperationType::kTrackRemovals, 0, {}}, *this);
 }
 
-// Merges the replies of all shards and finishes the request. FUNCTION DELETE replies OK instead of
-// "not found" if the request may be a duplicate. An earlier attempt or another master may already
-// have deleted the library.
+// Merges the replies of all shards and finishes the request. For FUNCTION DELETE, turns "not found"
+// into OK if the same request may already have deleted the library. That can happen in an earlier
+// attempt or on another master.
 inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
   resp::Writer to = writer();
   split_command_->merge_replies(std::move(replies), to);

@@ -65,7 +65,7 @@ struct RemoteRead {
 struct RemoteReply {
   std::string reply;
   std::vector<std::string> args;
-  std::string called = {};  // a script's calls and keys, if RemoteRead::tracks_keys was set
+  std::string called = {};  // commands and keys that a script used; see RemoteRead::tracks_keys
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
@@ -90,8 +90,8 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
       });
 }
 
-// Proposes a read as a transaction, so that the read queues for the locks of its keys. Otherwise, a
-// read of keys that are constantly locked would starve. The request's on_done() must call
+// Proposes a read as a transaction, so that it waits in line for the locks on its keys. Otherwise,
+// a read of keys that are constantly locked would starve. The request's on_done() must call
 // finish_read_through_log().
 inline void propose_read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
@@ -112,8 +112,8 @@ inline void propose_read_through_log(Request& request) {
 
 // Replies to a read that was executed through the Raft log.
 inline void finish_read_through_log(Request& request, const Outcome& outcome) {
-  // Retry unless the outcome is a valid reply. This includes a read that was too large for the Raft
-  // log. Its keys may be unlocked by the next attempt, and then it needs no log entry.
+  // Retry unless the outcome is a valid reply. Retry even if the read was too large for the Raft
+  // log. If its keys are unlocked by then, the next attempt does not need the log.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
     return request.on_failed(Refusal::kRetry);
   resp::Writer to = request.writer();
@@ -168,7 +168,7 @@ class ReadExecutor {
  private:
   InFlightRequests& requests_;
   ReadScratch scratch_;
-  // Cached pointers for the group that was read last. They save calls to the store.
+  // Cached pointers for the most recently read shard. They avoid repeated calls to the store.
   GroupId cached_group_;
   const DatabaseStorageNumbers* storage_numbers_ = nullptr;
   KeyAccessTimes* key_access_times_ = nullptr;
@@ -192,8 +192,9 @@ class ReadRequest : public Request {
     requests.host.store().notify_when_readable(route.group, requests.last_write_ticket(route.group),
                                                reads_here, *this);
   }
-  // Executes the read on another thread, so that the event loop does not wait for the disk. Starts
-  // with a small work budget, and retries with a large budget or on a snapshot if necessary.
+  // Executes the read on another thread, so that the event loop does not wait for the disk. The
+  // first attempt may do only a little work. If that is not enough, the read is retried with a
+  // higher limit or on a snapshot.
   void read_from_disk() {
     read_from_disk(command->has_flag(kScripting) ? DiskReadKind::kManyLookups
                                                  : DiskReadKind::kFewLookups);
@@ -219,7 +220,7 @@ class ReadRequest : public Request {
   void on_finish() override;
 
  protected:
-  std::string script_call_report_;  // from ScriptCallRecorder; only for CLIENT TRACKING
+  std::string script_call_report_;  // a script's commands and keys, for CLIENT TRACKING
 
  private:
   // How often one read may call advance_clock_and_retry(). Without a limit, the read could retry
@@ -250,16 +251,16 @@ class ReadRequest : public Request {
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
-  // Blocks a read that has found nothing. If the read may have missed a wake-up, commits a log
-  // entry and repeats the read instead. Wake-ups are reliable once that entry is applied.
+  // Makes a blocking read wait for data. The store's wake-up notifications may only start with the
+  // next log entry. In that case, this function commits a log entry and repeats the read.
   //
-  // The entry is not committed up front, because XREAD must resolve the id "$" without delay.
+  // The first attempt can't wait for that log entry, because XREAD must resolve the id "$" at once.
   void block_on_empty_result() {
     may_have_missed_wakeup_ ? advance_clock_and_retry() : block_on_keys();
   }
-  // Finishes the request with its reply. There are two exceptions. If a blocking read has found
-  // nothing, it blocks. If WATCH needs the shard to start recording deletions, WATCH runs again
-  // once recording is on.
+  // Finishes the request with its reply, unless the request has to wait. A blocking read that has
+  // found nothing waits for data. WATCH waits for the shard to start recording deletions, and then
+  // runs again.
   void finish_or_block() {
     if (is_watch_command() && maybe_start_tracking_deletions()) return;
     if (is_blocking_command() && is_null_reply(reply)) {
@@ -275,7 +276,8 @@ class ReadRequest : public Request {
   // Completes WATCH: stores the key versions from `reply` in the session, and replies OK.
   void finish_watch() {
     TransactionQueue& transaction = requests.session.transaction;
-    // Do nothing if a MultiShardRequest has completed this WATCH or will handle the refusal.
+    // A WATCH over several shards needs no work here in two cases: it already has its OK reply, or
+    // it is a refused sub-request. The MultiShardRequest handles both.
     if (reply.starts_with('+') || (reply_receiver != nullptr && refusal_reason)) return;
     if (!reply.starts_with('*')) return transaction.mark_watch_failed();
     for (WatchedKey& watched : parse_watch_tokens_reply(args, reply, route.database)) {
@@ -288,13 +290,14 @@ class ReadRequest : public Request {
 
   ReadExecutor& read_executor_;
   std::vector<std::string> retry_args_;  // arguments for the next attempt of a blocking read
-  // The value of replica_generation() when the disk read began.
+  // Detects whether the local replica was replaced during a disk read. Holds the value of
+  // replica_generation() from the start of that read.
   std::uint64_t replica_generation_at_read_ = 0;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
-  // The id of a key migration. Set once a probe shows that the target shard does not serve the keys
-  // yet.
+  // The id of a key migration that this read has found to be unfinished, or 0. The migration's
+  // target shard did not serve the keys yet.
   std::uint64_t unfinished_move_id_ = 0;
 
   std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
@@ -333,10 +336,9 @@ inline int first_key_position(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKeyPosition;
 }
 
-// Returns whether the read must see several keys atomically. This matters when a transaction locks
-// keys after the read began. A non-atomic read ignores such locks, and is ordered before the
-// transaction. An atomic read can't do that, because one of its keys may already show a write that
-// came after the transaction.
+// Returns whether the read must see several keys atomically. Such a read must be repeated if a
+// transaction locks one of its keys during the read. Otherwise it could mix values from before and
+// after the transaction.
 inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
   return !used.uses_exactly_one_key() && !used.uses_all_keys &&
          command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
@@ -565,9 +567,9 @@ inline void ReadRequest::on_read_allowed() {
   finish_or_block();
 }
 
-// Also makes the read wait if an earlier request of the connection is queued for a retry. During a
-// leadership transfer, the leader refuses writes but still serves reads. Without this check, a read
-// could overtake a write.
+// Returns whether the read may run now. Its keys must be available, and no earlier request of the
+// connection may be waiting for a retry. Otherwise the read could overtake a refused write, for
+// example during a leadership transfer.
 inline bool ReadRequest::check_keys_available() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
@@ -592,12 +594,12 @@ inline bool ReadRequest::check_keys_available() {
   return false;
 }
 
-// Reads keys that are frozen for migration to another shard. Returns false if the read has to wait.
-// Only the first attempt of a blocking read may do this. XREAD must resolve the id "$" at once, or
-// it would miss entries.
+// Lets the first attempt of a blocking read use keys that are frozen for migration to another
+// shard. XREAD needs this: it must resolve the id "$" at once, or it would miss stream entries.
+// Returns false if the read has to wait.
 //
-// The frozen keys are current until the target shard starts serving them. To check for that, this
-// function sends the target an empty batch of rows. A target that serves the keys refuses it.
+// The frozen keys become stale when the target shard starts serving them. So this function first
+// sends the target an empty batch of rows. If the target accepts it, the keys are still current.
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   const Ownership& own = *access_state_->ownership;
   const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
@@ -619,9 +621,10 @@ inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   return true;
 }
 
-// Retries the read after a change of the shard's locks or key ownership. An atomic read that has
-// already waited may go through the Raft log instead. The wait is kept short, because reads from
-// other nodes may be queued behind this read (cluster/forwarding.hpp).
+// Waits for the shard's locks or key ownership to change, and then retries the read. If an atomic
+// multi-key read has to wait a second time, it may run through the Raft log instead. The wait is
+// kept short, because reads from other nodes may be queued behind this read
+// (cluster/forwarding.hpp).
 inline void ReadRequest::wait_for_available_keys() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
@@ -669,11 +672,11 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
   return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
 }
 
-// Executes the read on a thread of the store. The read is repeated in these cases:
+// Executes the read on the store's thread pool. The read is repeated in these cases:
 //  - A large collection kept changing during the read. The next attempt uses a snapshot.
-//  - FLUSHDB, SWAPDB or a snapshot installation intervened. `version` detects this, and must be
-//    taken before `map` is chosen. Scans are exempt, because they locate their rows themselves.
-//  - The replica has left this node. `map` may then have been empty.
+//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. The variable `version` detects
+//    this, so it is captured before the store supplies the data. Scans need no such check.
+//  - The replica has left this node. The read may then have seen no data.
 inline void ReadRequest::read_from_disk(DiskReadKind view) {
   if (replica_generation() == 0) return read_remotely();
   if (access_state_ == nullptr && !check_keys_available()) return;

@@ -167,8 +167,9 @@ class RouteBuilder {
     add_keys(command, args, false);
     add_command_access_scope(command, args);
   }
-  // Adds the slots of the command's keys. MSETNX may cross slots only outside MULTI. Within a
-  // transaction, one shard can't know whether the keys in the other shards exist.
+  // Adds the slots of the command's keys. Inside MULTI, all keys of an MSETNX must be in one slot.
+  // MSETNX must check that none of its keys exists, and a shard in a transaction sees only its own
+  // keys.
   void add_keys(const Command& command, Args args, bool is_outside_multi) {
     std::optional<Slot> first;
     for_each_key(command, args, [&](std::string_view key) {

@@ -105,8 +105,8 @@ class TransactionRequest final : public ReplicatedRequest {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
     constexpr std::size_t kMaxLocalCommandReplyBytes = 8 << 20;
-    // Bytes charged against kMaxLocalCommandReplyBytes for each slow command. CONFIG GET, for
-    // example, can take a millisecond although its reply is short.
+    // To limit time as well as size, each slow command counts as this many bytes of reply. CONFIG
+    // GET, for example, can take a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);

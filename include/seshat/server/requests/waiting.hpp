@@ -139,7 +139,8 @@ class BlockingRequest final : public Type, private BlockedRequest {
   }
 
   [[nodiscard]] BlockedClients& blocked_clients() const { return *requests.host.blocked_clients(); }
-  // Returns whether the last attempt may have missed a key change that was already reported.
+  // Returns whether the command's last attempt may have run too early to see the latest key change.
+  // This can happen to reads and to forwarded writes.
   [[nodiscard]] bool may_have_missed_key_change() const {
     return this->is_read() || this->write_ticket.forwarded_request_id != 0;
   }
@@ -150,9 +151,9 @@ class BlockingRequest final : public Type, private BlockedRequest {
   bool has_ever_blocked_ = false;
 };
 
-// Invalidates the keys of a blocking read (XREAD) right after its reply. Ordinary invalidations do
-// not wait for such a reply, so one may arrive before the value that it invalidates. The client
-// would then keep the stale value in its cache.
+// Keeps the client from caching the result of a blocking read (XREAD), by sending an invalidation
+// right after the reply. A normal invalidation is not enough. It could arrive before the reply, and
+// the client would then cache a stale value.
 template <class Type>
 void BlockingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;

@@ -165,9 +165,9 @@ class ReplicatedRequest : public Request {
   }
 
   // ---- Many shards
-  // Keeps pipelined writes in order. Marks `operation`, so that the shard refuses this write if an
-  // earlier write of the connection was refused. Returns false if the write must wait for earlier
-  // requests.
+  // Keeps pipelined writes in order. Marks `operation`, so that the shard refuses this write if it
+  // has refused an earlier write from the same connection. Returns false if the write must wait for
+  // earlier requests.
   [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
     if (operation.type == OperationType::kChangeAclUsers) return true;
     const bool is_first = reply_receiver != nullptr || requests.is_oldest_in_flight(*this);
@@ -199,8 +199,8 @@ class ReplicatedRequest : public Request {
     write_ticket = {};
     retry_later_or_refuse(reason);
   }
-  // Makes the client's later reads see a multi-shard transaction. In each shard of the transaction,
-  // the latest commit entry is recorded as this client's last write.
+  // Makes the client's later reads see a multi-shard transaction. To do so, treats the latest
+  // commit in each participating shard as this client's last write.
   void record_multi_shard_commit() {
     (void)route.any_group_matches([this](GroupId group) {
       requests.record_last_write(group, requests.host.store().last_commit_step_ticket(group));
@@ -294,7 +294,7 @@ class WriteExecutor {
   [[nodiscard]] bool can_block_without_log_entry(const WriteRequest& request) {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
-    // This call turns on the reporting of keys that gain elements, if it was off.
+    // Ask the store to report when a key gains elements. These reports wake blocked clients.
     const bool is_reported = store.key_change_tracker().start_tracking_ready_keys(group);
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
     return request.command->consumer_group_of == nullptr &&  // XREADGROUP fails on absent keys

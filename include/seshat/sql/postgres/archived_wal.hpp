@@ -128,7 +128,7 @@ class WalArchiveReader {
 
   std::vector<SourceFolder> source_folders_;
   std::size_t current_source_index_ = 0;
-  std::map<Lsn, std::size_t> source_index_by_start_lsn_ = {{0, 0}};  // indexes source_folders_
+  std::map<Lsn, std::size_t> source_index_by_start_lsn_ = {{0, 0}};  // folder of each WAL range
   // The WAL positions at which the available segment files begin.
   std::set<Lsn> segment_start_lsns_;
   std::uint32_t latest_timeline_ = 0;
@@ -259,7 +259,7 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
 }
 
 // Sets the fields of `record` that depend on its type. `head` holds the first bytes of the WAL
-// record. These bytes include the time of a commit, which follows a few short headers.
+// record. For a commit record, they include the commit time.
 inline void WalArchiveReader::parse_record_head(std::string_view head, Record& record) {
   constexpr std::uint64_t kPostgresEpochUs = 946'684'800'000'000;
   enum : std::uint8_t { kXlog = 0, kTransaction = 1 };

@@ -79,9 +79,8 @@ class BaseBackup {
   BaseBackup(std::unique_ptr<Connection> primary, FileHandle archive)
       : primary_connection_(std::move(primary)), tar_socket_(std::move(archive)) {}
 
-  // Returns the next bytes of the backup. After the first empty result, the caller must call
-  // pause_outbox_and_mark_end() and resume_outbox(), and then read on. The next empty result ends
-  // the backup.
+  // Returns the next bytes of the backup. The backup has two parts, and an empty result marks the
+  // end of each. Between the parts, call pause_outbox_and_mark_end() and resume_outbox().
   [[nodiscard]] Result<std::string> read_next_chunk() {
     constexpr std::size_t kChunkBytes = 1 << 20;
     Result<void> taken;

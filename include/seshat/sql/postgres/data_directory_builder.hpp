@@ -226,9 +226,9 @@ class DataDirectoryBuilder {
     }
   }
 
-  // Copies the WAL files that the clone needs from the PostgreSQL standby on the Raft leader.
-  // Streaming could miss the last bytes. The Raft log may end in the middle of a WAL record, and a
-  // standby streams only complete records.
+  // Fetches the WAL for the cloned database from the PostgreSQL standby on the Raft leader. Copies
+  // the files instead of streaming them. Streaming sends only complete WAL records, but the Raft
+  // log may end in the middle of one.
   [[nodiscard]] Result<void> fetch_wal_from_standby() {
     const auto segment_suffix = [](Lsn position) {
       return quote_sql(segment_file_name(0, position).substr(8));

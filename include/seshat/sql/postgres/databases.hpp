@@ -32,8 +32,8 @@ namespace seshat::postgres {
 }
 
 // Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
-// was dropped. If the database forbids connections, briefly allows them. It may still hold commands
-// from seshat.at_commit(), which would otherwise never run.
+// was dropped. If the database forbids connections, this function allows them briefly. Otherwise
+// the database's pending seshat.at_commit() commands would never run.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_and_upgrade_database(
     const PostgresHome& home, Connection& control, std::uint64_t oid, std::uint32_t major) {
   const auto found = control.query(

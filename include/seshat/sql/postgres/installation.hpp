@@ -97,8 +97,9 @@ namespace detail {
   return places;
 }
 
-// Returns whether the `postgres` binary contains the warnings that sql/postgres/early_commits.hpp
-// relies on. A small file is accepted unchecked, because it is only a wrapper for the real binary.
+// Returns whether the `postgres` binary contains the warning texts that Seshat looks for in the log
+// (sql/postgres/early_commits.hpp). A small file is accepted unchecked, because it is only a
+// wrapper for the real binary.
 [[nodiscard]] inline bool has_sync_rep_cancel_warnings(const std::string& bin) {
   const std::string program = read_file_or_empty(bin + "/postgres");
   const auto has = [&](std::string_view text) { return program.find(text) != std::string::npos; };

@@ -90,9 +90,10 @@ class Outbox {
   // Registers a call of seshat.at_commit(). Blocks until a worker thread is connected to the call's
   // database. That connection keeps the database from being dropped.
   [[nodiscard]] Result<void> register_call(const AtCommitCall& call);
-  // Waits until the committed at_commit commands of session `pid` have run. A `pid` of 0 means all
-  // sessions. Call this function when the session may have committed. Returns a warning for the
-  // client, which is empty if all went well. Returns nullopt if the outbox has stopped.
+  // Waits until the Redis commands from the committed transactions of session `pid` have run. A
+  // `pid` of 0 means all sessions. Call this function when the session may have committed. Returns
+  // a warning for the client, which is empty if all went well. Returns nullopt if the outbox has
+  // stopped.
   [[nodiscard]] std::optional<std::string> await_commands(Oid oid, Pid pid);
   // Returns whether await_commands(oid, pid) would return at once, without a warning.
   [[nodiscard]] bool are_session_commands_done(Oid oid, Pid pid) const {
@@ -108,16 +109,16 @@ class Outbox {
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     return !is_stopping_;
   }
-  // Connects a worker to the database `oid`. Does nothing if the initial scan has already covered
-  // it. Connecting also upgrades Seshat's schema in that database.
+  // Makes a worker thread look for pending Redis commands in the database `oid`, unless that
+  // database was already scanned. The worker also upgrades Seshat's schema there.
   [[nodiscard]] Result<void> scan_for_pending_commands(Oid oid) {
     std::unique_lock lock(mutex_);
     return unscanned_databases_.contains(oid) ? ensure_worker_connected(lock, oid) : Result<void>();
   }
 
-  // Pauses command delivery, so that a backup sees no half-delivered command. Until resume(), each
-  // command has either not begun, or was executed and deleted from the outbox. Returns false after
-  // a timeout or stop(). The caller must call resume() whatever the result.
+  // Pauses command delivery, so that a backup sees no half-delivered command. During the pause, the
+  // outbox holds only commands that have not started. Returns false after a timeout or stop(). The
+  // caller must call resume() whatever the result.
   [[nodiscard]] bool pause_and_await_batches() {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
@@ -152,7 +153,7 @@ class Outbox {
   // scan_for_pending_commands() retries a database.
   static constexpr std::chrono::seconds kWorkerWaitTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
-  // How long await_commands() waits while no shard completes a batch.
+  // await_commands() gives up if the shards make no progress for this long.
   static constexpr std::uint64_t kShardProgressTimeoutMs = 5'000;
   static constexpr std::uint64_t kWorkerIdleTimeoutMs = 1'000;
   // The maximum number of committed transactions per database that may wait for delivery.
@@ -162,14 +163,15 @@ class Outbox {
 
   // The state of one SQL session that has called at_commit.
   struct SessionState {
-    // For each pending transaction of the session, whether COMMIT waits for its commands.
+    // For each pending transaction of the session: true if COMMIT waits until the transaction's
+    // Redis commands have run.
     std::map<Xid, bool> commit_waits;
     std::string error;  // error of a failed command, to be reported to the session
   };
   // The thread that delivers the outbox of one database, and its state.
   struct Worker {
-    // Returns when delivery last made progress for transaction `xid`. Any batch completed by one of
-    // the transaction's pending shards counts as progress.
+    // Returns the time of the latest progress in the shards that transaction `xid` waits for. A
+    // shard makes progress whenever it completes a batch of commands.
     [[nodiscard]] std::uint64_t last_progress_at_ms(Xid xid) {
       std::uint64_t at_ms = 0;
       if (!pending_shards.contains(xid)) return at_ms;
@@ -317,8 +319,8 @@ inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid oid, const A
                                                  : "the node can't connect to this database"};
 }
 
-// Waits until the committed at_commit commands of a session have run. Gives up with a warning after
-// kShardProgressTimeoutMs without progress.
+// Waits until the Redis commands from a session's committed transactions have run. Gives up with a
+// warning after kShardProgressTimeoutMs without progress.
 inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
   Lock lock(mutex_);
   if (is_stopping_) return std::nullopt;
@@ -434,9 +436,9 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker
   return {};
 }
 
-// Finds the transactions in `worker.open_xids` that have ended, and queues their outbox rows. The
-// PostgreSQL snapshot must be taken before the set is read. Otherwise a transaction could begin and
-// end between the two steps, and would be missed.
+// Finds the transactions in `worker.open_xids` that have ended, and queues their outbox rows. Takes
+// the PostgreSQL snapshot first, and reads `open_xids` second. Otherwise a transaction could begin
+// and end between the two steps, and would be missed.
 inline Result<void> Outbox::queue_ended_transactions(Lock& lock, Worker& worker,
                                                      OutboxDelivery& delivery) {
   if (worker.open_xids.empty()) return {};

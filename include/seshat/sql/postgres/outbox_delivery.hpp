@@ -96,8 +96,9 @@ class OutboxDelivery {
       snapshot.running_xids.insert(parse_uint_or_zero(numbers[i]));
     return snapshot;
   }
-  // Appends the outbox rows of the `ended` transactions to the queues of their shards. Pass all
-  // newly ended transactions of a snapshot in one call. Separate calls would lose the commit order.
+  // Appends the outbox rows of the `ended` transactions to the queues of their shards. If a
+  // PostgreSQL snapshot shows that several transactions have ended, pass them all in one call.
+  // Separate calls would lose the commit order.
   [[nodiscard]] Result<void> enqueue_transactions(const std::vector<Xid>& ended);
   // Groups queued outbox rows into batches, sends the batches to their shards, and deletes
   // executed rows. Does not wait for any shard. Forms new batches only if `may_claim` is
@@ -140,7 +141,7 @@ class OutboxDelivery {
     std::deque<QueuedRows> queue;
     std::uint64_t batch_number = 0;                  // number of the current batch
     std::map<std::uint64_t, ClaimedRow> batch;       // rows of the current batch, by position
-    std::deque<std::uint64_t> unexecuted_positions;  // keys in `batch` of the rows not yet executed
+    std::deque<std::uint64_t> unexecuted_positions;  // rows of `batch` that have not run yet
     std::size_t rows_per_request = kMaxBatchRows;
     // The promise behind `pending_reply`. Holding it here prevents a broken_promise error when a
     // stopping node drops the reply callback.
@@ -189,8 +190,8 @@ class OutboxDelivery {
   std::map<raft::GroupId, ShardDelivery> deliveries_by_shard_;
   // For each transaction, the number of its outbox rows that are not delivered yet.
   std::map<Xid, std::uint64_t> pending_row_count_by_xid_;
-  // Whether load_pending_xids() has found existing batches. Their batch numbers may not be in the
-  // Raft log yet.
+  // Whether delivery must wait for replication before sending a batch. Set if the outbox table
+  // already had batches at startup, because those may not be in the Raft log yet.
   bool may_have_unreplicated_batch_ = false;
   // The progress that the next advance_batches() will return.
   Progress unreported_progress_;
@@ -289,7 +290,7 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
   if (done && !deletions.empty()) {
     done = connection_.execute(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
                                sql_array_of(unreported_progress_.finished_xids));
-    // Form new batches only in the next call, so that clients get their replies first.
+    // Let SQL clients get their replies first. Schedule another call, which forms the next batches.
     environment_.wake();
   } else if (done && may_claim) {
     done = claim_batches();
@@ -398,7 +399,8 @@ inline void OutboxDelivery::receive_reply(ShardDelivery& shard) {
   for (std::size_t i = 0; i < shard.rows_per_request; ++i) shard.unexecuted_positions.pop_front();
 }
 
-// Records the shard's batch as done. Returns the SQL that deletes its rows or stores their errors.
+// Marks the shard's current batch of outbox rows as done. Returns SQL that deletes the successful
+// rows and stores the errors of the failed rows.
 inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDelivery& shard) {
   std::string statements;
   std::map<Xid, std::vector<std::uint64_t>> ids;

@@ -71,8 +71,8 @@ class Pipe {
   // Writes as much of `bytes` as fits without blocking, and removes the written prefix from
   // `bytes`. The next try_write() must pass the remainder. Returns false if the pipe is broken.
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
-  // Notifies `watcher` once when try_read() or try_write() is worth retrying. Each PipeEvent can
-  // have only one watcher at a time.
+  // Sends `watcher` a single notification when try_read() or try_write() is worth retrying. Each
+  // PipeEvent can have only one watcher at a time.
   virtual void notify_when_ready(PipeEvent what, PipeWatcher& watcher) = 0;
 };
 
@@ -150,7 +150,7 @@ class Socket final : public Pipe {
   }
 
   FileHandle socket_handle_;
-  // Grows when a read fills it.
+  // The buffer for socket reads. It grows whenever a read fills it.
   std::string receive_buffer_ = std::string(8 << 10, '\0');
   std::size_t last_read_size_ = 0;
   bool has_timeout_ = false;

@@ -45,9 +45,8 @@ class HealthProbe {
       if (since_ms == 0) *this = {now_ms, what};
       is_blocked = true;
     }
-    // Records that PostgreSQL has made progress. Normally this stops the timer. If the probe is
-    // still blocked, the timer restarts instead. A blocked probe can't start the timer again, so a
-    // later hang would go unnoticed.
+    // Stops the timer, because PostgreSQL has made progress. If the probe is still inside a call to
+    // PostgreSQL, restarts the timer instead, because that call may yet hang.
     void record_progress(std::uint64_t now_ms) { since_ms = is_blocked ? now_ms : 0; }
     [[nodiscard]] std::uint64_t age_ms(std::uint64_t now_ms) const {
       return since_ms == 0 ? 0 : now_ms - since_ms;
@@ -88,8 +87,9 @@ class HealthProbe {
 
   // Returns whether a probe has found PostgreSQL's lock table full, and clears that flag.
   [[nodiscard]] bool take_lock_table_full_flag() { return is_lock_table_full_.exchange(false); }
-  // Restarts the timers that detect a hung server. Call it when a client has blocked the probe. A
-  // failover would not help then, because the client could also block the next primary.
+  // Restarts the timers that detect a hung server. Call it if the probe was held up by an SQL
+  // client. Such a delay must not cause a failover, because the client could block the next primary
+  // too.
   void restart_hang_timers() {
     const std::lock_guard lock(mutex_);
     for (HangTimer* wait : {&connect_timer_, &commit_timer_}) {

@@ -60,8 +60,8 @@ class DatabaseRestorer {
                                                             std::optional<std::uint64_t> until_us,
                                                             bool force);
 
-  // Returns the names of the databases that could not be opened. Only a restore with `force` leaves
-  // any.
+  // Returns the names of the databases that could not be opened. The list is empty unless the
+  // restore used `force`.
   [[nodiscard]] const std::vector<std::string>& unusable_databases() const {
     return unusable_databases_;
   }
@@ -199,8 +199,8 @@ inline Result<void> DatabaseRestorer::open_archive() {
 }
 
 // Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's
-// recovery_target_time would replay too far: up to just before the following commit. If that
-// transaction is a DROP DATABASE, the replay would delete the database's files.
+// recovery_target_time is not used, because it keeps replaying until it reaches the next commit. If
+// that commit belongs to a DROP DATABASE, the replay would delete the database's files.
 inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us) {
   Lsn position = backup_end_lsn_;
   std::uint64_t newest_us = 0;

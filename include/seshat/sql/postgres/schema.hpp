@@ -276,10 +276,11 @@ inline constexpr std::string_view kGlobalObjectsVersionQuery =
          "COMMENT ON SCHEMA seshat IS '" + std::to_string(kSchemaVersion) + "';\n";
 }
 
-// Returns the last SQL statements of an upgrade to kGlobalObjectsVersion. They restrict access and
-// record the version. The database `keys` is a placeholder. It refuses connections, so that tools
-// skip it. Users may create nothing in the database `postgres`. Operators have their full rights
-// there, and a user's object could abuse them.
+// Returns the SQL that ends an upgrade to kGlobalObjectsVersion. It records the version and
+// restricts access:
+//  - The placeholder database `keys` refuses connections, so that tools skip it.
+//  - Users may create nothing in the database `postgres`. Operators have their full privileges
+//    there, and a malicious object could run code with those privileges.
 [[nodiscard]] inline std::string global_upgrade_epilogue_sql() {
   return "ALTER DATABASE keys ALLOW_CONNECTIONS false; ALTER DATABASE template0 ALLOW_CONNECTIONS "
          "false; REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC; COMMENT ON ROLE seshat_keys IS "

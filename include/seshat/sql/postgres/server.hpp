@@ -119,7 +119,7 @@ class Server final : public sql::Postgres {
     state_ = LifecycleState::kCopying;
   }
   [[nodiscard]] Result<void> install_database_copy(const sql::LocalCopyMetadata& copy) override {
-    (void)wal_files_.sync_and_close_segment();  // the file is in the old data directory
+    (void)wal_files_.sync_and_close_segment();  // the open WAL file is about to be replaced
     const Result<void> decided =
         home_.write_file_atomically("next-copy", sql::encode(copy), PostgresHome::Sync::kYes);
     return decided ? swap_in_new_data_dir() : decided;
@@ -212,8 +212,8 @@ class Server final : public sql::Postgres {
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
-  // The data directory's PostgreSQL major version, read at startup. This version selects
-  // the installation if the Raft log records no version yet, for example after a restore.
+  // The PostgreSQL major version of the data directory at startup. The node runs this version if
+  // the Raft log does not specify one yet, for example after a restore.
   const std::uint32_t initial_major_version_ =
       detail::parse_leading_number(home_.read_file_or_empty("data/PG_VERSION"));
   std::uint32_t searched_major_version_ = 0;  // version passed to the last find_installation()

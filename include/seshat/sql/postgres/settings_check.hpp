@@ -24,8 +24,8 @@ namespace seshat::postgres {
 namespace detail {
 
 // Tries the settings on a new database. Returns PostgreSQL's error message, or "" if the settings
-// work. The first run of `postgres` checks the values and their combination. The second run begins
-// a session.
+// work. Runs `postgres` twice: first to validate the values, and then to check that a session can
+// start.
 [[nodiscard]] inline Result<std::string> test_settings_on_new_database(const Config::Sql& config,
                                                                        const PostgresHome& home,
                                                                        const std::string& bin) {

@@ -148,7 +148,7 @@ class Subprocess {
                             (last_error_line_.empty() ? "" : ": ") + last_error_line_});
     }
     ::waitpid(pid, nullptr,
-              0);  // reap last: the pid can then be reused
+              0);  // must come last, because it frees the pid for reuse
   }
   void set_exit_result(Result<void> result) {
     const std::lock_guard lock(mutex_);

@@ -139,7 +139,8 @@ class WalFiles {
   }
 
   // Returns whether all WAL files from `first` up to `end` exist, on `timeline` or its ancestors.
-  // If the timeline changes within a segment, only the latest timeline's file must exist.
+  // If the timeline changes in the middle of a file, only the newest timeline's version of that
+  // file is required.
   [[nodiscard]] bool has_all_segments(std::uint32_t timeline, Lsn first, Lsn end) const {
     const TimelineSwitchPoints forks = parse_timeline_history(
         base_directory_.read_file_or_empty(wal_subdirectory_ + history_file_name(timeline)));
@@ -200,8 +201,8 @@ class WalFiles {
 
   // Creates the first WAL file and the history file of the timeline that `piece` begins. The
   // history file comes last, because PostgreSQL switches timelines as soon as it sees that file.
-  // The new WAL file begins with a copy of the parent timeline's WAL. That part stays zero if
-  // PostgreSQL has already replayed and removed the parent's file.
+  // The new WAL file begins with a copy of the parent timeline's WAL. If PostgreSQL has already
+  // removed the parent's file, zeros take the place of that copy.
   [[nodiscard]] Result<void> create_timeline_files(const sql::WalPiece& piece) {
     const std::string name = segment_path(piece.timeline, piece.offset);
     if (!base_directory_.contains(name)) {

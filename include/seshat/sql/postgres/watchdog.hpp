@@ -108,8 +108,8 @@ class SessionWatchdog {
   }
 
  private:
-  // SQL that begins a transaction and locks the system catalogs in advance. Otherwise each query of
-  // this class would need room in the lock table, and might have to wait. The transaction has no
+  // SQL that begins a transaction and locks the system catalogs in advance. The watchdog's queries
+  // then need no new locks, so they work even when the lock table is full. The transaction has no
   // snapshot between queries, so it does not hold up VACUUM.
   static constexpr std::string_view kLockCatalogsSql = R"sql(SET track_activities = off; BEGIN;
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
@@ -126,9 +126,10 @@ class SessionWatchdog {
   static constexpr std::string_view kTopLockHolderQuery = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
-  // Selects the sessions that hoard locks. Such a session holds more than max_locks_per_transaction
-  // locks, and its user is over quota. The quota is the size of the lock table. An advisory lock
-  // counts twice towards it. Any other lock counts only if its session is idle.
+  // Selects the sessions that hoard locks. Both of these conditions must hold:
+  // - The session has more than max_locks_per_transaction locks.
+  // - Over all sessions of the same user:
+  //   2 * (advisory locks) + (other locks of idle sessions) > size of the lock table.
   static constexpr std::string_view kLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,

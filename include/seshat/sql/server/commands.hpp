@@ -75,8 +75,8 @@ class AdminCommands {
     return out;
   }
 
-  // Ends backups that no client has used for kBackupIdleTimeoutMs. An open backup retains WAL, and
-  // may keep the delivery of at_commit commands paused.
+  // Ends backups that no client has used for kBackupIdleTimeoutMs. An abandoned backup would keep
+  // WAL from being deleted, and could hold up the Redis commands queued by seshat.at_commit().
   void drop_idle_backups() {
     const std::lock_guard lock(backups_mutex_);
     std::erase_if(backups_, [this](const auto& each) {
@@ -253,7 +253,7 @@ inline Result<std::string> AdminCommands::change_extension(Words words,
 
 // Returns the last `count` WAL records, as pg_waldump prints them from this node's files. A failure
 // of pg_waldump is ignored if any record was printed, because the last record may just be
-// incomplete. The command line names the WAL files. Otherwise pg_waldump would open an arbitrary
+// incomplete. pg_waldump is given explicit file names, because it would otherwise open an arbitrary
 // file first, and fail if that file is empty.
 inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count,
                                                            const ServiceStatus& now) const {

@@ -45,9 +45,9 @@ class ReplyGate {
   }
 
   // Returns whether this node still leads in `term`. Without a leader lease, the node asks a
-  // majority. Seshat's own connections use only this check, because await_safe_to_reply() could
-  // deadlock. For example, a connection that copies the database to another node would wait for a
-  // commit, while the commit waits for the copy.
+  // majority. Seshat's internal connections call this instead of await_safe_to_reply(), which could
+  // deadlock: cloning the database would wait for a commit, and that commit would wait for the
+  // clone.
   [[nodiscard]] bool confirm_leadership(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();

@@ -65,9 +65,8 @@ class RedisQueryHandler {
     sql::RedisBridge& redis_bridge;
     std::size_t max_query_bytes;
     const std::atomic<bool>& has_session_ended;
-    // Registers an at_commit call. This callback is set if the client is one of Seshat's SQL
-    // functions (sql/postgres/schema.hpp). It is null for a user who is connected to the database
-    // `keys`.
+    // Registers a call of seshat.at_commit(). Null unless the client is one of Seshat's SQL
+    // functions (sql/postgres/schema.hpp).
     RegisterAtCommit register_at_commit;
     std::function<bool()> may_use_redis_keys = {};
   };
@@ -135,9 +134,9 @@ class RedisQueryHandler {
                                            : answer_user_query(query);
   }
 
-  // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Any other query is
-  // acknowledged as an SQL SET statement. A SET can come from dblink, the extension through which
-  // those functions connect. dblink sends one if the database is not in UTF-8.
+  // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Those functions connect
+  // through the dblink extension, which may send a SET statement of its own. So all other queries
+  // are ignored, and get the reply of a successful SET.
   [[nodiscard]] std::string answer_sql_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";

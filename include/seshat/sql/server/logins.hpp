@@ -90,8 +90,9 @@ class LoginAuthorizer {
                          row->at(6)};
   }
 
-  // Ensures that the role for an operator in a user's database (`rights.stand_in_role`) exists.
-  // Creates the role on the primary if needed, and waits until this node's PostgreSQL sees it.
+  // Ensures that `rights.stand_in_role` exists. An operator's session runs as this role in another
+  // user's database. Creates the role on the primary if needed, and waits until this node's
+  // PostgreSQL sees it.
   [[nodiscard]] Result<void> ensure_stand_in_role(const SessionRights& rights) {
     if (rights.database_owner.starts_with("seshat_") &&
         rights.database_owner != postgres::kPasswordlessLocalRole)
@@ -111,9 +112,9 @@ class LoginAuthorizer {
                    : created;
   }
 
-  // Takes a connection slot for `user`. Returns false if none is free. A few spare slots are
-  // reserved for users with fewer than two connections, so that one user can't take all slots.
-  // Only users that `seshat sql` has created (`is_managed`) get a spare slot.
+  // Takes a connection slot for `user`. Returns false if none is free. A few spare slots keep one
+  // user from locking out all others. To get a spare slot, a user must have fewer than two
+  // connections and must have been created by `seshat sql` (`is_managed`).
   [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
     const std::uint64_t spare =

@@ -53,10 +53,9 @@ class PrimaryServices {
     const std::lock_guard lock(mutex_);
     return accepted_databases_.contains(oid);
   }
-  // Checks the locales of new databases, and opens those that pass to clients. `condition` selects
-  // the databases from pg_database. If a node lacks a database's locale, the function drops that
-  // database and fails. The check can't run earlier, because CREATE DATABASE can't be made to
-  // refuse a locale.
+  // Lets clients connect to each new database whose locale is installed on all nodes. If a locale
+  // is missing, drops that database and returns an error. (There is no way to make CREATE DATABASE
+  // itself fail.) `condition` selects the new databases from pg_database.
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition,
                                                           const LocaleCheck& why_locale_unusable) {
     const auto control = postgres::open_control_connection(home_);

@@ -75,9 +75,9 @@ class RelayEventLoopPool {
 class Relay {
  public:
   using Pipe = postgres::Pipe;
-  // A read of at least this size is taken to be part of a large query result. After `slow_check`
-  // has run on such a read, the session's thread also waits for the next read. This keeps large
-  // results off the shared event loop.
+  // A read of at least this size suggests a large query result, which should not occupy the shared
+  // event loop. So after the session's own thread has checked such a read, it does the next read
+  // too.
   static constexpr std::size_t kLargeReadBytes = 8 << 10;
 
   // The callbacks that decide whether the bytes of a read may be forwarded.

@@ -482,8 +482,8 @@ inline sql::Metrics Service::metrics() const {
   metrics.not_serving_reason = now->why_not_serving();
   metrics.is_primary = now->own_report().state == sql::PostgresState::kPrimary;
   metrics.primary_node_id = now->is_accepting_clients() ? now->view.leader.value : 0;
-  // Report a missing or stale copy of the SQL database. No copy is expected in term 0 of the SQL
-  // group, because SQL is then still being enabled node by node.
+  // Make a rolling restart wait while this node's SQL database is missing or out of date. The
+  // exception is Raft term 0, when SQL is still being enabled and no database exists yet.
   if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own_report().is_current)) {
     metrics.restart_blocked_reason =
         "this node has no current copy of the SQL database; see seshat sql status";

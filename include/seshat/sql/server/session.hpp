@@ -146,9 +146,9 @@ class Session {
   }
 
  private:
-  // The PostgreSQL server to which the session connects. With kTunnel, another node is the leader,
-  // and the session uses that node's server. With kCloneSource, this node is the leader, but its
-  // server is still a replica. Other nodes copy the database from that replica.
+  // The PostgreSQL server to which the session connects.
+  //   kTunnel:      the server of the leader, which is another node
+  //   kCloneSource: this leader's server before its promotion, for a node that clones the database
   enum class ServerRoute : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
   enum class ReplyKind : std::uint8_t {
@@ -475,8 +475,8 @@ inline Session::MaybeError Session::connect_to_server() {
 }
 
 // Checks and adjusts the client's startup parameters. While no user has a password, a local client
-// may use any user name. By default, a client asks for the database named after its user. If no
-// such database exists, the local client is connected to the database "app".
+// may use any user name. If such a client asks for its default database (named after the user) and
+// none exists, it gets the database "app".
 inline Session::MaybeError Session::prepare_startup_parameters() {
   pgwire::Parameters& parameters = first_packet_.parameters;
   const std::string user = parameters["user"];
@@ -490,9 +490,9 @@ inline Session::MaybeError Session::prepare_startup_parameters() {
     return FatalError{"0A000",
                       "connections for replication are for Seshat itself; see `seshat backup`"};
   }
-  // Turn off post_auth_delay. During that delay, a backend would hold its connection slot even if
-  // its client has left. This also overrides other spellings, such as POST_AUTH_DELAY. Parameters
-  // are sent in sorted order, so the lower-case name comes last and wins.
+  // Turn off post_auth_delay, because a backend holds its connection slot during that delay even if
+  // the client has left. A client can't override this with POST_AUTH_DELAY: parameters are sent in
+  // sorted order, so the lower-case name comes last and wins.
   parameters["post_auth_delay"] = "0";
   if (is_keys_database_client_) parameters["database"] = "postgres";
   if (connection_.endpoint_kind == EndpointKind::kReplicaPort &&
@@ -644,10 +644,9 @@ inline Session::MaybeError Session::authorize() {
   return ready ? MaybeError() : make_cannot_connect_error(ready.error().text);
 }
 
-// Returns whether request bytes may be forwarded at once. Until the Outbox has scanned all
-// databases for pending Redis commands, no database may be dropped or copied. During that time, any
-// request that contains the word "database" must wait. A text search finds every DROP DATABASE and
-// CREATE DATABASE, because neither can be hidden in a function.
+// Returns false if the request must wait because it might drop or copy a database. That is unsafe
+// until the Outbox has scanned all databases for pending Redis commands. Searching for the word
+// "database" is enough, because DROP DATABASE and CREATE DATABASE can't run inside a function.
 inline bool Session::can_forward_request_now(std::string_view bytes) {
   has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";

@@ -249,8 +249,8 @@ class TunnelRegistry {
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const TunnelMessage& message) {
     const std::lock_guard lock(mutex_);
     const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
-    // Create a tunnel for an unknown id. Normally the message is a kOpen. Any other message has the
-    // wrong sequence number for a new tunnel, so that tunnel tells the peer to close.
+    // Create a tunnel if the id is unknown. If the message is not a kOpen, the new tunnel rejects
+    // it as out of sequence and tells the peer to close.
     if (is_new && message.kind != TunnelMessage::Kind::kClose) {
       place->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
     }

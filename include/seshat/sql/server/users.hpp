@@ -268,8 +268,8 @@ inline Result<std::string> UserAdministration::upsert_read_only_user(const std::
 }
 
 // Creates an operator, or changes an existing operator's password. A new operator's search_path is
-// set to pg_catalog. On nodes of Seshat 1.0, that setting protects operators from code that users
-// have written. Newer nodes switch roles instead (sql/server/logins.hpp).
+// set to pg_catalog. Nodes that still run Seshat 1.0 need this setting, so that the operator does
+// not call another user's function by accident.
 inline Result<std::string> UserAdministration::upsert_operator_user(const std::string& name,
                                                                     const std::string& password) {
   const Result<bool> is_new = validate_and_check_if_new(name, password, "operator");
@@ -342,10 +342,10 @@ inline Result<std::string> UserAdministration::set_membership(const std::string&
                                   name + " has the rights of " + group);
 }
 
-// Revokes `role` from the user `name`. Also ends the user's sessions, because a session keeps a
-// role after SET ROLE. Also reassigns the objects that seshat_keys owns, because a function can run
-// with the rights of its owner. The user is locked out during these steps. Otherwise the user could
-// log in between two steps, and regain the rights through such a function.
+// Revokes `role` from the user `name`, and closes two loopholes:
+// - A session keeps a role after SET ROLE, so the user's sessions are ended.
+// - A function can run with its owner's rights, so objects owned by seshat_keys get a new owner.
+// The user can't log in until all of this is done.
 inline Result<void> UserAdministration::revoke_role(const std::string& role,
                                                     const std::string& name) {
   if (const Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
@@ -453,9 +453,9 @@ inline Result<std::string> UserAdministration::set_user_locked(const std::string
       name + " may log in again");
 }
 
-// Forbids a user to log in, and ends its sessions. The sessions are ended first, because a
-// session could make ALTER ROLE fail by changing the user's password. On PostgreSQL replicas,
-// `SessionWatchdog` ends the sessions.
+// Forbids a user to log in, and ends its sessions. The sessions are ended first, because ALTER ROLE
+// ... NOLOGIN can fail if one of them changes the user's password at the same time. On PostgreSQL
+// replicas, `SessionWatchdog` ends the sessions.
 inline Result<void> UserAdministration::lock_and_disconnect(const std::string& name) {
   constexpr int kMaxAttempts = 30;
   Result<void> locked = Error{};
