@@ -200,6 +200,18 @@ class ReadRequest : public Request {
                                                  : DiskReadKind::kFewLookups);
   }
   void read_from_disk(DiskReadKind view);
+  // Lets the event loop finish a disk read. `report` lists the commands that a script has called.
+  void post_disk_read_result(ReplicatedStore& store, const ReadScratch& scratch,
+                             std::string report) {
+    store.post([this, hits = scratch.hits, misses = scratch.misses, report = std::move(report)] {
+      if (!validate_disk_read_or_restart()) return;
+      requests.host.control().stats.keyspace_hits += hits;
+      requests.host.control().stats.keyspace_misses += misses;
+      record_script_calls(requests.host.control(), report);
+      if (script_tracking_time) script_call_report_ = report;
+      finish_or_block();
+    });
+  }
   // Proposes a log entry that advances the replicated time, and then repeats the read. This is
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
   void advance_clock_and_retry(OperationType type = OperationType::kAdvanceClock);
@@ -737,15 +749,7 @@ inline void ReadRequest::read_from_disk(DiskReadKind view) {
     if (lookup != Lookup::kFound) {
       to.error(limited.is_over_budget() ? kv::kReadTooLarge : "ERR storage failure");
     }
-    store.post(
-        [this, hits = scratch.hits, misses = scratch.misses, report = called.encode_report()] {
-          if (!validate_disk_read_or_restart()) return;
-          requests.host.control().stats.keyspace_hits += hits;
-          requests.host.control().stats.keyspace_misses += misses;
-          record_script_calls(requests.host.control(), report);
-          if (script_tracking_time) script_call_report_ = report;
-          finish_or_block();
-        });
+    post_disk_read_result(store, scratch, called.encode_report());
   };
   store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : view, std::move(work));
 }
