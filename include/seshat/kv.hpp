@@ -122,8 +122,8 @@ inline const Command* read_only_variant(const Command& command, Args args) {
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
-// All arguments of a write command, except its keys, count as values. Scripts are exempt: their
-// values are checked later, when the script stores them.
+// All arguments of a write command, except its keys, count as values. Commands with kChecksSizes
+// are exempt. So are scripts, whose values are checked when the script stores them.
 inline TooLarge too_large(const Command& command, Args args, const Limits& limits) {
   bool key_too_large = false;
   for_each_key(command, args, [&](std::string_view key) {

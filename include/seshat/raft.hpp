@@ -769,7 +769,7 @@ class Raft {
   [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
     return timer_ms(now_ms) - election_since_ms_;
   }
-  // Returns when this node became leaderless, on the caller's clock (`now_ms`).
+  // Returns the time at which this node became leaderless, on the caller's clock (`now_ms`).
   // The result is valid only while leader() is 0.
   [[nodiscard]] std::uint64_t leaderless_since_ms() const { return leaderless_since_ms_; }
 
@@ -899,7 +899,7 @@ class Raft {
     const Configuration& now = configuration();
     return !now.is_joint() && now.voters.size() == 1 && now.voters.front() == config_.id;
   }
-  // Returns when the next heartbeat is due, by timer_ms().
+  // Returns the time at which the next heartbeat is due, by timer_ms().
   [[nodiscard]] std::uint64_t heartbeat_due_at_ms() const;
   // Returns whether the group has been inactive for long enough to slow down its heartbeats.
   [[nodiscard]] bool is_idle() const;

@@ -94,7 +94,8 @@ class Context {
   void require_alpn_protocol(const char* name);
   // Returns a warning if load() found that our certificate expires within kExpiryWarningDays.
   [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
-  // Returns when our certificate expires, in seconds since 1970, or 0 without a certificate.
+  // Returns the time at which our certificate expires, in seconds since 1970, or 0 without a
+  // certificate.
   [[nodiscard]] std::int64_t certificate_expires_at_secs() const {
     return certificate_expires_at_secs_;
   }

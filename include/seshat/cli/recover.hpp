@@ -231,8 +231,8 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
       << (shards.empty() ? "none that it knows of" : shards)
       << "\n\n- Writes that had not reached this node are lost, even if they were acknowledged.\n"
          "- That may be one part of a command over several shards.\n"
-         "- It continues any shard whose other replicas are all on nodes that were asked to "
-         "leave.\n"
+         "- It continues any shard whose other replicas are all "
+         "on nodes that were asked to leave.\n"
          "- Make sure that these nodes have stopped. If they start again, they are refused.\n\n";
   if (!is_confirmed) {
     out << "Nothing was changed. To continue with these replicas, copy the directory first, then\n"

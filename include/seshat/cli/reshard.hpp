@@ -103,8 +103,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& members
             "scripts ...)\n";
   text += "  " + format_with_commas(cross_database_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
-          "...)\n\nTo do "
-          "it anyway, add --force.";
+          "...)\n\nTo do it anyway, add --force.";
   if (divides_database_0 && members[0].subcommand->is_reshard)
     text +=
         " To keep database 0 in one shard, where all its commands work,\nadd --keep-database-0, "

@@ -201,8 +201,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The node is then the only member of a new cluster. Start it as before, and let new\n"
          "nodes join. Nodes of the old cluster are refused until their data directory is empty.\n"
          "\n"
-         "--config FILE can name the directory, too. If whole slots, databases or the SQL "
-         "database\n"
+         "--config FILE can name the directory, too. If whole "
+         "slots, databases or the SQL database\n"
          "would be lost, it lists them, and needs --force.\n"
          "\n"
          "With --shards, the node stays in its cluster. It becomes the only voter of the shards\n"
@@ -275,8 +275,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "  seshat sql log [COUNT]              the last COUNT records of the WAL (default: 20)\n"
          "  seshat sql clone                    the node that is asked copies the database again\n"
          "\n"
-         "`user`, `reader` and `operator` take the password from PGPASSWORD in the environment, "
-         "or\n"
+         "`user`, `reader` and `operator` take the password from "
+         "PGPASSWORD in the environment, or\n"
          "else make one and print it. For an existing user, they change the password. As soon as\n"
          "one user has a password, all clients need one. `seshat backup` copies the SQL database."},
     {.name = "trace",

@@ -58,7 +58,7 @@ class MoveThrottle {
   // longer.
   static constexpr std::uint64_t kBaselinePauseMs = 1200;
   static constexpr int kMaxPeriodsBetweenBaselines = 24;
-  // The fraction of their normal speed that clients should keep while keys move.
+  // While keys move, clients should keep this fraction of their normal speed.
   static constexpr double kTargetClientSpeedRatio = 0.85;
 
   // The client traffic in one period, or a decaying sum over several periods.

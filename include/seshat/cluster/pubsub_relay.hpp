@@ -14,10 +14,11 @@
 //       └─────────── kResumed ────────> try_resume_all_peers() is true; the subscription begins
 //
 // Guarantees: A node receives each peer's messages in order, and at most once. Once
-// try_resume_all_peers() has returned true, the node receives all later messages, unless they are
-// lost. Messages are lost if a connection breaks, if this node is too slow, or if a peer does not
-// resume within kResumeTimeoutMs. Messages are never stored or resent. They also stay in order
-// with the messages that scripts publish (cluster/message_order.hpp).
+//             try_resume_all_peers() has returned true, the node receives all later messages,
+//             unless they are lost. Messages are lost if a connection breaks, if this node is too
+//             slow, or if a peer does not resume within kResumeTimeoutMs. Messages are never stored
+//             or resent. They also stay in order with the messages that scripts publish
+//             (cluster/message_order.hpp).
 // Cost:    above kMaxUnwantedMessagesPerSec, a node without subscribers asks its peers to pause.
 // Bounds:  the queue limits of peer/link.hpp apply.
 // Threads: the loop.

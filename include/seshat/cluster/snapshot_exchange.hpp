@@ -214,8 +214,8 @@ class SnapshotExchange final : public SnapshotSender {
   [[nodiscard]] std::uint64_t early_compaction_threshold_bytes() const {
     return options_.snapshot_interval_bytes / 20;
   }
-  // Returns the size above which a group's log is compacted. Normally that is the node's whole log
-  // size limit. If all logs together exceed that limit, each data group gets an equal share of it.
+  // Returns the size above which a group's log is compacted: normally snapshot_interval_bytes. If
+  // all logs together exceed that size, each data group gets an equal share of it.
   [[nodiscard]] std::uint64_t compaction_threshold_bytes() const {
     const SnapshotStore& store = dependencies_.store;
     const std::uint64_t limit_bytes =

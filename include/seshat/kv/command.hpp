@@ -45,8 +45,8 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 // The value of ReadCall::first_key_position if no hash slot was precomputed. No argument has this
 // position.
 inline constexpr int kNoKeyPosition = 1 << 30;
-// A script that runs as a read may execute at least this many Lua instructions. The limit can be
-// high, because reads do not delay writes.
+// The lowest work limit for a script that runs as a read, measured in Lua instructions. The limit
+// can be high, because reads do not delay writes.
 inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
 // Lets a read command postpone getting the current time until it finds a key that can expire. The

@@ -29,8 +29,7 @@ inline constexpr std::string_view kCrossSlotError =
     "together";
 inline constexpr std::string_view kUndeclaredSlotError =
     "ERR Script attempted to access a key of another slot than those that it was given in KEYS. "
-    "Use "
-    "the same hash tag for all of them, or another database than 0";
+    "Use the same hash tag for all of them, or another database than 0";
 // The error for a request that uses two databases in a cluster with several shards.
 inline constexpr std::string_view kCrossDatabaseError =
     "ERR a command, transaction or script can use only one database, because this cluster has many "

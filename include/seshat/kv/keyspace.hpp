@@ -677,8 +677,8 @@ inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& next) {
     drop(field_expiry_times(loaded_value_).sorted_set, field_expiry_times(next).sorted_set);
 }
 
-// Wakes the clients that are blocked on the loaded key, as many as its new value can serve.
-// Removing a stream wakes all of them, because a blocked XREADGROUP must then fail.
+// Reports how many of the clients that are blocked on the loaded key should be woken. Removing a
+// stream wakes all of them, because a blocked XREADGROUP must then fail.
 inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view data) {
   const bool skips_wakeup = std::exchange(skips_next_stream_wakeup_, false);
   if (type == ValueType::kStream) {

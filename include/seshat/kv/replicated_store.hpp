@@ -138,8 +138,8 @@ class ReplicatedStore {
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;
-  // Identifies this node's latest multi-shard write to `group`, so that later reads can wait for
-  // it.
+  // Identifies the last two-phase commit entry, other than a prepare, that this node has proposed
+  // to `group`. Reads that follow a multi-shard write must wait for that entry.
   [[nodiscard]] virtual WriteTicket last_commit_step_ticket(GroupId group) const = 0;
   // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;

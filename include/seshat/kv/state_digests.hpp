@@ -32,7 +32,7 @@ namespace seshat {
 // detected.
 class StateDigestTracker {
  public:
-  // The period of log entry timestamps that one digest covers.
+  // Each digest covers an interval of this length, measured by the log entries' timestamps.
   static constexpr std::uint64_t kDigestIntervalMs = 5'000;
   static constexpr std::size_t kMaxRetainedDigests = 12;  // keeps the digests of the last minute
 

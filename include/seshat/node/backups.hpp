@@ -294,7 +294,7 @@ class BackupService final : public BackupSource {
     std::function<void(GroupId, Waiter&)> notify_when_caught_up;
     std::function<std::string(GroupId, Refusal)> format_refusal_error;
     std::function<std::string()> cluster_id;
-    // Returns the leader of a group that has no replica here (Placement::remote_leader).
+    // Returns the leader of a group that has no replica here.
     std::function<std::optional<Leadership>(GroupId)> remote_leader = [](GroupId) {
       return std::nullopt;
     };

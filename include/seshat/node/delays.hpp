@@ -203,7 +203,7 @@ class BatchingPolicy {
     begin_replication_round(log, now);
     return false;
   }
-  // Returns when the held-back entries must be sent, or nullopt if there are none.
+  // Returns the time at which the held-back entries must be sent, or nullopt if there are none.
   [[nodiscard]] std::optional<Clock::time_point> deadline() const { return deadline_; }
   // Forgets the current batch and all estimates. Call it when leadership changes.
   void reset() {

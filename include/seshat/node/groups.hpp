@@ -88,8 +88,8 @@ class LocalGroups final : public LogStore {
     const bool holds_proposals = should_delay_proposals();
     for (Group* group : groups_) group->end_loop_iteration(holds_proposals);
   }
-  // Returns when delayed proposals are due. Call end_loop_iteration() by then to send them.
-  // Returns nullopt if no proposal is delayed.
+  // Returns the time at which delayed proposals are due. Call end_loop_iteration() by then to send
+  // them. Returns nullopt if no proposal is delayed.
   [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const {
     return batching_policy_.deadline();
   }

@@ -103,8 +103,8 @@ class LocalNode {
   virtual void end_loop_iteration() = 0;
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
   virtual void set_cpu_saturated(bool is_short) = 0;
-  // Returns when delayed proposals are due. Call end_loop_iteration() by then to send them.
-  // Returns nullopt if no proposal is delayed.
+  // Returns the time at which delayed proposals are due. Call end_loop_iteration() by then to send
+  // them. Returns nullopt if no proposal is delayed.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()
       const = 0;
   // Checks whether paused client requests still need to wait, for example for log space or an
@@ -126,7 +126,7 @@ class LocalNode {
   // ---- operators
   // Returns the recorder that times the steps of log entries and traced requests.
   [[nodiscard]] virtual RaftRecorder& raft_recorder() = 0;
-  // Replaces the credentials for peer connections; see Network::set_peer_security.
+  // Replaces the credentials for peer connections; see Network::set_security.
   virtual void set_peer_security(PeerSecurity security) = 0;
   // Applies new values of limits.max_steps_per_write and limits.max_memory_per_write_mb.
   virtual void set_write_limits(const Config::Limits& limits) = 0;

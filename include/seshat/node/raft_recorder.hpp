@@ -294,8 +294,8 @@ class RaftRecorder final : public RaftListener {
   // Undoes one start_recording(). The last call stops the recording and discards the recorded
   // events.
   void stop_recording();
-  // Returns when the log entry `index` was proposed, replicated and applied. Ignores events before
-  // `since_us`, because they may belong to an overwritten entry with the same index.
+  // Returns the times at which the log entry `index` was proposed, replicated and applied. Ignores
+  // events before `since_us`, because they may belong to an overwritten entry with the same index.
   [[nodiscard]] EntryTimes recorded_times(GroupId group, Index index, std::uint64_t since_us) const;
 
   // ---- Requests

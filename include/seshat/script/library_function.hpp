@@ -43,8 +43,7 @@ struct LibraryFunction {
 }
 inline constexpr std::string_view kInvalidLibraryNameError =
     "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least "
-    "one "
-    "character long";
+    "one character long";
 
 }  // namespace seshat::script
 

@@ -252,9 +252,9 @@ class OperatorRewriter {
     add_edit(at, EditKind::kComma);
     add_edit(lexer_.previous_token_end(), EditKind::kCallClosing);
   }
-  // Records an edit of the source at offset `at`. Several calls can begin at the same offset: a % b
-  // % c becomes two nested calls that both begin at `a`. The parser finds the outer call last, but
-  // that call must be written first. So kCallOpening edits sort in reverse order.
+  // Records an edit of the source at offset `at`. Several calls can begin at the same offset:
+  // a % b % c becomes two nested calls that both begin at `a`. The parser finds the outer call
+  // last, but that call must be written first. So kCallOpening edits sort in reverse order.
   void add_edit(std::size_t at, EditKind edit_kind, char symbol = 0) {
     const auto order = static_cast<std::int32_t>(edits_.size());
     edits_.push_back({static_cast<std::uint32_t>(at),

@@ -69,7 +69,7 @@ class Connection {
     std::uint64_t now_us = server_control_.now_us();
     const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
     while (can_process_input()) {
-      // Stop if the output buffer is full or this client's time slice is over. The server can then
+      // Stop after a full block of output, or when the time slice is over. The server can then
       // serve other clients and check this client's memory use.
       if (reply_queue_.end_block_if_full() || now_us > slice_ends_us) break;
       parser_.set_trusted(session_.authenticated);

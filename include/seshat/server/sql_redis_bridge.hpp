@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/sql_redis_bridge.hpp - gives SQL access to Redis keys. It implements
-// sql/redis_bridge.hpp.
+// seshat/server/sql_redis_bridge.hpp - gives SQL access to Redis keys.
+// It implements sql/redis_bridge.hpp.
 //
 // A Redis command from an SQL query runs through an in-process client, and is forwarded to the
 // leader of its shard. Commands from seshat.at_commit() wait as rows in an outbox table. A batch of

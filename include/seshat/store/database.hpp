@@ -385,7 +385,7 @@ class StoreDatabase {
   std::array<std::unique_ptr<GroupColumnFamilies>, kMaxGroups> families_by_group_;
   std::atomic<std::uint64_t> present_groups_mask_{0};  // bit i: families_by_group_[i] is ready
   std::atomic<std::size_t> shard_count_{1};
-  // The handles of opened column families that nothing has taken ownership of yet.
+  // The handles of opened column families that have no owner yet.
   std::vector<rocksdb::ColumnFamilyHandle*> unassigned_family_handles_;
   // The number in the name of the next data column family. All groups share this counter.
   std::atomic<std::uint64_t> next_data_generation_number_{1};

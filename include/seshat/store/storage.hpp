@@ -4,8 +4,8 @@
 //   Node ──> Storage ──┬── Store (store.hpp): RocksDB
 //                      └── the simulator's disk (tests/sim/storage.hpp)
 //
-// Threads: the owner (the event loop) makes every call. Any thread may call stats(), disk_low() and
-// cached(). Results are reported to StoreEvents.
+// Threads: the owner (the event loop) makes every call. Any thread may call stats(),
+//          disk_low() and cached(). Results are reported to StoreEvents.
 // Needs:   not RocksDB.
 #ifndef SESHAT_STORE_STORAGE_HPP
 #define SESHAT_STORE_STORAGE_HPP

@@ -104,8 +104,8 @@ struct CompiledLibrary {
 #ifdef SESHAT_WITH_LUA
 
 // Runs a library's code to find the functions that it registers. On failure, writes an error reply
-// and returns nullopt. Also returns nullopt if this node can't apply the log entry now. A
-// validation-only call checks just the library's first line, and always returns nullopt.
+// and returns nullopt. The result is also nullopt if Lua can't run on this node now. If
+// call.is_validation_only() is true, only the first line is checked, and there is no result.
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::thread_local_interpreter();
   if (!lua.init_error().empty()) {

@@ -265,8 +265,8 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
 }
 
 // Returns the shard with the newest data for a slot or database, or null if no shard has any. If a
-// key move was interrupted, the move's target wins only if it has received all rows and the move
-// was not cancelled.
+// key move was interrupted, the move's target wins only if it has received all rows and the source
+// has not recorded a cancellation.
 inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_copy(KeyUnit unit) {
   enum Stage : std::uint8_t { kOld, kComplete, kDecided };
   ShardWorkingCopy* newest = nullptr;

@@ -224,9 +224,8 @@ inline void hello(const LocalCall& call) {
   if (!call.session.authenticated && options.account == nullptr) {
     return call.reply().error(
         "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO "
-        "<proto> "
-        "AUTH <user> <pass> option can be used to authenticate the client and select the RESP "
-        "protocol version at the same time");
+        "<proto> AUTH <user> <pass> option can be used to authenticate the client and select the "
+        "RESP protocol version at the same time");
   }
   if (options.account != nullptr) {
     detail::log_in_as(call.session, call.server.access, options.user, *options.account);

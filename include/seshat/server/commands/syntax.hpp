@@ -61,8 +61,7 @@ inline constexpr std::array<std::pair<std::string_view, std::string_view>, 4> kA
         {"integer",
          "client-id count cursor db decrement destination-db end increment index index1 index2 len "
          "limit milliseconds node-id num-matches numkeys numreplicas offset protover rank seconds "
-         "slot "
-         "maxage numfields numids numlocal start stop timeout trace-id ttl weight"},
+         "slot maxage numfields numids numlocal start stop timeout trace-id ttl weight"},
         {"unix-time", "unix-time-seconds unix-time-milliseconds"},
         {"pattern", "pattern"},
     }};

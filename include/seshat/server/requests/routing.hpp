@@ -167,9 +167,9 @@ class RouteBuilder {
     add_keys(command, args, false);
     add_command_access_scope(command, args);
   }
-  // Adds the slots of the command's keys. Inside MULTI, all keys of an MSETNX must be in one slot.
-  // MSETNX must check that none of its keys exists, and a shard in a transaction sees only its own
-  // keys.
+  // Adds the slots of the command's keys. In a sharded database, an MSETNX inside MULTI must have
+  // all its keys in one slot. MSETNX must check that none of its keys exists, and a shard in a
+  // transaction sees only its own keys.
   void add_keys(const Command& command, Args args, bool is_outside_multi) {
     std::optional<Slot> first;
     for_each_key(command, args, [&](std::string_view key) {
@@ -181,8 +181,8 @@ class RouteBuilder {
         cross_slot_error_ = key_scope::kCrossSlotError;
     });
   }
-  // Records the errors that the command would cause in a sharded cluster. If the command takes a
-  // slot number, also records that slot.
+  // Checks what the command accesses besides its keys. Records an error if a sharded cluster would
+  // refuse that access. If the command takes a slot number, also records that slot.
   void add_command_access_scope(const Command& command, Args args) {
     if (command.access_scope == AccessScope::kSlot) add_slot_from_text(args[2]);
     if (const auto why = key_scope::find_cross_shard_error(command, args, true); !why.empty())

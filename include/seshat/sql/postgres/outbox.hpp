@@ -116,9 +116,9 @@ class Outbox {
     return unscanned_databases_.contains(oid) ? ensure_worker_connected(lock, oid) : Result<void>();
   }
 
-  // Pauses command delivery, so that a backup sees no half-delivered command. During the pause, the
-  // outbox holds only commands that have not started. Returns false after a timeout or stop(). The
-  // caller must call resume() whatever the result.
+  // Pauses command delivery, so that a backup sees no half-delivered command. Until resume(), each
+  // command has either not started or is recorded as done. Returns false after a timeout or stop().
+  // The caller must call resume() whatever the result.
   [[nodiscard]] bool pause_and_await_batches() {
     std::unique_lock lock(mutex_);
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });

@@ -209,10 +209,10 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
       "synchronous_commit = off; "
       "DELETE FROM seshat.outbox WHERE error IS NULL AND origin <> (SELECT seshat.origin()); "
-      "DELETE FROM seshat.commits c WHERE NOT EXISTS (SELECT FROM seshat.outbox WHERE xid = "
-      "c.xid); "
-      "SELECT x FROM pg_snapshot_xip(pg_current_snapshot()) AS x, pg_prepared_xacts WHERE x::xid = "
-      "transaction AND database = current_database()");
+      "DELETE FROM seshat.commits c "
+      "WHERE NOT EXISTS (SELECT FROM seshat.outbox WHERE xid = c.xid); "
+      "SELECT x FROM pg_snapshot_xip(pg_current_snapshot()) AS x, pg_prepared_xacts "
+      "WHERE x::xid = transaction AND database = current_database()");
   if (!prepared) return prepared.error();
   std::set<Xid> found;
   for (const Connection::Row& row : *prepared) found.insert(parse_uint_or_zero(row.at(0)));

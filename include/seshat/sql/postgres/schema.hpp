@@ -253,8 +253,8 @@ inline constexpr std::string_view kManagedRolesQuery =
          "(current_setting('server_version_num')::int < 160000 OR oid IN " +
          std::string(kManagedRolesQuery) +
          ") UNION SELECT roleid FROM pg_auth_members, admitted WHERE member = admitted.oid AND "
-         "admin_option AND grantor = 10) "
-         "SELECT oid::int8 FROM admitted JOIN pg_authid USING (oid) WHERE rolcanlogin)";
+         "admin_option AND grantor = 10) SELECT oid::int8 FROM admitted JOIN pg_authid USING (oid) "
+         "WHERE rolcanlogin)";
 }
 
 // Query for the version of the schema `seshat`, which is stored with COMMENT ON SCHEMA. A schema

@@ -213,10 +213,8 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
   return Error{
       "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
       "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
-      "ON|OFF | "
-      "LOCK name | UNLOCK name | REMOVE name [FORCE] | EXTENSION name database [UPDATE|DROP] | LOG "
-      "[count] | "
-      "CLONE | BACKUP step [id]"};
+      "ON|OFF | LOCK name | UNLOCK name | REMOVE name [FORCE] | EXTENSION name database "
+      "[UPDATE|DROP] | LOG [count] | CLONE | BACKUP step [id]"};
 }
 
 // Installs, updates or drops an extension. Installing or updating requires the extension's files on
