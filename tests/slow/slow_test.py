@@ -17,6 +17,7 @@ import re
 import statistics
 import threading
 import time
+import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor, wait
 
@@ -230,7 +231,10 @@ def run_watched(cluster, commands, databases=(1,)):
             asked = time.monotonic()
             assert other.call("SET", "a", 1) == OK
             for each in cluster.running():
-                urllib.request.urlopen(f"http://{HOST}:{each.http_port}/health", timeout=5).close()
+                try:
+                    urllib.request.urlopen(f"http://{HOST}:{each.http_port}/health", timeout=5).close()
+                except urllib.error.HTTPError as error:
+                    pytest.fail(f"/health: {error.read().decode()}")
             longest_s = max(longest_s, time.monotonic() - asked)
     most_mb = max(peak_mb(each.process.pid) for each in cluster.running())
     print(f"{len(requests) >> 20} MB took {time.monotonic() - began:.1f} s and {most_mb} MB; others waited {longest_s:.2f} s")

@@ -143,7 +143,7 @@ WORK = {
     "GEOSEARCHSTORE": transaction(*[("GEOSEARCHSTORE", "result", "places", "FROMLONLAT", 5, 5, "BYRADIUS", 2000,
                                      "km", "ASC")] * 20),
     "BITOP": [("BITOP", "XOR", "result", *["large"] * 100)],
-    "APPEND": transaction(*[("COPY", "large", "result", "REPLACE"), ("APPEND", "result", "a"), ("BITCOUNT", "result")] * 100),
+    "APPEND": transaction(*[("COPY", "medium", "result", "REPLACE"), ("APPEND", "result", "a"), ("BITCOUNT", "result")] * 100),
     "many commands": transaction(*[("INCR", "n%d" % i) for i in range(100_000)]),
 }
 
@@ -155,5 +155,7 @@ SIZES = {
         *[("ZREM", "zset", *names(min(500, n - first), b"new:", first)) for first in range(0, n, 500)]],
     "add members to a new set": lambda n: [("SADD", "new", *names(n)), ("DEL", "new")],
     "add members to a new sorted set": lambda n: [("ZADD", "new", *pairs(range(n), names(n))), ("DEL", "new")],
-    "read values of 1 MB": lambda n: script(f"for i = 1, {n} do redis.call('GET', 'medium') end"),
+    "read values of 1 MB": lambda n: [
+        *[("SET", f"value:{i}", f"{i:10}" * 100_000) for i in range(1, n + 1)],
+        *script(f"for i = 1, {n} do redis.call('GET', 'value:' .. i) end")],
 }
