@@ -32,7 +32,7 @@ def fill():
     yield "XGROUP", "CREATE", "stream", "group", 0
     yield "RPUSH", "packed", *[""] * 1900
     yield "HSET", "small", *pairs(names(300), range(300))
-    yield "SET", "large", "ab" * (LARGE // 2)
+    yield "SET", "large", "ab" * (LARGE // 2 - 1)  # leaves room for an APPEND
     yield "SET", "medium", "ab" * 500_000
     yield "SET", "text", "abc" * 1000
     yield "PFADD", "counter", *names(20_000)
@@ -143,7 +143,7 @@ WORK = {
     "GEOSEARCHSTORE": transaction(*[("GEOSEARCHSTORE", "result", "places", "FROMLONLAT", 5, 5, "BYRADIUS", 2000,
                                      "km", "ASC")] * 20),
     "BITOP": [("BITOP", "XOR", "result", *["large"] * 100)],
-    "APPEND": transaction(*[("COPY", "medium", "result", "REPLACE"), ("APPEND", "result", "a"), ("BITCOUNT", "result")] * 100),
+    "APPEND": transaction(*[("COPY", "large", "result", "REPLACE"), ("APPEND", "result", "a"), ("BITCOUNT", "result")] * 100),
     "many commands": transaction(*[("INCR", "n%d" % i) for i in range(100_000)]),
 }
 

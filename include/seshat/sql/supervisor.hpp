@@ -698,7 +698,7 @@ inline void PostgresSupervisor::begin_database_copy(const Postgres::CopyPlan& pl
 }
 
 // Installs a newly made copy of the database, which contains the WAL up to `copied_to_lsn`. Fails
-// if the Raft log has meanwhile dropped WAL that the copy lacks.
+// if the Raft log has since dropped WAL that the copy lacks.
 inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
   const WalMetadata& log = group_view_.wal_metadata;
   if (database_copy_method_ != CopyMethod::kCreate &&
