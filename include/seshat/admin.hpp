@@ -9,9 +9,9 @@
 //     event_feed() <──────── set_events_enabled() ─── /events
 //         └──────────────────── lines of JSON ──────> all streams; slow streams miss events
 //
-// The endpoint never touches the state of the event loop. It requests metrics only when a client
-// needs them, and at most every kMaxMetricsAgeMs. It requests events only while a client reads
-// them. So clients can't slow the event loop down.
+// HTTP clients can't slow the event loop down, because the endpoint never touches the loop's state.
+// The endpoint requests metrics only when a client needs them, and at most every kMaxMetricsAgeMs.
+// It requests events only while a client reads them.
 //
 // Build:   with SESHAT_SEPARATE_UNITS, only src/units/server.cpp includes libmicrohttpd.
 //          Without SESHAT_WITH_HTTP there is no endpoint (kHasHttp).

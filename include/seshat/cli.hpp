@@ -76,8 +76,8 @@ inline std::optional<HostPort> parse_host_port(const std::string& text) {
   return split_host_port("[" + text.substr(0, colon) + "]" + text.substr(colon));
 }
 
-// Returns whether `flag` is an address flag of redis-cli or of the Seshat server. Users may type
-// such a flag when they mean --addr.
+// Returns whether `flag` is one that users may type by mistake for --addr: an address flag of
+// redis-cli or of the Seshat server.
 inline bool resembles_addr_flag(std::string_view flag) {
   return flag == "--port" || flag == "-p" || flag == "--host" || flag == "--client-addr";
 }

@@ -11,9 +11,9 @@
 //     ...
 //   }
 //
-// Each setting is validated, and so are the rules between settings. All problems are reported
-// together. Each ConfigDiagnostic names the setting, where it was set, what is wrong, and what is
-// valid.
+// Each setting is validated on its own, and then checked for conflicts with other settings. All
+// problems are reported together. Each ConfigDiagnostic names the setting, where it was set, what
+// is wrong, and what is valid.
 //
 // Threads: none inside; call this before you start threads.
 // Needs:   toml++ 3, with or without exceptions.
@@ -306,8 +306,8 @@ class SettingsReader {
     for (const SettingFlag& setting : setting_flags_) {
       read_setting_from_text(*setting.key, {setting.flag}, setting.value);
     }
-    // Apply the defaults of node.profile. An error about one of these values names the place where
-    // the profile was set.
+    // Apply the defaults of node.profile. The user did not write these values, so an error about
+    // one of them points to the place where node.profile was set.
     const SettingLocation profile = location_of("node.profile");
     for (const std::string_view path : apply_profile(result_.config, explicitly_set_keys_)) {
       result_.locations.emplace(path, profile);

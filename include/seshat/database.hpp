@@ -81,11 +81,11 @@ class Database {
     // port is opened.
     std::string client_addr = {};
 
-    // The options for a cluster. Each member needs its own `id`, and an `internal_addr` at which
-    // the other nodes reach it. To start a cluster, give all nodes the same `members` (ids and
-    // addresses). To join a cluster, set `join_addr` to the address of any member. If other
-    // machines can reach `internal_addr`, `settings` must have cluster.secret, cluster.secret_file,
-    // peer_tls.* or cluster.private_network.
+    // The next four options are for a cluster. Each member needs its own `id`, and an
+    // `internal_addr` at which the other nodes reach it. To start a cluster, give all nodes the
+    // same `members` (ids and addresses). To join a cluster, set `join_addr` to the address of any
+    // member. If other machines can reach `internal_addr`, `settings` must contain one of
+    // cluster.secret, cluster.secret_file, peer_tls.* or cluster.private_network.
     std::uint64_t id = 1;
     std::string internal_addr = {};
     std::map<std::uint64_t, std::string> members = {};
@@ -145,8 +145,8 @@ class Database {
   // ---- Operations that wait
   //
   // Each operation can fail with any DatabaseError::Reason. While there is no leader or no
-  // majority, the operation is retried until Options::leader_timeout has passed. An operation that
-  // is called from a callback fails with kRefused.
+  // majority, the operation is retried until Options::leader_timeout has passed. Inside a callback,
+  // these operations fail with kRefused, because waiting there would deadlock.
 
   // Returns the value of `key`, or nullopt if the key does not exist (redis.io/commands/get). Fails
   // with kRefused if the key holds a type other than string.
@@ -361,8 +361,8 @@ inline Database::Batch& Database::Batch::remove(std::string_view key) {
 // ---- With a callback ----------------------------------------------------------------------------
 
 // Executes `requests`, converts the last reply with `convert`, and passes the result to `done`. If
-// several replies are errors, `done` gets the first. In a transaction, the first error names the
-// cause, while EXEC only reports the abort.
+// several replies are errors, `done` gets the first, because that one names the cause. The later
+// error from EXEC only says that the transaction was aborted.
 template <class T, class Convert>
 void Database::execute(std::string&& requests, Callback<T> done, Convert convert) const {
   node_->execute(std::move(requests), [done = std::move(done), convert](auto replies) {

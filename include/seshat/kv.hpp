@@ -68,9 +68,9 @@ enum class TooLarge : std::uint8_t { kNothing, kKey, kValue };
 [[nodiscard]] TooLarge too_large(const Command& command, Args args, const Limits& limits);
 // Returns the error text for a key or value that is too large. The text names the setting to raise.
 [[nodiscard]] std::string too_large_text(TooLarge what, const Limits& limits);
-// The error reply if a write such as APPEND makes a value too large. The text omits the configured
-// limit, which may differ between nodes. Replies count towards a transaction's size, so different
-// texts could make a transaction fail on only some nodes.
+// The error reply if a write such as APPEND makes a value too large. The text must be the same on
+// all nodes, so it omits the configured limit. Replies count towards a transaction's size limit, so
+// a longer text on one node could make the transaction fail only there.
 inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\n";
 
 // Writes the encoded reply `resp3` to `reply`, and converts it if the client uses RESP2. The shape
@@ -90,7 +90,8 @@ inline constexpr std::string_view kReadTooLarge =
 
 // Checks the arguments of a write before it is proposed, without reading any key. Returns the
 // encoded error reply, or an empty string if the arguments are valid. `database` is the client's
-// selected database. If `is_urgent` is set, slow checks may be deferred until the entry is applied.
+// selected database. Set `is_urgent` if the calling thread must not be held up; slow checks may
+// then be deferred until the entry is applied.
 [[nodiscard]] std::string check_write(const Command& command, Args args, const Limits& limits,
                                       std::uint32_t database = 0, bool is_urgent = false);
 // The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no
@@ -106,8 +107,7 @@ inline constexpr std::size_t kMaxPlainKeys = 16;
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
 // Returns whether an `outcome` that another node has sent is well formed. `is_transaction` says
 // whether the operation was a transaction or script. `replies` is the expected number of RESP
-// replies. A single command has one reply. A transaction has one for each command that accesses
-// keys.
+// replies: one for a single command, and for a transaction one per command that accesses keys.
 [[nodiscard]] bool is_valid_outcome(const Outcome& outcome, bool is_transaction,
                                     std::size_t replies);
 // =================================================================================================
@@ -122,8 +122,9 @@ inline const Command* read_only_variant(const Command& command, Args args) {
   return only_reads ? index().find(std::string(command.name) + "_ro") : nullptr;
 }
 
-// All arguments of a write command, except its keys, count as values. Commands with kChecksSizes
-// are exempt. So are scripts, whose values are checked when the script stores them.
+// Every argument of a write command that is not a key is checked against the value size limit.
+// There are two exceptions. Commands with kChecksSizes check their arguments themselves, and a
+// script's values are checked when the script stores them.
 inline TooLarge too_large(const Command& command, Args args, const Limits& limits) {
   bool key_too_large = false;
   for_each_key(command, args, [&](std::string_view key) {
@@ -330,8 +331,8 @@ inline bool is_within_transaction_limits(const Operation& operation,
   std::uint64_t size_bytes = 0;
   for (const auto& [database, args] : record.commands) {
     size_bytes += TransactionQueue::command_size_bytes(args);
-    // A transaction with one command may be an ordinary request that spans several shards. Measure
-    // it like such a request, without the overhead that MULTI adds for each argument.
+    // A single command that spans several shards is also logged as a transaction. The client did
+    // not use MULTI for it, so do not count the overhead that MULTI adds for each argument.
     if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&
@@ -378,8 +379,8 @@ inline bool is_proposable_move_step(const Operation& operation) {
   return true;
 }
 
-// Returns whether `operation` holds valid commands from the outbox. The outbox is a SQL table of
-// Redis commands. They run after the SQL transaction that inserted them commits.
+// Returns whether `operation` holds valid commands from the outbox. The outbox is a SQL table into
+// which SQL transactions insert Redis commands. The commands run after their transaction commits.
 inline bool is_proposable_outbox_batch(const Operation& operation, const Limits& limits) {
   const std::optional<outbox::CommandBatch> record =
       outbox::decode_command_batch(operation.arguments);

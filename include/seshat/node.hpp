@@ -33,9 +33,10 @@ inline constexpr std::uint64_t kMaxTickIntervalMs = 1000;
 // One node of the cluster. It opens the node's Raft groups and drives them from the event loop.
 class Node final : public LocalNode, private LeadershipObserver {
  public:
-  // Starts a node: restores its state from disk and opens the peer port. The node calls one of
-  // `callbacks` whenever process_events() has work. After an error, no thread is left running. This
-  // function is a template so that src/units/node.cpp can compile it once for all callers.
+  // Starts a node: restores its state from disk and opens the peer port. The node uses `callbacks`
+  // to tell the event loop when to call process_events(). After an error, no thread is left
+  // running. This function is a template so that src/units/node.cpp can compile it once for all
+  // callers.
   template <class = void>
   [[nodiscard]] static Result<std::unique_ptr<LocalNode>> start(const Config& config,
                                                                 NodeEnvironment environment,
@@ -102,8 +103,8 @@ class Node final : public LocalNode, private LeadershipObserver {
   void set_peer_security(PeerSecurity security) override {
     if (network_) network_->set_security(std::move(security));
   }
-  // Sets the rate limit for moving keys between shards. The callback returns a histogram of client
-  // request latencies.
+  // Sets the rate limit for moving keys between shards. If `mb_per_sec` is 0, the rate adapts to
+  // the latency of client requests, which `latencies` returns.
   void set_move_rate_limit(std::uint64_t mb_per_sec,
                            std::function<Histogram()> latencies) override {
     move_runner_.set_rate_limit(mb_per_sec, std::move(latencies));
@@ -159,8 +160,8 @@ class Node final : public LocalNode, private LeadershipObserver {
    public:
     void send(GroupId, raft::Message) override {}
   };
-  // Transfers this node's leadership of every idle group. A group with pending requests is skipped
-  // for now, so that its clients still get their replies.
+  // Transfers the leadership of every group that this node leads. A group with pending requests is
+  // skipped for now, so that its clients still get their replies.
   void transfer_idle_group_leadership() {
     for (const auto& [id, replica] : groups_.replicas()) {
       if (replica->raft().is_leader() && replica->pending_request_count() == 0)
@@ -371,8 +372,8 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
     if (!restored) return restored.error();
     start_group(info, group, *std::move(restored));
   }
-  // Divide the memory for Raft logs among the shards that own keys. Shards without keys have hardly
-  // any log entries.
+  // Divide the memory for Raft logs among the shards that own keys. Shards without keys are not
+  // counted, because they have hardly any log entries.
   const std::set<GroupId> owners = key_owning_groups(client_store_.routing_table().shard_map());
   for (Shard* shard : groups_.shards()) {
     shard->replica().set_log_memory_share(
@@ -385,9 +386,9 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   return {};
 }
 
-// Starts the local replica of a group and registers it. Groups that are replicated on all nodes
-// share the random seed for election timeouts. One node then tends to lead all of them, and can
-// send their heartbeats in one message.
+// Starts the local replica of a group and registers it. Groups that are replicated on all nodes get
+// the same random seed, so their election timeouts on this node are alike. The same node then tends
+// to win all their elections, and can send their heartbeats in one message.
 inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restored restored) {
   raft::Config config = environment_.raft;
   config.id = cluster_member_.id();

@@ -8,11 +8,13 @@
 //
 // Each node dials every other node. A stream starts with a handshake: the dialing node sends Hello,
 // and the listening node accepts or refuses it (PeerEvents::on_hello). The stream then carries the
-// messages of all groups, from the dialing node to the listening node. Messages that are queued
-// during a write form the next frame.
+// messages of all groups, from the dialing node to the listening node. Messages travel in batches
+// called frames: all messages that are queued while one frame is being written go into the next
+// frame.
 //
-// Calls (peer/call.hpp), snapshots (peer/snapshot_sender.hpp) and copies of heartbeats
-// (peer/heartbeats.hpp) use separate connections.
+// Three things use separate connections: calls, which have one request and one reply
+// (peer/call.hpp), snapshots (peer/snapshot_sender.hpp), and extra copies of heartbeats
+// (peer/heartbeats.hpp).
 //
 // Order:    messages of one kind and group arrive in order. They are lost if their queue is full,
 //           or if the stream is down or breaks. Only Raft messages without entries can overtake
@@ -27,10 +29,11 @@
 //           Both protect streams, calls and snapshots. Input is untrusted, so a malformed or
 //           oversized frame ends its stream. At most one such fault is logged per second. At most
 //           16 streams may wait for their handshake, and connections are limited (peer/port.hpp).
-// Threads:  the owner thread calls send, send_status, set_peers and flush; other functions may be
-//           called from any thread. Only start() and the destructor block, and neither may be
-//           called from PeerEvents or a `done` callback. flush() encodes frames and may write to
-//           sockets, but never waits for them.
+// Threads:  any thread may call set_hello, set_security, disconnect, send_encoded_now, send_rpc,
+//           send_snapshot, stats and port. Only the owner thread may call the other functions.
+//           Only start() and the destructor block, and neither may be called from PeerEvents or
+//           a `done` callback. flush() encodes frames and may write to sockets, but never waits
+//           for them.
 // Needs:    the peer/ folder, cluster/replica.hpp (Transport); libgrpc++.
 //
 //   auto peers = seshat::GrpcNetwork::start({.self = {1}, .listen_addr = "0.0.0.0:7379",
@@ -183,9 +186,9 @@ class GrpcNetwork final : public Network {
     }
     if (from) from->end(reason, grpc::StatusCode::ABORTED);
   }
-  // Closes the callback queue and joins its thread. Detaches the thread if it does not end in time.
-  // This happens when a peer stops reading, so that gRPC can't finish a call.
-  // Detaching is safe, because the thread uses only the shared NetworkCore.
+  // Closes the callback queue and joins its thread. If a peer has stopped reading, gRPC can't
+  // finish that peer's call, and the thread does not end in time. The thread is then detached. That
+  // is safe, because it uses only the NetworkCore, of which it shares ownership.
   void stop_callback_thread() {
     core_->callback_queue->close();
     std::unique_lock lock(core_->mutex);
@@ -288,7 +291,8 @@ inline void dial_due_peers(NetworkCore& core) {
 inline void tick_all_streams(NetworkCore& core) {
   for (const GrpcLogLine& line : take_grpc_log_lines())
     core.log_repeated_fault(line.text, line.remote_addr);
-  // Tick outgoing streams first: their keepalives make keepalives on incoming streams unnecessary.
+  // Tick outgoing streams first. If one has just sent a keepalive to a peer, the incoming stream
+  // from that peer can skip its own.
   for (const auto& stream : core.list_streams(core.outgoing_rpcs)) stream->tick();
   for (const auto& stream : core.list_streams(core.incoming_streams)) stream->tick();
   for (const auto& stream : core.list_streams(core.heartbeat_streams)) stream->tick();
@@ -527,7 +531,8 @@ namespace peer_detail {
 
 inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& security,
                                      const NetworkSettings& settings) {
-  // Copying a value above this size takes so long that heartbeats may be late.
+  // Copying a value above this size takes so long that heartbeats may be late. If such values are
+  // allowed, the timer thread repeats the heartbeats.
   constexpr std::size_t kLargeValueBytes = 1 << 20;
   PeerOptions options;
   options.self = settings.self;

@@ -9,12 +9,12 @@
 //          committed   apply these entries in order, then call applied()
 //          reads       answer them once the state machine has applied their index
 //
-// Guarantees: one leader per term (§5.2); a committed entry never changes (§5.4). A message that
-//             promises something is held back until synced() says that the promise is on disk.
-//             So every message in Ready can be sent at once.
+// Guarantees: one leader per term (§5.2); a committed entry never changes (§5.4). Every message in
+//             Ready can be sent at once: Raft holds back a vote or an acknowledgement until
+//             synced() reports that the state it promises is on disk.
 // Time:       each call takes now_ms, from a clock that never goes back and keeps running while the
-//             machine sleeps. Timeouts count ticks, and a late tick counts as one; leases and the
-//             withholding of votes use now_ms itself.
+//             machine sleeps. Timeouts skip long gaps between ticks, such as a pause of the
+//             process. Leases, and a follower's promise not to vote, use now_ms itself.
 // Threads:    none inside; one owner makes every call.
 // Copy:       this file alone; it needs only the standard library.
 //
@@ -43,9 +43,9 @@
 // transfers the snapshot itself. The owner reports the progress with sending_snapshot() and
 // snapshot_ended() on the leader, and with begin_install() and installed() on the follower.
 //
-// Old disks (not in the paper): a member that starts from an old copy of its disk has forgotten
-// entries that it acknowledged. If its leader notices this, the member neither votes nor counts
-// for a commit until it has caught up. See "Members that have forgotten entries" below.
+// Lost entries (not in the paper): a member that starts from an old copy of its disk lacks entries
+// that it acknowledged. If its leader notices this, the member neither votes nor counts towards
+// commits until it has caught up. See "Members that have forgotten entries" below.
 //
 // Empty replicas (not in the paper): a node that was removed from a group may delete its data, and
 // return later. See "Empty replicas" below.
@@ -166,8 +166,8 @@ struct Position {
 };
 
 // The persistent state of Figure 2, without the log. A message that depends on this state may be
-// sent only after the state is on disk. The commit index may be lost; it only makes a restart
-// faster.
+// sent only after the state is on disk. `commit` need not be durable; storing it only makes a
+// restart faster.
 struct HardState {
   Term term;
   NodeId vote;
@@ -184,8 +184,8 @@ struct RequestVote {
   Index last_log_index;
   Term last_log_term;
   bool pre_vote = false;
-  // Whether TimeoutNow caused this election. Nodes then vote even if they have just heard from a
-  // leader (thesis 4.2.3).
+  // Whether this election is for a leadership transfer. Nodes then vote even if they have just
+  // heard from a leader (thesis 4.2.3).
   bool transfer = false;
 };
 
@@ -200,7 +200,7 @@ struct AppendEntries {
   Term prev_log_term;
   Index commit_index;
   std::uint64_t round = 0;  // number of the leader's heartbeat round, for leases and ReadIndex
-  // The index up to which followers may delete their log. No reachable member needs these entries.
+  // Followers may delete their log up to this index, because no active member needs those entries.
   Index compactable_index;
   std::vector<Entry> entries;
   // Requests FollowerTimes in the reply; Raft itself ignores this flag.
@@ -262,11 +262,11 @@ struct Config {
   // can sleep. If true, all groups of a node also align their heartbeats; see
   // heartbeat_due_at_ms().
   bool slow_idle_heartbeats = false;
-  // Whether one of two simultaneous pre-candidates yields to the other. If false, only random
-  // timeouts avoid split votes, as in the paper (§5.2).
+  // If two nodes start a pre-vote at the same time, whether one lets the other go first. If false,
+  // only random timeouts avoid split votes, as in the paper (§5.2).
   bool takes_turns = true;
   std::uint64_t election_timeout_min_ms = 500;
-  std::uint64_t election_timeout_max_ms = 1000;  // at least two ticks above the minimum
+  std::uint64_t election_timeout_max_ms = 1000;  // raised to the minimum + two ticks if lower
   // How long a node refuses to vote after it has heard from a leader (thesis 4.2.3).
   std::uint64_t vote_withhold_ms = 300;
   // The duration of the leader's read lease. At most 85% of vote_withhold_ms is used, to allow for
@@ -342,8 +342,8 @@ struct Ready {
   std::vector<ReadResult> reads;
   std::vector<Fetch> fetches;
   // The peers that need log entries which were compacted away. Send each peer a snapshot, then call
-  // sending_snapshot(). An older snapshot will do, as long as the log still has all entries after
-  // it.
+  // sending_snapshot(). The snapshot need not be new, as long as the log still has all entries
+  // after its end.
   std::vector<NodeId> snapshots;
 };
 
@@ -495,21 +495,21 @@ class Raft {
   static constexpr std::size_t kMaxHeldMessages = 256;
   // The time without activity after which the group counts as idle.
   static constexpr std::uint64_t kIdleAfterMs = 1000;
-  // The size limit for combining several Write requests into one disk write. A single Write may
-  // be larger.
+  // disk_stalled() assumes that the owner combines queued Writes into disk writes of about this
+  // size. A single Write may be larger.
   static constexpr std::size_t kMaxCombinedWriteBytes = 8 << 20;
   // The assumed speed of a slow disk. This speed determines how long a large write may take without
   // counting as a stall.
   static constexpr std::size_t kSlowDiskBytesPerMs = 4'000;
-  // Small writes extend the timeout of disk_stalled() by at most this much in total.
+  // A backlog of small writes delays disk_stalled() by at most this much; see expect_busy_disk().
   static constexpr std::uint64_t kMaxDiskBacklogMs = 3000;
 
  public:
   // ---- The calls that every user needs ----------------------------------------------------------
 
   // Creates a follower from `restored`, the state on disk (Figure 2); pass {} for a new node. May
-  // abort on a state that check_restored() rejects. The node refuses to vote for the first
-  // vote_withhold_ms, because a leader's lease may rely on a promise from before the restart.
+  // abort on a state that check_restored() rejects. For the first vote_withhold_ms, the node
+  // refuses to vote: it may have promised that before the restart, and a lease may rely on it.
   Raft(Config config, Restored restored, std::uint64_t now_ms);
 
   // Advances the timers, which start elections and send heartbeats (§5.2). Call it every
@@ -665,8 +665,8 @@ class Raft {
 
   // ---- Advanced: lost and deleted data (not in the paper) ---------------------------------------
 
-  // Allows or forbids this node to vote and campaign. A node without data may have voted before its
-  // data was lost. Do not let such a node vote until a leader has admitted it.
+  // Allows or forbids this node to vote and campaign. Forbid it on a node without data until a
+  // leader has admitted the node: it may have lost its record of a vote, and could vote twice.
   void set_may_vote(bool may_vote) { may_vote_ = may_vote; }
   // Returns whether this node may vote: set_may_vote() allows it, and no data is known to be
   // missing.
@@ -702,8 +702,8 @@ class Raft {
   // Sends `peer` the commit index now instead of with the next heartbeat. Use it when a client of
   // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
   void send_commit_index(NodeId peer);
-  // Makes Ready::committed repeat the entries after last_applied(). Call it after dropping
-  // committed entries without applying them.
+  // Makes Ready::committed repeat the entries after last_applied(). Call it if the owner has taken
+  // committed entries, but discarded them without applying them.
   void hand_out_again();
   // Returns how long the owner may wait between the last tick() and the next. This is
   // tick_interval_ms, unless slow_idle_heartbeats is set and the group is idle.
@@ -750,9 +750,9 @@ class Raft {
   // Returns the highest commit index received from a leader. The index may be beyond the end of our
   // log.
   [[nodiscard]] Index leader_commit_index() const { return leader_commit_index_; }
-  // Returns whether commit_index() is up to date. The commit index must be at an entry of this term
-  // (§8), and must not be below leader_commit_index(). Returns false without a leader, and while
-  // installing a snapshot.
+  // Returns whether commit_index() is up to date. It is up to date if it points to an entry of this
+  // term (§8), and is not below leader_commit_index(). Returns false if there is no leader, and
+  // while a snapshot is being installed.
   [[nodiscard]] bool is_current() const;
   // Returns the other members and their replication progress. The progress is up to date only on a
   // leader.
@@ -1028,8 +1028,8 @@ class Raft {
   Log log_;
   Position catch_up_to_;  // the log position to reach before voting again, after losing entries
 
-  // The memberships in the log, oldest first, beginning with a committed one. The last is in
-  // effect. The earlier ones are kept in case the log is truncated.
+  // The memberships in the log, oldest first; the first one is committed. The last one is in
+  // effect. If the log is truncated, an earlier one takes effect again.
   std::deque<IndexedConfiguration> configurations_;
   Index first_index_;  // first index of the log on disk
 
@@ -1289,8 +1289,8 @@ inline void Raft::tick(std::uint64_t now_ms) {
 }
 
 // Returns the time on the clock that timeouts use. This clock skips a long pause of the process.
-// After a pause, the node can thus read the leader's queued messages before the election timeout
-// expires.
+// Otherwise a node that resumes would start an election at once, before reading the messages that
+// its leader sent during the pause.
 inline std::uint64_t Raft::timer_ms(std::uint64_t now_ms) const {
   const std::uint64_t since_tick_ms = now_ms > last_tick_at_ms_ ? now_ms - last_tick_at_ms_ : 0;
   return timeout_clock_at_tick_ms_ +
@@ -1545,8 +1545,8 @@ inline bool Raft::may_campaign(std::uint64_t now_ms) const {
   return is_eligible_to_lead() && !withholds_votes(now_ms);
 }
 
-// Returns whether this node is eligible as a candidate. A node with a stalled disk could never save
-// its own vote, and so is not eligible.
+// Returns whether this node is eligible as a candidate. A node with a stalled disk is not, because
+// it could not save its vote for itself.
 inline bool Raft::is_eligible_to_lead() const {
   return may_vote() && may_be_voter() && !disk_stalled() && !installing_snapshot_;
 }
@@ -1671,9 +1671,9 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round) {
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, leader);
   set_leader(now_ms, leader);
-  // Record a vote for the leader, which has already won this term. This keeps the node from voting
-  // for anyone else. A node that has lost its data could otherwise vote twice in one term, and help
-  // to elect a second leader.
+  // Record a vote for the leader, so that this node can't vote for anyone else in this term. If the
+  // node has lost its data, it may already have voted without knowing it. Another vote could then
+  // help to elect a second leader.
   if (voted_for_ == NodeId{}) vote_for(leader);
   lost_quorum_ = false;
   lost_leader_connection_ = false;
@@ -1719,9 +1719,9 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
     const bool known = entry.index <= commit_index_ || (entry.index <= log_.last_index() &&
                                                         log_.term_at(entry.index) == entry.term);
     if (!known) {
-      // Stop appending while the log's memory is full; the leader will resend the rest. Applying
-      // committed entries frees memory. If there are none to apply, waiting would deadlock, so
-      // continue.
+      // Stop appending while the log's memory is full; the leader will resend the rest. Only
+      // applying committed entries frees that memory. So if none are left to apply, keep appending,
+      // or the follower would be stuck forever.
       if (log_memory_is_full() && last_applied_ < commit_index_) break;
       if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
       log_.append(entry);
@@ -1885,8 +1885,8 @@ inline void Raft::snapshot_ended(std::uint64_t, NodeId peer_id, Index installed)
 }
 
 // Returns the index up to which the log may be deleted. A leader keeps the entry at each member's
-// match_index, because the next AppendEntries needs its term. For a member that receives a
-// snapshot, the log is kept from the snapshot's end.
+// match_index, because the next AppendEntries needs its term. For a member that is being sent a
+// snapshot, the leader keeps the log from the snapshot's last entry on.
 inline Index Raft::compactable_index() const {
   if (role_ != Role::kLeader) return std::min(leader_compactable_index_, last_applied_);
   Index index = last_applied_;
@@ -1959,8 +1959,8 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
   const Index match_index = reply.match_index;
   require(match_index <= log_.last_index(),
           "a follower acknowledged entries that its leader does not have");
-  // Resume pipelining only if this reply answers the current probe. Resuming on a stale reply would
-  // resend entries that the peer keeps rejecting.
+  // Resume pipelining only if this reply answers the current probe. An older reply does not show
+  // where the logs match, so the peer could reject all the pipelined entries again.
   const bool answers_probe = match_index > peer.match_index || reply.round >= peer.probe_round;
   if (!peer.is_pipelining && answers_probe && !peer.needs_snapshot) {
     peer.is_pipelining = true;
@@ -2193,10 +2193,10 @@ inline void Raft::installed(std::uint64_t) {
 
 // ---- Empty replicas -----------------------------------------------------------------------------
 
-// Turns this removed node into an empty replica, which has no data. An empty replica must not vote.
-// A candidate with an old configuration may still ask for its vote. Without a log to compare, the
-// replica could help to elect a leader that lacks committed entries. It votes again once it has
-// been added back and has received a snapshot.
+// Turns this removed node into an empty replica, which has no data. A candidate with an old
+// configuration may still ask for its vote, but it must refuse: without a log to compare, it could
+// help to elect a leader that lacks committed entries. The replica votes again once it has been
+// added back and has received a snapshot.
 inline std::optional<Snapshot> Raft::begin_drop(std::uint64_t now_ms) {
   const bool is_busy = last_applied_ != commit_index_ || !pending_writes_.empty() || has_ready();
   if (is_leader() || installing_snapshot_ || is_empty_ || is_busy || last_applied_ == Index{})
@@ -2245,9 +2245,9 @@ inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntrie
 // only on the promise that the member will not vote soon. The leader thus stays in office while the
 // member catches up.
 
-// Returns whether a rejected AppendEntries proves that the peer has lost acknowledged entries. A
-// delayed rejection proves nothing, so it must be from a later heartbeat round than the
-// acknowledgement.
+// Returns whether a rejected AppendEntries proves that the peer has lost acknowledged entries. The
+// rejection must be from a later heartbeat round than the acknowledgement. Otherwise it could just
+// be an old message that arrived late.
 inline bool Raft::proves_lost_entries(const Peer& peer, const AppendEntriesReply& reply) {
   return reply.rejected_index != Index{} && reply.rejected_index <= peer.match_index &&
          reply.round > peer.match_round;
@@ -2318,9 +2318,9 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
 }
 
-// Postpones the detection of a stalled disk by the time needed to write `size_bytes`. For small
-// writes, the total delay is capped at kMaxDiskBacklogMs, so that a hung disk is still noticed
-// under load.
+// Postpones disk_stalled() by the time needed to write `size_bytes`. The delays of many small
+// writes add up to at most kMaxDiskBacklogMs. Without that cap, a hung disk would go unnoticed for
+// a long time after heavy load.
 inline void Raft::expect_busy_disk(std::size_t size_bytes) {
   const std::uint64_t needed_ms = size_bytes / kSlowDiskBytesPerMs;
   const std::uint64_t sum_ms = std::max(disk_busy_until_ms_, timeout_clock_at_tick_ms_) + needed_ms;
@@ -2358,8 +2358,8 @@ inline std::optional<Index> Raft::lease_read(std::uint64_t now_ms) {
 
 inline bool Raft::read(std::uint64_t now_ms, std::uint64_t id) {
   if (role_ != Role::kLeader) return false;
-  // Until this term's no-op has committed, the commit index may be behind (§8). The read waits for
-  // the no-op, which comes after everything that was committed earlier.
+  // A new leader's commit index may be out of date (§8). So the read waits at least for this term's
+  // no-op, which follows every entry that earlier leaders have committed.
   const Index index = std::max(commit_index_, term_start_index_);
   if (has_lease(now_ms)) {
     read_results_.push_back({id, true, index});
@@ -2418,9 +2418,9 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_a
 }
 
 // Continues a leadership transfer, or abandons it after an election timeout (thesis 3.10).
-// TimeoutNow is sent when the target has the complete log. This leader then gives up its lease for
-// the rest of the term, even if the transfer fails. The target could be elected at any moment, and
-// lease reads would then return stale data.
+// TimeoutNow is sent when the target has the complete log. From then on, the target could be
+// elected at any moment, and lease reads here would return stale data. So this leader gives up its
+// lease for the rest of the term, even if the transfer fails.
 inline void Raft::advance_transfer(std::uint64_t elapsed_ms) {
   if (!leadership_transfer_) return;
   leadership_transfer_->elapsed_ms += elapsed_ms;

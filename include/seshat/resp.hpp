@@ -451,8 +451,8 @@ class ReplyParser {
   std::string error_;
 };
 
-// Writes `value` with its attributes and nested elements. Parsing the output gives an equal value.
-// The exceptions are NaN and types that the writer's protocol version lacks.
+// Writes `value` with its attributes and nested elements. Parsing the output gives an equal value,
+// except for NaN, and for RESP3 types that were written as RESP2.
 void write(Writer& writer, const Value& value);
 
 // Appends a request to `out`, as an array of bulk strings (spec: Sending commands to a Redis
@@ -634,8 +634,8 @@ inline Status RequestParser::parse_inline(std::string_view request) {
 }
 
 // Splits an inline command into args_. Returns false if its quotes are unbalanced. Follows
-// sdssplitargs in Redis, except that NUL is an ordinary character. The views into unquoted_text_
-// stay valid, because it reserves space for the whole line first.
+// sdssplitargs in Redis, except that NUL is an ordinary character. Space for the whole line is
+// reserved in unquoted_text_ first, so appending to it never invalidates the views in args_.
 inline bool RequestParser::split_inline(std::string_view line) {
   args_.clear();
   unquoted_text_.clear();

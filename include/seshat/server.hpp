@@ -43,8 +43,8 @@ class Server {
   virtual void stop() = 0;
 };
 
-// Calls load_settings(), and also checks client.acl_file. That check needs the server's command
-// table.
+// Loads the settings with load_settings(), and also checks client.acl_file. That check lives here
+// because it needs the server's command table.
 template <class = void>
 [[nodiscard]] Settings load_server_settings(const Arguments& arguments,
                                             const Environment& environment);

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/seshat.hpp - includes all public headers, and so is the table of contents.
 //
-// x.hpp is the public header of the folder x/. To use a part, include its public header; open the
-// folder only to work on the part. The folders form layers, listed here from the bottom up. Each
-// uses only the layers with lower numbers (scripts/check-layers). See docs/architecture.md.
+// Each component has a public header x.hpp, and keeps its implementation in the folder x/. To use a
+// component, include only its public header. The folders form layers, listed here from the bottom
+// up. Each uses only the layers with lower numbers (scripts/check-layers). See
+// docs/architecture.md.
 #ifndef SESHAT_SESHAT_HPP
 #define SESHAT_SESHAT_HPP
 
@@ -18,7 +19,7 @@
 #include "seshat/tls.hpp"             // TLS on bytes in memory, without sockets
 #include "seshat/version.hpp"         // the version of Seshat
 
-// 2. format/: records and messages as bytes. config/: settings. backup/: files of keys.
+// 2. format/: records and messages as bytes. config/: settings. backup/: backup files.
 //    collections/: hashes, lists, sets, sorted sets and streams as rows; it has no public header.
 #include "seshat/backup.hpp"              // reads and writes backups (zstd)
 #include "seshat/backup/disk_file.hpp"    // files that appear only when they are complete

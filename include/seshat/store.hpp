@@ -13,8 +13,9 @@
 //
 // Log writes: the storage thread puts all waiting writes of all groups into one RocksDB batch,
 // makes it durable with SyncWAL, and reports it. Writes that arrive in the meantime form the next
-// batch, so under load one fsync carries many writes (group commit). The batch itself is written
-// without `sync`, because a synced write would block all other writes for the length of its fsync.
+// batch, so under load one fsync carries many writes (group commit). The sync is a separate call,
+// because a write with RocksDB's `sync` option would block all other writes for the length of its
+// fsync.
 //
 // Applying: the changes of a state machine go to a buffer in memory, where reads find them. Every
 // three seconds the changes are written to RocksDB in one batch, with the applied index
@@ -28,9 +29,9 @@
 // deleted (store/compaction.hpp). In any other order, a power failure could lose both an entry and
 // the changes that the entry made.
 //
-// Snapshots: a received snapshot is loaded into a new DataGeneration, while the old data stays in
-// use. One synced write then switches to the new generation and empties the log. Snapshots are
-// built from a RocksDB checkpoint.
+// Snapshots: a received snapshot is loaded into a new column family (a DataGeneration), while the
+// old data stays in use. One synced write then switches to the new generation and empties the log.
+// Snapshots are built from a RocksDB checkpoint.
 //
 // Recovery: after a crash, RocksDB's own log contains a prefix of what was written. open() checks
 // whether synced writes were lost, and fails if so. That can happen after bit rot, or on a disk
@@ -43,9 +44,9 @@
 // Memory:   Raft's max_log_memory_size_bytes limits the queued log writes. Each group applies one
 //           batch at a time, and each peer has at most one fetch. When a buffer is full, applying
 //           waits for the writer thread. The number of clients limits the reads from disk.
-// Limits:   Writes wait for an fsync or two while a snapshot is installed. The
-//           destructor blocks while the disk is stuck; a process that must end anyway uses _exit.
-//           A row in a newer release's format may be detected only when it is read.
+// Limits:   installing a snapshot delays log writes by an fsync or two. The destructor blocks while
+//           the disk is stuck; call _exit() if the process must end anyway. open() may not notice a
+//           row in a newer release's format; the error then comes when the row is read.
 // Needs:    librocksdb.
 //
 //   auto store = seshat::Store::open({.data_dir = "data", .node_id = {1}, .groups = {{0}, {1}}});
@@ -333,15 +334,16 @@ class Store final : public Storage {
   }
   void process_queued_work(WorkBatch& round);
   [[nodiscard]] bool write_log_batch(WorkBatch& round);
-  // Marks the store as failed after a write error. First waits for any running sync. If that sync
-  // fails, its error is reported instead, because it may be the real cause.
+  // Marks the store as failed after a write error. Waits for any running sync first, because a
+  // failed sync may be the real cause of the write error. The sync's error is then reported
+  // instead.
   void fail_after_write_error(const std::string& what) {
     const std::lock_guard after_the_sync(wal_sync_mutex_);
     report_fatal_error(what);
   }
-  // Adds the log compactions in `round` to `batch`. Deleting the entries is safe, because their
-  // effects on the data were already written to RocksDB. Syncing `batch` makes those writes
-  // durable, too.
+  // Adds the log compactions in `round` to `batch`. Deleting the entries is safe, because the
+  // changes that they made were written to RocksDB before `batch`. The sync that makes `batch`
+  // durable therefore makes those changes durable, too.
   [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& round, rocksdb::WriteBatch& batch) {
     for (LogCompaction& cut : round.log_compactions) {
       Group& group = *cut.group;
@@ -399,7 +401,8 @@ class Store final : public Storage {
         group.apply_with_disk_reads(entries, awaited, key_lookup_pool_,
                                     [&] { return write_behind_flusher_.flush_and_wait(group); });
     apply_permit = {};
-    // The changes exist in 3 copies: in the batch, the write buffer and the row cache.
+    // Shrink the caches if the changes are large. They exist in 3 copies: in the batch, the write
+    // buffer and the row cache.
     cache_resizer_.make_room_for_write(group.last_batch_changed_bytes, 3);
     const auto delay = StoreCompactor::apply_throttle_delay(group, group.last_batch_changed_bytes);
     if (!outcomes) return report_fatal_error(outcomes.error().text);
@@ -427,8 +430,8 @@ class Store final : public Storage {
   // number up to which everything is durable, or 0 if the sync failed.
   [[nodiscard]] std::uint64_t sync_wal_and_report_durable(const WorkBatch& round);
   // Writes `sequence` to the synced sequence file. That file records how far RocksDB is synced, so
-  // that the next start can detect lost data. The file may safely lag, so on_synced need not wait
-  // for this write.
+  // that the next start can detect lost data. An outdated number in the file is harmless, so
+  // on_synced need not wait for this write.
   void write_synced_sequence_file(std::uint64_t sequence) {
     if (sequence == 0) return;
     const std::lock_guard one_at_a_time(wal_sync_mutex_);
@@ -525,7 +528,8 @@ class Store final : public Storage {
   }
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
 
-  // The next three members are set before the threads start, and are constant afterwards.
+  // open() sets up the next three members before the threads start. Later, open_groups() may add
+  // groups.
   StoreDatabase database_;
   StoreGroups groups_;  // destroyed before the database
   std::unique_ptr<SnapshotDirectory> snapshot_directory_;
@@ -925,8 +929,8 @@ inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> 
                     incoming->metadata().group == id && group_by_id(id).machine != nullptr,
                 "a snapshot was to be installed that is not finished, or not the group's");
   // Load the snapshot into a new column family, which replaces the group's data later. Sync the WAL
-  // before loading. Otherwise a crash could leave the new tables ahead of the WAL, and RocksDB
-  // would refuse to open.
+  // before loading. Otherwise, after a crash, the new table files could be newer than the end of
+  // the WAL, and RocksDB would refuse to open.
   io_pool_.post([this, &group = group_by_id(id), incoming = std::move(incoming)] {
     if (has_failed()) return;
     counters_.increment(&StoreStats::snapshots_received);

@@ -141,8 +141,8 @@ class Session {
   // point into `plain`. A client begins the handshake by passing an empty `sealed`.
   template <class Bytes>
   [[nodiscard]] Status decrypt(std::string_view sealed, Bytes& plain, std::size_t& end);
-  // Encrypts `bytes` in place, and moves any pending_output() in front of them. Requires
-  // is_established(). Returns false if the session has failed.
+  // Replaces `bytes` by what must be sent: any pending_output(), followed by the encrypted `bytes`.
+  // Requires is_established(). Returns false if the session has failed.
   [[nodiscard]] bool encrypt(std::string& bytes);
   // Returns the pending handshake messages and alerts. The caller must send and remove them;
   // otherwise the handshake makes no progress.

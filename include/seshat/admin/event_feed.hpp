@@ -5,7 +5,8 @@
 //   event loop ────────> [ incoming ] ─────────────────────> [ recent batches ] ───────> streams
 //
 // All streams share the batches, so a stream costs little memory. A stream that is too slow misses
-// events. It continues at the latest state dump, a series of events that describe the whole state.
+// events. Such a stream continues at the latest state dump, a series of events that describe the
+// whole state.
 //
 // Bounds:  the feed keeps kMaxBatches batches. Once kMaxBatchBytes are waiting to be collected,
 //          further events are dropped. Each stream gets a notice with the number of missed events.

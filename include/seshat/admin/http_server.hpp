@@ -78,8 +78,8 @@ class EventStreams {
   using Clock = std::chrono::steady_clock;
   static constexpr std::size_t kMaxStreams = 100;
 
-  // Starts with no open event streams. The callback `listen` turns the supply of events to feed()
-  // on (true) or off (false).
+  // `listen` is called with true to start the flow of events into feed(), and with false to stop
+  // it.
   explicit EventStreams(std::function<void(bool)> listen)
       : set_events_enabled_(std::move(listen)) {}
   EventStreams(const EventStreams&) = delete;
@@ -90,8 +90,8 @@ class EventStreams {
   [[nodiscard]] std::size_t count() const { return streams_.size(); }
 
   // Opens an event stream. Returns its HTTP response, or null if libmicrohttpd is out of memory.
-  // The stream extends the connection's `deadline` whenever the browser reads, so that reference
-  // must stay valid until the connection closes.
+  // Whenever the browser reads, the stream postpones `deadline`, the time at which the connection
+  // is closed. So the reference must stay valid for as long as the connection is open.
   [[nodiscard]] MHD_Response* open(MHD_Connection* connection, MHD_socket socket,
                                    Clock::time_point& deadline) {
     if (!std::exchange(is_collecting_events_, true)) {
@@ -493,8 +493,8 @@ class HttpServer final : public HttpEndpoint {
   }
 
   void remove_client(UnauthenticatedConnections::Id id) {
-    // At the connection limit, libmicrohttpd stops accepting connections. Wake its thread so that
-    // it notices that there is room again.
+    // At the connection limit, libmicrohttpd stops accepting connections. Wake the server's thread,
+    // so that libmicrohttpd runs again and notices the free slot.
     if (clients_.size() >= max_connections_) wake();
     evictable_clients_.remove(id);
     clients_.remove_if([&](const Client& client) { return client.id == id; });

@@ -8,7 +8,7 @@
 //   /ready     Can this node serve clients now?
 //   /sql       Can this node serve SQL clients now?
 //   /metrics   for Prometheus (admin/metrics.hpp)
-//   /          a web page that shows the cluster at work
+//   /          a web page with a live view of the cluster
 //   /events    the stream of events that feeds this web page (admin/http_server.hpp)
 //   /token     a one-minute token for the event streams of all nodes (admin/browser_access.hpp)
 //
@@ -249,7 +249,8 @@ inline std::optional<HostPort> parse_origin(std::string_view origin) {
   return split_host_port(address + (origin.starts_with("https:") ? ":443" : ":80"));
 }
 
-// Returns whether `origin` is one of `members`. All loopback hosts count as equal.
+// Returns whether `origin` names one of `members`, the HTTP addresses of all nodes. All loopback
+// hosts count as equal.
 inline bool is_member_origin(std::string_view origin, const std::vector<std::string>& members) {
   const std::optional<HostPort> from = parse_origin(origin);
   return from && std::ranges::any_of(members, [&](const std::string& member) {

@@ -42,8 +42,8 @@ namespace seshat::backup {
   return Error{"a URL must begin with s3://, gs://, azure:// or rclone://"};
 }
 
-// An rclone child process. Its stdin and stdout are one socket rather than pipes. With a pipe, a
-// write would raise SIGPIPE if rclone had already exited.
+// An rclone child process. Its stdin and stdout are one socket rather than two pipes, because
+// writing to a pipe would raise SIGPIPE if rclone had already exited.
 class Rclone {
  public:
   static constexpr std::string_view kNotFoundMessage = "there is no such file or folder";

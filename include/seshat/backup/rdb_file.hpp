@@ -5,7 +5,7 @@
 //   250 name value                         an aux field: metadata, such as the creation time
 //   254 length                             the following keys are in this database
 //   253 4 bytes, or 252 8 bytes            the next key expires at this time, in seconds or ms
-//   0 to 243, key, value                   the type of the value, and its contents
+//   0 to 239, key, value                   the type of the value, and its contents
 //   245 code                               a library of functions
 //   255 8 bytes                            the end, and a CRC-64 of everything before it (0: none)
 //
@@ -14,8 +14,9 @@
 // silently, and users see all problems at once. The reader ignores table size hints, eviction
 // hints, and module data that belongs to no key.
 //
-// RdbWriter writes a file that Redis 7.0 or newer can load at startup. Older formats can't store
-// functions or stream counters. Strings are not compressed, because Redis reads both forms.
+// RdbWriter writes a file that Redis 7.0 or newer can load at startup. It does not write older
+// formats, because they can't store functions or stream counters. Strings are not compressed,
+// because Redis reads both forms.
 //
 // Memory:  the reader holds a 64 kB buffer, one key, and one string or batch of elements.
 //          The writer holds a 64 kB buffer and one record. For a stream, it also holds up to 100

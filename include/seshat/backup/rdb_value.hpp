@@ -2,7 +2,7 @@
 // seshat/backup/rdb_value.hpp - reads hashes, lists, sets, sorted sets and streams from RDB files
 // and from payloads of DUMP.
 //
-// A type byte (0 to 243) identifies both the type of a value and its encoding. Most values are a
+// A type byte (0 to 239) identifies both the type of a value and its encoding. Most values are a
 // series of strings and scores, or one string into which these are packed (backup/rdb_codec.hpp).
 //
 // A stream is laid out as follows. "[a, b]" means a count, followed by that many pairs of a and b.
@@ -34,8 +34,9 @@
 // Every length is checked. A damaged value makes the RdbInput fail.
 //
 // Memory:  the stream reader holds one node and the pending entries of one consumer group. The
-//          writer holds the pending entries of all groups. The reader creates StreamParts on
-//          demand, because thousands of them may repeat the same long name.
+//          writer holds the pending entries of all groups. The reader creates StreamParts
+//          (backup/record.hpp) only on demand. Thousands of parts may repeat the same long name, so
+//          creating them all at once could take far more memory than the input.
 // Threads: none inside; one owner.
 #ifndef SESHAT_BACKUP_RDB_VALUE_HPP
 #define SESHAT_BACKUP_RDB_VALUE_HPP

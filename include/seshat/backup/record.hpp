@@ -494,8 +494,8 @@ struct RecordStats {
   std::uint32_t highest_database = 0;
   std::size_t longest_library_bytes = 0;
   std::uint64_t user_count = 0;
-  // Size of the largest record of a stream. Streams are tracked separately, because one stream
-  // entry can contain many values.
+  // Size of the largest record of a stream. A stream entry can contain many values, so
+  // `longest_value_bytes` does not limit the size of the request that restores it.
   std::size_t longest_stream_record_bytes = 0;
 };
 

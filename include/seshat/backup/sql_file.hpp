@@ -7,7 +7,7 @@
 //   3. the WAL up to the moment when the Redis keys were backed up
 // `tar --ignore-zeros -x` unpacks them into a PostgreSQL data directory.
 //
-// Release 1.0 wrote the Redis keys to FILE and the SQL backup to FILE.sql.tar. The tar file ends
+// Release 1.0 wrote the Redis keys to FILE and the SQL backup to FILE.sql.tar. FILE.sql.tar ends
 // with a trailer, which holds a checksum and identifies the matching FILE by its timestamp.
 //
 // Threads: every function blocks its caller.

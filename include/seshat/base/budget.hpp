@@ -52,8 +52,8 @@ struct Budget {
   // If true, the command must finish in about a millisecond. A slower command fails, and is retried
   // on another thread.
   bool must_finish_quickly = false;
-  // A changed row counts against the memory limit with its value, its key and this overhead.
-  // Exception: if the overhead is 0, the key is not counted either.
+  // The fixed memory cost of a changed row. Each such row counts against the memory limit with this
+  // cost plus the sizes of its key and value. If this field is 0, only the value is counted.
   std::uint64_t changed_row_overhead_bytes = 0;
 };
 
@@ -72,8 +72,8 @@ class BudgetedRows : public Rows {
     return budget_.max_work_units - std::min(used_work_units_, budget_.max_work_units);
   }
 
-  // Looks up `key` and charges the budget. A value whose size exhausts the budget is still
-  // returned; later lookups fail.
+  // Looks up `key` and charges the budget. If the value's size exceeds the remaining budget, this
+  // lookup still succeeds, but later ones fail.
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const final {
     if (!charge_work(kWorkPerLookup)) return Lookup::kNotInMemory;
     const Lookup lookup = rows_.get(key, value);

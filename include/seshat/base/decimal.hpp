@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/decimal.hpp - decimal numbers for INCRBYFLOAT: 0.1 + 0.2 is exactly 0.3.
 //
-// Redis computes with `long double` and prints 17 decimal places. That type differs between
-// machines, but replicas must agree. So this class stores an integer number of units of 10^-17. It
-// falls back to `double` for very large numbers and for hexadecimal input.
+// Redis computes with `long double` and prints 17 decimal places. The precision of that type
+// depends on the machine, but all replicas must compute the same result. So this class stores an
+// integer number of units of 10^-17. It falls back to `double` for very large numbers and for
+// hexadecimal input.
 //
 // Threads: none inside. Needs: base/doubles.hpp.
 #ifndef SESHAT_BASE_DECIMAL_HPP

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/base/hash.hpp - two 64-bit hashes: FNV-1a for everything that is stored, and a faster one.
+// seshat/base/hash.hpp - two 64-bit hashes: fnv1a(), which may be stored, and fast_hash().
 //
 // Both give the same result on every processor and with every compiler. They detect torn writes and
 // flipped bits, but not deliberate changes.
 //
 // For long input, fast_hash() first sums the 64-bit words, weighted by position as in Fletcher's
 // checksum. It then mixes the sums with folded_multiply(), as in Wang Yi's wyhash. Do not store a
-// fast_hash() value, because the function may change between releases. Some pairs of flipped bits
-// leave the value unchanged.
+// fast_hash() value, because the function may change between releases. fast_hash() also misses some
+// errors in which two bits are flipped.
 //
 // Threads: any. Copy: with base/bytes.hpp.
 #ifndef SESHAT_BASE_HASH_HPP

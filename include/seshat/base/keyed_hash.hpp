@@ -5,7 +5,8 @@
 //
 // With a hash that everybody can compute, such as std::hash, a client can send 100,000 keys that
 // collide. Inserting them then takes minutes. The hashes here depend on a random secret that each
-// process generates once. scripts/check-layers allows no other hash tables.
+// process generates once. All hash tables in Seshat must be of these types; scripts/check-layers
+// enforces that.
 //
 // The iteration order of a table differs between nodes and between runs. No result may depend on
 // that order.

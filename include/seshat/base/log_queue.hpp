@@ -175,8 +175,9 @@ inline LogQueue::LogQueue(LogFormat format)
 inline void LogQueue::push(SharedState& state, std::string_view line) {
   const std::lock_guard lock(state.mutex);
   if (state.is_closing) return;
-  // Drop the line if the queue is full. Keep dropping lines until the queue has drained. The log
-  // then has a single gap, which one warning marks. An empty queue accepts a line of any length.
+  // Drop the line if the queue is full, and keep dropping lines until the queue has drained. That
+  // way the log has one gap with one warning, not many small gaps. An empty queue accepts a line of
+  // any length.
   const bool has_room = state.queued_lines.size() + line.size() <= kMaxQueuedBytes;
   if (!state.queued_lines.empty() && (state.dropped_lines != 0 || !has_room)) {
     ++state.dropped_lines;

@@ -113,8 +113,8 @@ class Mailbox {
 //
 // Only one designated thread, the owner, ever waits for the lock. Any other thread that finds the
 // lock taken sets a flag instead. unlock() reports that flag, and the holder must then do the work.
-// A waiting owner has priority, so that other threads can't starve the owner. The work must not use
-// the lock. `Mutex` can be replaced in tests.
+// While the owner is waiting, other threads do not take the lock, so they can't starve the owner.
+// The work must not use the lock. `Mutex` can be replaced in tests.
 template <class Mutex = std::mutex>
 class CombiningLock {
  public:

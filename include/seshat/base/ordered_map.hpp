@@ -26,8 +26,8 @@ enum class Lookup : std::uint8_t {
   kAbsent,
   kNotInMemory,  // the row is not cached: retry with a map that may block on the disk
   kFailed,       // the disk has failed, or its data is damaged
-  // The key has expired by the leader's clock, but not yet by the time recorded in the Raft log.
-  // The read must wait for a new log entry (see ExpiryCheckTimes).
+  // The key has expired by the leader's clock, but not yet by the latest timestamp in the Raft log.
+  // The read must wait until a new log entry advances that timestamp (see ExpiryCheckTimes).
   kExpiryPending,
   // The key is locked, or has moved to another shard (see kv/shards/access_state.hpp).
   kLockedOrMoved,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/thread_pool.hpp - a few threads for work that may wait for the disk.
 //
-// Order:   tasks start in the order in which they were posted, but several may run at once.
+// Order:   tasks from post() start in the order in which they were posted; several may run at once.
 // Bounds:  none; callers limit how much they post (for example, one read per client request).
 // Threads: any may post, without waiting. One owner calls start() and stop().
 // Copy:    this file and base/thread.hpp.

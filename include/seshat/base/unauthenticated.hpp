@@ -3,8 +3,8 @@
 //
 // If a server refused new connections at its limit, an attacker could lock everybody out. So the
 // server closes an unauthenticated connection instead. The host with the most such connections
-// loses its oldest one. A flooding host thus evicts only itself, and other clients have time to
-// authenticate.
+// loses its oldest one. A host that floods the port thus loses only its own connections, and other
+// clients have time to authenticate.
 //
 // Threads: one at a time.
 // Copy:    this file alone; it needs only the standard library.

@@ -185,9 +185,9 @@ inline CommandOutcome make_refusal_outcome(std::string problem) {
   return {kRefused, std::move(problem), {}};
 }
 
-// Copies the SQL database, and then begins a new backup of the Redis keys. Writes from SQL to Redis
-// keys (the outbox) are paused in between, so that the two copies are consistent. Reconnects
-// `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
+// Copies the SQL database, and then begins a new backup of the Redis keys. In between, the Redis
+// commands that SQL transactions have queued (the outbox) are held back, so that the two copies are
+// consistent. Reconnects `client`, and returns the reply to the new SESHAT.BACKUP BEGIN.
 inline CommandOutcome begin_backup_with_sql(const Options& options, SqlBackup& sql,
                                             std::unique_ptr<Client>& client, std::ostream& err) {
   client.reset();

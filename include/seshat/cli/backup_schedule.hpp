@@ -3,8 +3,9 @@
 //
 //   seshat-2027-01-31T020000Z-6b1f03aa.backup    the time, then the first digits of the cluster id
 //
-// These digits are the cluster suffix. The newest file with that suffix determines when the next
-// backup is due. So the schedule survives a restart, and several machines can share a folder.
+// The digits of the cluster id are called the cluster suffix. The newest file with the cluster's
+// suffix determines when the next backup is due. So the schedule survives a restart, and several
+// machines can share a folder.
 //
 // Guarantees: A backup is deleted only when enough newer backups with the same suffix are complete.
 //             So if an empty cluster replaces a lost one, the lost cluster's backups are kept.
@@ -67,8 +68,8 @@ inline bool has_recent_backup(const std::vector<std::string>& names, WallClock::
 }
 
 // Sorts backup names into the order of deletion, oldest first. A date in the future means that the
-// clock was wrong. Such backups sort first, so that they don't outlive backups that are really
-// newer.
+// clock was wrong. Backups with such a date sort first, so that they don't outlive backups that
+// were in fact made later.
 inline std::vector<std::string> sorted_oldest_first(std::vector<std::string> names,
                                                     WallClock::time_point now) {
   std::sort(names.begin(), names.end());

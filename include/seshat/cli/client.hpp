@@ -21,8 +21,8 @@
 // The client uses RESP3, so that replies have types, except with Redis 5 and older. connect() also
 // authenticates.
 //
-// Errors:  If connect() fails, nothing was sent. If call() fails, the request may or may not have
-//          been executed.
+// Errors:  If connect() fails, no request was executed. If call() fails, the request may or may not
+//          have been executed.
 // Threads: every function blocks its caller.
 #ifndef SESHAT_CLI_CLIENT_HPP
 #define SESHAT_CLI_CLIENT_HPP
@@ -420,14 +420,14 @@ inline std::string_view error_code_of(const resp::Value& error) {
   return std::string_view(error.text).substr(0, error.text.find(' '));
 }
 
-// Returns whether `reply` is an empty list. A node sends such a reply until it knows the cluster's
-// members.
+// Returns whether `reply` is an empty list. A node that does not know the cluster's members yet
+// sends such a list when asked for them.
 inline bool is_empty_member_list(const resp::Value& reply) {
   return reply.kind == resp::Kind::kArray && reply.elements.empty();
 }
 
 // Returns whether `reply` reports a temporary condition, so that the request should be retried.
-// Retrying is then safe even for requests that change the cluster.
+// After such a reply, it is safe to repeat even a request that changes the cluster.
 inline bool is_temporary_failure(const resp::Value& reply) {
   if (reply.kind != resp::Kind::kError) return is_empty_member_list(reply);
   constexpr std::array<std::string_view, 5> kRetryableErrorCodes = {
@@ -495,8 +495,8 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
     if (!ready) return {kBadUsage, ready.error().text};
   }
   LoginOptions login{options.password, options.user};
-  // Name the connection, so that the admin web page can hide it from its list of clients. `seshat
-  // trace` is not hidden, because it runs the user's own command.
+  // Name the connection, so that the admin web page can hide it from its list of clients. The
+  // connection of `seshat trace` stays unnamed and visible, because it runs the user's own command.
   if (options.subcommand != nullptr && !options.subcommand->takes_trailing_command) {
     login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }

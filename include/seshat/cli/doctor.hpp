@@ -396,8 +396,8 @@ class Doctor {
     if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
       return reached.error();
     }
-    // A node may present itself as a standalone Redis, and refuse CLUSTER INFO until the client has
-    // sent CLUSTER SLOTS.
+    // Send CLUSTER SLOTS first. Until a client has sent it, a node may present itself as a
+    // standalone Redis, and refuse CLUSTER INFO.
     if (words[0] == "CLUSTER") (void)client.call({"CLUSTER", "SLOTS"}, deadline);
     Result<resp::Value> reply = client.call(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};

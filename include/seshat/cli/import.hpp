@@ -54,8 +54,9 @@ namespace seshat::cli {
 namespace detail {
 
 // A checkpoint file from which an interrupted import can resume. The file has one line: source id,
-// target id, SCAN cursor, and number of keys copied. The file is created before any key is copied,
-// so that an import that is interrupted early can resume, too.
+// target id, SCAN cursor, and number of keys copied. The file is created before any key is copied.
+// Otherwise an import that is interrupted early could not resume, and would be refused because the
+// target is no longer empty.
 class ImportCheckpoint {
  public:
   explicit ImportCheckpoint(const Options& options)

@@ -47,7 +47,8 @@ inline Settings new_cluster_settings(const NewClusterOptions& options,
                                      const std::filesystem::path& data_dir) {
   constexpr std::uint64_t kMaxMemoryMb = 512;
   Arguments arguments = {"--node.data_dir=" + data_dir.string(),
-                         // The client address is a dummy for validation, and is cleared below.
+                         // This dummy address only lets the settings pass validation. It is cleared
+                         // below.
                          "--node.client_addr=localhost:1", "--admin.http_addr=", "--node.threads=1",
                          "--limits.max_concurrent_client_connections=1"};
   const auto set = [&](const char* key, std::uint64_t value) {
@@ -302,7 +303,7 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
 // ---- Writing ------------------------------------------------------------------------------------
 
 // Adds a record to the current batch, and sends the batch when it is full. Batches normally run
-// concurrently. If a collection spans several batches, each waits for the earlier ones, so that the
+// concurrently. But a batch that continues a collection waits for all earlier batches, so that the
 // elements stay in order.
 inline Result<void> NewClusterWriter::add(const backup::Record& record) {
   const std::uint64_t shards = settings_.command_line.config.cluster.shards;

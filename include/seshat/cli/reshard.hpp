@@ -141,7 +141,8 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
     if (!is_new && SteadyClock::now() < next_report_at) continue;
     next_report_at = deadline_after_ms(5'000);
     err << format_reshard_progress(status.reply) << "\n" << std::flush;
-    // If this node reports a problem, poll another node next: this one may be partitioned.
+    // If the polled node reports a problem, it may be cut off from the others, so poll another node
+    // next.
     if (!field_as_text(status.reply, "problem").empty()) ++member_index;
   }
 }

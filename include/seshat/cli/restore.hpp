@@ -128,8 +128,9 @@ inline Result<void> read_legacy_sql_file(const std::string& location,
   return begun ? backup::read_sql_file(*file, keys, on_sql) : begun;
 }
 
-// Returns whether the backup was made after the --until time. A backup made at 13:05:00.7 does not
-// count as later than 13:05:00, because users see its time in whole seconds.
+// Returns whether the backup was made after the --until time. Users see a backup's time in whole
+// seconds, and may pass that time to --until. So a backup made at 13:05:00.7 does not count as
+// later than 13:05:00.
 inline bool is_backup_after_target_time(const backup::BackupInfo& info, const Options& options) {
   return options.sql_restore_until_us && *options.sql_restore_until_us / 1000 < info.taken_at_ms &&
          *options.sql_restore_until_us != info.taken_at_ms / 1000 * 1'000'000;

@@ -58,8 +58,9 @@ using Words = std::vector<std::string_view>;
 // whether more elements may remain.
 inline bool emit_element_commands(const backup::Record& record, backup::ElementReader& elements,
                                   const std::function<void(const Words&)>& add) {
-  // Keeps a write far below limits.max_steps_per_write, even if each element touches a different
-  // storage page. Lists need no limit, because their elements are all appended at the end.
+  // This limit keeps a write far below limits.max_steps_per_write, even if each element touches a
+  // different storage page. It does not apply to lists: their elements are all appended at the end,
+  // so they touch few pages.
   constexpr std::size_t kMaxElementsPerBatch = 500;
   constexpr std::array kAddCommandByType = {
       "", "",    "HSET", "RPUSH", "SADD", "ZADD", "SESHAT.XRESTORE",

@@ -372,8 +372,8 @@ class ScreenBuilder {
     calls_by_command_.clear();
     error_lines_.clear();
     leader_ = {};
-    // Query the leader before the followers. In the opposite order, writes between the queries
-    // would look like follower lag.
+    // Query the leader before the followers. Otherwise, writes committed between the queries would
+    // make the followers appear to lag.
     std::map<std::uint64_t, std::vector<std::string>> rows;
     for (const bool leads : {true, false}) {
       for (const resp::Value& row : status->elements) {

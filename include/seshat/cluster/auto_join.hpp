@@ -2,21 +2,23 @@
 // seshat/cluster/auto_join.hpp - cluster.auto_join: a node without data decides by itself whether
 // to found a cluster, to join one, or to rejoin after it has lost its disk.
 //
-// The node keeps sending join requests to all initial members (cluster/joining.hpp). Each reply has
-// a FounderReport. A node is "undecided" until it belongs to a cluster. Its "incarnation" is the id
-// of its data directory.
+// The node keeps sending join requests to all initial members (cluster/joining.hpp). Each reply
+// carries a FounderReport, which says whether the replying node has a cluster. A node is
+// "undecided" until it belongs to a cluster. A node's "incarnation" is the random id of its data
+// directory. The "founders" are the nodes that start a new cluster together.
 //
 //   undecided ──┬── a leader accepts it ────────────────────────────────> learner
 //               ├── it has the lowest id, and all others are undecided ─> founder; it makes the
 //               │                                                         list of founders
 //               └── its incarnation is in a list of founders ───────────> founder
 //
-// If a member has the same id but another incarnation, the leader first removes that member, as
-// `seshat leave` does. So a node that has lost its disk never inherits a vote.
+// A joining node may have the id of an existing member, but another incarnation. The leader then
+// removes the old member first, as `seshat leave` does. So a node that has lost its disk never
+// inherits a vote.
 //
 // Invariants: 1. A list of founders is made only if, at one moment, all founders were undecided,
 //                and none had heard of a cluster. So no founder had data.
-//             2. After that moment, no node accepts an older list.
+//             2. After that moment, no node accepts a list of founders that was made earlier.
 // Threads:    the loop. No I/O.
 #ifndef SESHAT_CLUSTER_AUTO_JOIN_HPP
 #define SESHAT_CLUSTER_AUTO_JOIN_HPP
@@ -61,7 +63,7 @@ class FoundingDecider {
   // Marks the start of a join request. Only one request may be in flight.
   void on_join_request_started() { has_reported_no_cluster_ = false; }
   // Handles the reply to a join request. This node becomes a founder if the reply lists it among
-  // the founders.
+  // the founders, unless `has_reported_no_cluster_` is set.
   void on_join_reply(const CallReply& reply) {
     if (!reply.founder || reply.founder->knows_cluster) note_cluster_exists();
     if (!reply.founder) return;
@@ -85,7 +87,7 @@ class FoundingDecider {
   [[nodiscard]] const std::optional<NodeOrigin>& node_origin() const { return node_origin_; }
 
  private:
-  // The id of each node's data directory (its incarnation).
+  // Maps each node to its incarnation, the id of its data directory.
   using Incarnations = std::map<NodeId, std::uint64_t>;
 
   // The delay before a new cluster is created. During the delay, all initial members must keep
@@ -105,8 +107,9 @@ class FoundingDecider {
   FoundingSettings settings_;
   // What this node tells the other initial members about itself while they form the cluster.
   FounderReport own_report_;
-  // Whether this node has told the founder with the lowest id "I have no cluster".
-  // on_join_request_started() resets this flag.
+  // Whether this node has told the founder with the lowest id "I have no cluster" since it sent its
+  // latest join request. If so, that founder may make a new list of founders. The list in the reply
+  // may then be outdated, and is ignored (invariant 2).
   bool has_reported_no_cluster_ = false;
   // The nodes that answered "I have no cluster" in the current round of join requests.
   Incarnations nodes_without_cluster_;

@@ -98,8 +98,9 @@ class ClusterChangeCoordinator {
   // Applies the membership record to the groups that this node leads. Also answers waiting
   // requests. Call it every tick.
   void tick();
-  // Records that peers have reported this node's removal, and answers the waiting requests. A
-  // removed node receives no more log entries, so its own membership record can't show the removal.
+  // Records that this node was removed from the cluster, and answers the waiting requests. Only a
+  // peer can report the removal. A removed node receives no more log entries, so its own membership
+  // record never shows the change.
   void on_self_removed() {
     was_self_removed_ = true;
     answer_pending_requests();
@@ -171,14 +172,15 @@ class ClusterChangeCoordinator {
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_cluster_wide_voter(request.node);
   }
-  // Queues a request about `target_node`. `progress` is polled every tick for the request's stage.
+  // Queues a request about `target_node`. Every tick calls `progress` to get the request's stage.
   // `answer` is called when the request has succeeded, failed or timed out.
   void add_pending_request(NodeId target_node, std::function<RequestStage()> progress,
                            ReplyCallback answer) {
     pending_requests_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
                                  std::move(progress), std::move(answer)});
   }
-  // Drops the pending requests about `node`, so that they can't take effect long after a timeout.
+  // Drops the requested changes for `node` that are not recorded yet. Otherwise they could take
+  // effect long after their request has timed out.
   void drop_requested_changes_for(NodeId node) {
     pending_joins_.erase(node);
     requested_member_states_.erase(node);
@@ -232,8 +234,9 @@ class ClusterChangeCoordinator {
   // Handles a request to record `at_ms` as the time of the cluster's last backup.
   void record_backup_time(std::uint64_t at_ms, ReplyCallback answer);
   void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback answer);
-  // Makes `request.node` the leader of the groups that this node leads. With `everywhere`, other
-  // leaders are asked to do the same.
+  // Makes `request.node` the leader of the cluster-wide groups that this node leads. If
+  // `everywhere` is set, also asks the leaders of the other cluster-wide groups to transfer their
+  // leadership.
   void transfer_leadership(const AdminRequest& request, bool everywhere, ReplyCallback answer);
   // Advances the transfer of one group's leadership to node `to`. If another node leads the group,
   // that node is asked to transfer only if `everywhere` is set.
@@ -301,9 +304,10 @@ class ClusterChangeCoordinator {
   // Returns whether `node` has applied each group's log up to the index that `index_of` returns.
   template <class IndexOf>
   [[nodiscard]] bool has_applied_up_to(NodeId node, IndexOf index_of) const;
-  // Returns whether `node` is a member of every group and has applied the current configurations.
-  // Until then, `node` must not become a voter. Node ids can be reused, so an old configuration in
-  // the log may list this id as the only voter. On replaying it, `node` would elect itself.
+  // Returns whether `node` is a member of every cluster-wide group and has applied their current
+  // configurations. Until then, `node` must not become a voter. The reason is that node ids can be
+  // reused: an old configuration in the log may list this id as the only voter. While replaying
+  // that configuration, `node` would elect itself.
   [[nodiscard]] bool has_applied_latest_raft_configs(NodeId node) const {
     return has_applied_up_to(node, [node](GroupId, const raft::Raft& raft) -> std::optional<Index> {
       if (!raft.configuration().has(node)) return std::nullopt;
@@ -334,9 +338,9 @@ class ClusterChangeCoordinator {
                                 std::find(voters.begin(), voters.end(), node) != voters.end();
                        });
   }
-  // Returns whether every group would still have a voter without `node`. A group's only voter is
-  // also its leader, and a leader that is leaving makes no membership changes. If that voter began
-  // to leave, it could never be replaced.
+  // Returns whether every cluster-wide group would still have a voter without `node`. If not,
+  // `node` must not begin to leave. As a group's only voter it is also the leader, and a leaving
+  // leader makes no membership changes. So no other voter could ever be added.
   [[nodiscard]] bool would_voter_remain_without(NodeId node) const {
     const std::vector<NodeId> voters = membership_.desired_configuration().voters;
     return std::all_of(voters.begin(), voters.end(), [&](NodeId voter) { return voter != node; }) ||
@@ -369,11 +373,12 @@ class ClusterChangeCoordinator {
                  !raft.configuration().has(node);
         });
   }
-  // Returns whether `node` will leave the cluster once its shard replicas have moved away.
+  // Returns whether `node` was asked to leave, and waits for its shard replicas to move away.
   [[nodiscard]] bool is_draining(NodeId node) const {
     return placement_ != nullptr && placement_->is_node_leaving(node);
   }
-  // Returns whether all shard replicas have moved off `node`. Always true for a non-voter.
+  // Returns whether all shard replicas have moved off `node`. Always true if `node` is not a voter
+  // of the cluster.
   [[nodiscard]] bool is_drained(NodeId node) const {
     if (shard_replicas_.empty() || membership_.member_state(node) != MemberState::kActive)
       return true;
@@ -429,8 +434,7 @@ class ClusterChangeCoordinator {
   std::map<GroupId, std::pair<NodeId, std::uint64_t>> requested_leaders_;
   // The pending request about moving keys between shards, if any.
   std::optional<AdminRequest> pending_key_move_request_;
-  // The time of the last backup. This field is cleared once the time is stored in the membership
-  // record.
+  // A backup time that is not stored in the membership record yet.
   std::optional<std::uint64_t> backup_time_to_record_ms_;
   std::deque<PendingRequest> pending_requests_;
   bool was_self_removed_ = false;
@@ -460,8 +464,9 @@ inline void ClusterChangeCoordinator::handle_peer_request(const CallRequest& req
                                                           ReplyCallback answer) {
   if (request.join) return handle_join_request(*request.join, std::move(answer));
   const std::string& cluster_id = membership_.cluster_id();
-  // A request without an action only asks whether both nodes belong to the same cluster. This node
-  // can't tell until its cluster has an id.
+  // A request without an action only asks whether both nodes belong to the same cluster (see
+  // ClusterMember::check_join_addr()). Until this node has a cluster id, it can't tell, and so
+  // reports no mismatch.
   const bool knows_cluster = request.admin || !cluster_id.empty();
   if (knows_cluster && request.cluster_id != cluster_id) {
     return answer({CallStatus::kWrongCluster, "the request came from another cluster"});
@@ -640,9 +645,9 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
 // group's leader once per term, and waits for groups without a leader. If `everywhere` is false,
 // only the groups that this node leads are transferred.
 //
-// Once the target has led a group, the request leaves that group alone. The request also gives up
-// after kMaxLeaderTransferAttempts attempts in one group. Without these rules, two requests with
-// different targets would move the leadership back and forth.
+// Once the target node has led a group, the request does not transfer that group again. The request
+// also gives up after kMaxLeaderTransferAttempts attempts in one group. Without these rules, two
+// requests with different targets would move the leadership back and forth.
 inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& request,
                                                           bool everywhere, ReplyCallback answer) {
   const NodeId to = request.node;
@@ -778,7 +783,8 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
   if (!membership_.have_all_founders_started() && !replica.is_on_selected_nodes()) return;
   const raft::Raft& raft = replica.raft();
   if (raft.configuration_index() == Index{}) {
-    // Write the initial members to the log, so that they no longer depend on the node's settings.
+    // The log has no configuration yet. Append the initial members, so that the group's membership
+    // no longer depends on the settings of each node.
     const raft::Configuration& founders = raft.configuration();
     (void)replica.change_members(founders.voters, founders.learners);
     return;
@@ -799,8 +805,8 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
   (void)replica.change_members(std::move(roles.voters), std::move(roles.learners));
 }
 
-// Returns whether `node` has applied each group's log up to the index that `index_of` returns. The
-// answer is based on the status that `node` reports once a second.
+// Returns whether `node` has applied the log of each cluster-wide group up to the index that
+// `index_of` returns. The answer is based on the status that `node` reports once a second.
 template <class IndexOf>
 bool ClusterChangeCoordinator::has_applied_up_to(NodeId node, IndexOf index_of) const {
   const auto status = other_nodes_.recent_status_of(node);

@@ -9,8 +9,9 @@
 // reports each difference, such as a new role, new log entries or a higher commit index. The core
 // does not know about the writer. docs/events.md describes the events.
 //
-// A busy sink may skip an event. The next event of the same kind then includes the skipped change,
-// so a reader catches up. Only skipped events about messages are lost permanently.
+// A busy sink may decline an event (EventSink::wants_event()). The next event of the same kind then
+// includes the skipped change, so the reader's state becomes correct again. Only "sent" and
+// "received" events are lost for good.
 //
 // Replica calls the writer through RaftListener. A program that drives raft::Raft itself does this:
 //
@@ -194,7 +195,7 @@ class EventWriter final : public RaftListener {
   }
   void write_full_state(EventKind kind, ReportedGroupState& reported, const raft::Raft& raft);
   static void copy_raft_state(ReportedGroupState& reported, const raft::Raft& raft);
-  // Splits the log into ranges of consecutive entries with the same term.
+  // Splits the log into runs of consecutive entries with the same term.
   [[nodiscard]] static std::vector<TermRun> term_runs_of(const raft::Log& log);
   // Returns the replication progress of each follower. The list is empty unless this node leads.
   [[nodiscard]] static std::vector<PeerProgress> peer_progress_of(const raft::Raft& raft) {
@@ -255,8 +256,8 @@ class EventWriter final : public RaftListener {
         std::ranges::find(reported.latest_peer_progress, peer.id, &PeerProgress::id);
     const bool needed = before != reported.latest_peer_progress.end() && before->needs_snapshot;
     if (needed == peer.needs_snapshot) return;
-    // The transfer has failed if it ended without advancing next_index. A successful transfer moves
-    // next_index past the snapshot.
+    // Tell a failed transfer from a successful one by next_index. A failure resets next_index to
+    // match_index + 1, but a success moves it past the snapshot.
     const bool has_failed = needed && peer.next_index == peer.match_index + 1;
     if (needed && !has_failed) return;  // the peer reports a successful installation itself
     EventLine line = this->begin_line(EventKind::kSnapshot, reported);

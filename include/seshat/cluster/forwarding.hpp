@@ -132,9 +132,9 @@ class RequestForwarder {
     if (follows_write) batch.after_id = std::max(batch.after_id, after_id);
     batch.readers.push_back(&waiter);
   }
-  // Sends a read to the leader for execution. The read is held until the leader has answered the
-  // write `after_id`. Reads and writes use separate send queues, so the read could otherwise arrive
-  // first.
+  // Sends a read to the leader for execution. If the write `after_id` is still unanswered, holds
+  // the read back until the answer arrives. Otherwise the read could overtake the write, because
+  // reads and writes use separate send queues.
   void forward_read_to_leader(GroupId group, std::uint64_t after_id, std::string body,
                               Waiter& waiter) {
     if (in_flight_write_ids_.contains(after_id)) {
@@ -172,9 +172,9 @@ class RequestForwarder {
     const auto answered = last_answered_write_index_.find(group);
     return answered == last_answered_write_index_.end() ? Index{} : answered->second;
   }
-  // Returns whether further writes should wait because too many requests are in flight. The limit
-  // is low on purpose. Losing the leader fails all these requests at once, and a large number would
-  // stall the event loop.
+  // Returns whether further writes should wait because too many requests are in flight. The count
+  // limit is far below kMaxPendingRequests on purpose. If the leader is lost, all requests in
+  // flight fail at once, and failing very many would stall the event loop.
   [[nodiscard]] bool should_delay_writes(GroupId group) const {
     const auto load = in_flight_totals_.find(group);
     return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
@@ -251,7 +251,7 @@ class RequestForwarder {
     std::uint64_t after_id = 0;  // the id of the last forwarded write that the reads must see
     std::vector<Waiter*> readers;
   };
-  // A request from another node. Deleted when it has been answered.
+  // A request that another node has forwarded to this node. It is deleted once it is answered.
   struct IncomingRequest final : Waiter {
     IncomingRequest(RequestForwarder& owner, NodeId from, std::uint64_t id, GroupId group,
                     bool is_read)
@@ -370,8 +370,9 @@ class RequestForwarder {
   // Executes the remote reads that other nodes have sent to this leader.
   void run_remote_reads();
   void complete_sent_request(SentRequest& request, ForwardedReply& reply);
-  // Fails the waiters of `request`: a write with `write_refusal`, reads with `read_refusal`. An RPC
-  // fails with `read_refusal`, unless `write_refusal` is kReplyTooLarge or kRetry.
+  // Fails the waiters of `request`. A write fails with `write_refusal`, and a batch of reads with
+  // `read_refusal`. An RPC counts as a read, except that it fails with `write_refusal` if that is
+  // kReplyTooLarge or kRetry.
   static void fail_waiters(SentRequest& request, Refusal write_refusal, Refusal read_refusal) {
     if (request.is_rpc && write_refusal != Refusal::kReplyTooLarge &&
         write_refusal != Refusal::kRetry)
@@ -471,8 +472,8 @@ class RequestForwarder {
   SentRequestMap sent_requests_;
   std::set<std::uint64_t> in_flight_write_ids_;  // ids of the writes in sent_requests_
   std::map<GroupId, InFlightTotals> in_flight_totals_;
-  // Reads that are not yet sent to the leader. The key's bool is true for reads that must see a
-  // write that is still in flight.
+  // The reads that were not sent to the leader yet. The map's key is the group, and whether the
+  // reads must see a write that is still in flight.
   std::map<std::pair<GroupId, bool>, ReadBatch> unsent_read_batches_;
   // The latest clock reading received from each group's current leader.
   std::map<GroupId, std::uint64_t> last_seen_leader_clock_ms_;

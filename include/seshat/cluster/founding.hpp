@@ -6,9 +6,9 @@
 //   later starts   NodeOrigin + settings ─> reconcile_origin_with_settings():
 //                                           the same NodeOrigin, a warning, or an error
 //
-// A node may be restarted with different settings: a founder without cluster.initial_members, or a
-// joining node without cluster.join_addr. Without the stored NodeOrigin, such a node would create a
-// second cluster.
+// A node may be restarted with different settings. For example, a founder (one of a cluster's
+// initial members) may restart without cluster.initial_members, or a joining node without
+// cluster.join_addr. Without the stored NodeOrigin, such a node would create a second cluster.
 // Guarantees: one cluster never becomes two, whatever the settings of a later start are.
 // Threads:    none inside.
 // Needs:      format/records.hpp, base/result.hpp. No I/O, so the simulator runs the same code.
@@ -94,8 +94,8 @@ struct ReconciledOrigin {
   return {{{settings.id, settings.addr}}, {}};
 }
 // Checks a restarted node's settings against its stored NodeOrigin, and returns the origin to use.
-// New addresses are taken from `settings`. Settings that contradict the first start cause an error.
-// If the node already belongs to a cluster, they cause only a warning.
+// New addresses are taken from `settings`. Settings that contradict the first start cause a warning
+// if the node already belongs to a cluster, and an error otherwise.
 [[nodiscard]] Result<ReconciledOrigin> reconcile_origin_with_settings(
     const StoredFoundingState& stored, const FoundingSettings& settings);
 

@@ -62,9 +62,9 @@ class Membership {
     set_initial_members(std::move(addresses));
   }
 
-  // Keeps this node's recorded address ("a.example.com") if its current address is only the short
-  // form ("a"). Peers may be unable to resolve the short form. Call this function if the address
-  // was guessed from the host name.
+  // Keeps using this node's recorded address ("a.example.com") if its current address is only the
+  // short form ("a"), which peers may be unable to resolve. Call this function if the current
+  // address was guessed from the host name.
   void keep_own_fully_qualified_addr() {
     const std::string recorded = peer_addr(self_.node_id);
     const std::optional<HostPort> before = split_host_port(recorded);
@@ -86,7 +86,8 @@ class Membership {
     return member != record_->members.end() && member->second.state == MemberState::kRemoved &&
            member->second.incarnation == hello.incarnation;
   }
-  // Returns whether a shard recovery has banned the data directory with the id `incarnation`.
+  // Returns whether the data directory with the id `incarnation` is fenced: banned from the
+  // cluster, because the recovery of a shard declared its node lost.
   [[nodiscard]] bool is_incarnation_fenced(std::uint64_t incarnation) const {
     return std::ranges::count(fenced_incarnations_, incarnation) != 0;
   }
@@ -190,8 +191,9 @@ class Membership {
   // Returns whether this node may vote in `group`. `has_voted` says whether this process has
   // already cast a vote.
   [[nodiscard]] bool may_vote(GroupId group, bool has_voted) const;
-  // Returns a peer that keeps this new node from voting: one that has data, or knows that this node
-  // used to have data. Returns nullopt if there is no such peer, or if a membership record exists.
+  // Returns a peer that keeps this empty node from voting. Such a peer has data or has refused this
+  // node. Either may mean that this node has lost its data. Returns nullopt if there is no such
+  // peer, or if a membership record exists.
   [[nodiscard]] std::optional<NodeId> peer_blocking_our_vote() const;
   // Returns whether the membership record lists this node with its current data directory.
   [[nodiscard]] bool is_self_recorded_as_member() const {
@@ -301,9 +303,9 @@ class Membership {
     const std::uint64_t ours = record_ ? record_->membership_version : 0;
     return hello.membership_version > ours && !describe_cluster_mismatch(hello);
   }
-  // Restarts the peer's timeout for forget_silent_peers(). A peer that already belongs to a cluster
-  // with our initial members has no timeout. If this node forgot such a peer, it could create a
-  // second cluster.
+  // Restarts the timer after which forget_silent_peers() forgets the peer. A peer is never
+  // forgotten if it already belongs to a cluster with our initial members. Otherwise this node
+  // could found a second cluster while that peer is down.
   void reset_peer_silence_timer(const Hello& hello) {
     if (!hello.cluster_id.empty() && hello.members_hash == self_.members_hash) {
       peer_silence_secs_.erase(hello.node_id);
@@ -320,7 +322,8 @@ class Membership {
   // The ids of the founders' data directories, as agreed through cluster.auto_join.
   std::map<NodeId, std::uint64_t> founder_incarnations_;
   std::map<NodeId, Hello> peer_hellos_;  // the last accepted handshake of each peer
-  // A peer stays in this set until it accepts this node or is forgotten.
+  // The peers that have refused this node. A peer stays here until it accepts this node or is
+  // forgotten.
   std::set<NodeId> peers_that_refused_us_;
   // How long each peer has been silent. forget_silent_peers() ignores peers that are not listed.
   std::map<NodeId, std::uint64_t> peer_silence_secs_;
@@ -336,8 +339,8 @@ class Membership {
 
 inline Hello Membership::make_hello(bool log_is_empty, bool voted_for_another) const {
   Hello hello = self_;
-  // A node's vote for itself does not count as data. Empty nodes may not vote while a peer has
-  // data, so a failed first election could otherwise block all later ones.
+  // A node's vote for itself does not count as data. If it did, one failed election could block all
+  // later ones: the candidate would have data, and empty nodes may not vote while a peer has data.
   hello.empty = log_is_empty && !voted_for_another;
   hello.log_is_empty = log_is_empty;
   hello.membership_version = record_ ? record_->membership_version : 0;
@@ -398,8 +401,9 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
            self_.cluster_id + ": check addresses and data directories";
   }
   if (hello.members_hash == self_.members_hash) return std::nullopt;
-  // A founder that starts late has a different member list than the nodes that have joined since.
-  // So accept the sender anyway if it has the same cluster id as a peer that is already accepted.
+  // The hashes may differ within one cluster. A node that has joined hashes the members at the time
+  // of its join, but a founder that starts late hashes the initial members. So accept the sender if
+  // it has the same cluster id as a peer that is already accepted.
   const bool is_cluster_of_founders =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
@@ -621,9 +625,9 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
 //
 // With a membership record:
 // - A node that is listed with its current data directory may vote in the system group.
-// - In a data group, that node may vote only after its promotion. An earlier member with the same
-//   id may once have been the only voter. While replaying that part of the log, the node would
-//   otherwise elect itself.
+// - In a data group, the node may vote only after its promotion to voter. The reason is that an
+//   earlier member with the same id may once have been the only voter. While replaying that part of
+//   the log, the node would otherwise elect itself.
 // - A node that is not listed may not vote. A leader exists and will add the node.
 //
 // Without a membership record:
@@ -647,9 +651,10 @@ inline bool Membership::may_vote(GroupId group, bool has_voted) const {
 inline std::optional<NodeId> Membership::peer_blocking_our_vote() const {
   if (record_) return std::nullopt;
   if (!peers_that_refused_us_.empty()) return *peers_that_refused_us_.begin();
-  // If no founder (initial member) has a log entry, there has never been a leader. This node may
-  // then vote safely, even if it has forgotten an earlier vote. Without this exception, one
-  // founder's stored vote would count as data, and block the founders that start later.
+  // Exception: if no founder (initial member) has a log entry, there has never been a leader. This
+  // node may then vote safely, even if it has lost an earlier vote. Without the exception, a
+  // founder's stored vote would count as data, and would keep the founders that start later from
+  // voting.
   const bool had_no_leader =
       std::all_of(initial_members_.begin(), initial_members_.end(), [&](const auto& founder) {
         const auto peer = peer_hellos_.find(founder.first);

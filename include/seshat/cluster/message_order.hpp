@@ -106,8 +106,8 @@ class MessageReorderBuffer {
   struct SourceQueue {
     std::deque<WaitingMessage> queue;
     std::uint64_t last_handled_number = 0;
-    // The sequence number of the last message that was given up as lost. Lower numbers do not count
-    // as lost, because a restarted publisher uses them again.
+    // The sequence number of the last message that was given up as lost. Only this exact number
+    // counts as lost. Lower numbers do not, because a restarted publisher uses them again.
     std::uint64_t lost_message_number = 0;
   };
 

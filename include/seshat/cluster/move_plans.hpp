@@ -99,9 +99,9 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   }
 }
 
-// Returns the keys that each shard must receive in a reshard. Databases other than 0 are assigned
-// round-robin. Most programs use only the low-numbered databases, so ranges would put all the load
-// on one shard.
+// Returns the keys that each shard must receive in a reshard. The databases other than 0 are
+// assigned round-robin instead of in ranges. Most programs use only the low-numbered databases, so
+// ranges would put all the load on one shard.
 [[nodiscard]] inline std::map<GroupId, KeySet> incoming_keys_for_reshard(
     const ShardMap& map, const AdminRequest& request) {
   const RoutingTable routing(map);
@@ -180,8 +180,8 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   return map;
 }
 
-// Returns whether the cluster has given up on shard `id`. That happens to a shard with neither keys
-// nor a leader.
+// Returns whether shard `id` is abandoned: the cluster no longer uses the shard, because it had
+// neither keys nor a leader.
 [[nodiscard]] inline bool is_shard_abandoned(const ShardMap& map, GroupId id) {
   const auto found = std::ranges::find(map.shards, id, &GroupInfo::id);
   return found != map.shards.end() && found->is_abandoned;
@@ -309,9 +309,9 @@ inline void advance_plan(ShardMap& map, const PlannerInputs& view) {
     const bool is_reported = view.report.move == move.number;
     const State state = is_reported ? view.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
-    // Check that the node that sends the keys is still working on this move. Being reachable is not
-    // enough: a node with a stalled disk may never learn of the move. So the sender must also have
-    // reported on the move, or still lead the source shard.
+    // Check that the node that sends the keys is still working on this move. The sender must be
+    // reachable. It must also have reported on the move, or still lead the source shard, because a
+    // reachable node with a stalled disk may never learn of the move.
     const bool has_sender =
         view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)

@@ -7,9 +7,8 @@
 // the next pause is. The goal is that clients keep 85% of their normal speed. Without clients,
 // there are no pauses. An operator can set a fixed rate instead.
 //
-// The clients' normal speed is measured in long pauses, the baselines. During a short pause,
-// followers and RocksDB are still busy with the copied rows, so the measured speed would be too
-// low.
+// The clients' normal speed is measured in long pauses, called baselines. A short pause would show
+// too low a speed, because followers and RocksDB are then still busy with the copied rows.
 //
 // Threads: one owner. No I/O, no clock.
 #ifndef SESHAT_CLUSTER_MOVE_THROTTLE_HPP
@@ -139,10 +138,11 @@ class MoveThrottle {
 
   // Returns whether the key move must pause to stay below `mb_per_sec`.
   [[nodiscard]] bool must_pause_for_rate_limit(std::uint64_t now_us, std::uint64_t mb_per_sec) {
-    // A pause can end one tick too late. The sender may then exceed the rate to catch up, by at
-    // most this much time.
+    // A pause can end up to one tick too late. The sender may then exceed the rate to catch up.
+    // This constant limits how much lost time it may make up.
     constexpr std::uint64_t kMaxCatchUpUs = 100'000;
-    // The limit for one pause. After a longer pause, MoveSender would be considered stuck.
+    // The longest single pause. After a longer pause, MoveSender::fail_if_stuck() could fail the
+    // move.
     constexpr std::uint64_t kMaxPauseUs = 5'000'000;
     // Client writes are still copied during a pause. Their bytes must not extend the pause.
     if (now_us < resume_at_us_) return true;

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/cluster/placement.hpp - where the replicas of placed shards are, and how they move.
 //
-// A placed shard has replicas on selected nodes only. A replica moves in five steps:
+// A shard is "placed" if it has replicas on selected nodes only, not on all nodes. A replica moves
+// in five steps:
 //
 //   1. The system group's leader records the new location        desired_shard_map()
 //   2. The shard's leader adds the new node as a learner         reconcile_members()
@@ -15,13 +16,14 @@
 // empty and gets no messages. The reports of step 4 tell such a node where to send requests.
 //
 // If a shard loses its majority for good, an operator can recover it from its last replica
-// (try_recover_as_sole_voter()). The shard map first bans the lost nodes, and names one survivor.
-// Only then does the survivor continue as the only voter.
+// (try_recover_as_sole_voter()). The shard map first fences (bans) the lost nodes, and names the
+// surviving node. Only then does that node continue as the only voter.
 //
 // Guarantees: A node counts as removed from a shard only after a leader has committed the removal.
-//             That leader must also have committed at least as far as the node's log reaches. So
+//             That leader's commit position must also have reached the end of the node's log. So
 //             the node has no entry that the shard still needs.
-//             A node leaves the cluster only when no shard has that node or can still add it.
+//             A node leaves the cluster only when it is a member of no shard, and no shard's leader
+//             can still add it.
 // Threads:    the loop.
 // Needs:      cluster/membership.hpp, cluster/replica.hpp. No I/O.
 #ifndef SESHAT_CLUSTER_PLACEMENT_HPP
@@ -120,15 +122,16 @@ class Placement {
   // Starts the next membership change that the shard needs to match the shard map. Call it only
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
-  // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer. If this node
-  // is cut off from some peers, it looks for a fully connected voter instead. Otherwise the leaders
-  // of different groups might be unable to reach each other.
+  // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer::tick(), also
+  // for `is_unused`. If this node is cut off from some peers, transfers leadership to a fully
+  // connected voter instead. Otherwise the leaders of different groups might be unable to reach
+  // each other.
   void transfer_to_preferred_leader(Replica& replica, bool is_unused) {
     if (!shard_map_) return;
     const GroupInfo* info =
         is_on_selected_nodes(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
-    // Ignore a preferred leader that is about to lose its replica. The shard map may name such a
-    // node for a shard without keys.
+    // Ignore a preferred leader that is not among the shard's planned replicas. That can happen for
+    // a shard without keys, whose preferred leader is not kept up to date.
     NodeId preferred = info != nullptr && contains_node(info->replicas, info->preferred_leader)
                            ? info->preferred_leader
                            : self_id();
@@ -233,9 +236,9 @@ class Placement {
   static constexpr std::uint64_t kReconcileIntervalMs = 100;
   // The delay before a leadership transfer is retried. Each failed transfer delays writes.
   static constexpr std::uint64_t kLeaderTransferRetryIntervalMs = 3'000;
-  // How long a link must be down before is_self_partially_partitioned() reports a partial
-  // partition. All nodes notice a crash within this time, so a crash is not mistaken for a
-  // partition.
+  // How long a link must be down before is_self_partially_partitioned() returns true. The delay
+  // keeps a crash from being mistaken for a partition, because all nodes notice a crash within this
+  // time.
   static constexpr std::uint64_t kPartitionDetectionMs = 3'000;
   // The value used instead of kPartitionDetectionMs in a cluster with one shard. This delay is
   // longer because all keys of such a cluster stay available during a partial partition.
@@ -259,8 +262,8 @@ class Placement {
     bool last_leader_still_leads = false;
     raft::Configuration members;      // the committed configuration
     raft::Position members_position;  // the term and commit index reported with `members`
-    // How far the node that leads this shard has applied the system group's log. The value is 0
-    // during a membership change.
+    // The system group's applied index on the node that leads this shard. The index shows which
+    // shard map that leader knows. It is 0 while the shard changes its members.
     Index leader_system_index;
     ShardUsage usage;
     // Has an entry for each node that reports a replica.
@@ -272,8 +275,8 @@ class Placement {
     std::uint64_t replicas_created = 0;
     Leadership remote_leadership;  // the reported leader, used while this node has no replica
     std::uint64_t had_quorum_at_ms = 0;
-    // When the shard last had a leader. It is also refreshed while the system group has no leader,
-    // so that a cluster-wide outage does not cause the shard to be abandoned.
+    // When the shard last had a leader. This time is also refreshed while the system group has no
+    // leader, so that a cluster-wide outage does not cause the shard to be abandoned.
     std::uint64_t had_leader_at_ms = 0;
     // State used while this node leads the shard
     std::uint64_t next_check_at_ms = 0;
@@ -283,8 +286,8 @@ class Placement {
   [[nodiscard]] static bool contains_node(const std::vector<NodeId>& nodes, NodeId node) {
     return std::ranges::count(nodes, node) != 0;
   }
-  // Returns whether this node leads and has an up-to-date commit index. Returns false during a
-  // membership change.
+  // Returns whether this node leads the group, has an up-to-date commit index, and has no
+  // membership change in progress.
   [[nodiscard]] static bool is_leader_with_committed_config(const raft::Raft& raft) {
     return raft.is_leader() && raft.is_current() && raft.configuration_index() != Index{} &&
            raft.configuration_index() <= raft.commit_index() && !raft.configuration().is_joint();
@@ -395,8 +398,9 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
   return map;
 }
 
-// Gives up on empty shards that have had no leader for kAbandonEmptyShardAfterMs. Each abandoned
-// shard wastes a group id, so this happens only if the shard blocks a key move or a node's removal.
+// Marks empty shards as abandoned (no longer used) after kAbandonEmptyShardAfterMs without a
+// leader. A shard is abandoned only if it blocks a key move or a node's removal, because each
+// abandoned shard wastes a group id.
 inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_on_selected_nodes(info.id) || !is_empty_and_leaderless(shard_state(info.id))) continue;
@@ -476,9 +480,9 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   copy_back(used);
 }
 
-// Filters out the hosts that have been unreachable for `replace_after_ms`. They stay cluster
-// members, and get new replicas when they return. Nothing is filtered out if a non-empty shard has
-// no leader, or if fewer than `needed` hosts are usable.
+// Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`. Those nodes
+// stay cluster members, and get new replicas when they return. Returns all hosts if a shard with
+// keys has no leader, or if fewer than `needed` hosts are usable.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
                                                   std::size_t needed) const {
   const auto is_led = [this](const ShardState& shard) {
@@ -538,7 +542,7 @@ inline MoveStatus Placement::key_move_status(const ShardMap& map) const {
 
 // ---- A lost majority ----------------------------------------------------------------------------
 
-// For each shard that has lost its majority, chooses the node that recovers the shard. Also bans
+// For each shard that has lost its majority, chooses the node that recovers the shard. Also fences
 // the lost nodes. Waits for reports from all remaining nodes, because any of them may have the
 // newest replica.
 inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const {
@@ -566,8 +570,8 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
 }
 
 // Makes this node the shard's only voter after the shard has lost its majority. The shard map must
-// first name this node as the survivor and ban the lost nodes. The local Raft configuration may be
-// stale, so voters that have left the cluster or have no replica are ignored.
+// first name this node as the survivor and fence the lost nodes. Ignores members that have left the
+// cluster or report no replica, because the local Raft configuration may be stale.
 inline bool Placement::try_recover_as_sole_voter(GroupId id) {
   ShardState& shard = *shard_states_by_id_.at(id.value);
   const raft::Configuration& members = shard.replica->raft().configuration();

@@ -4,8 +4,8 @@
 //   replicas move ───────────────> balance_preferred_leaders() ──────> updates the shard map
 //   a non-preferred node leads ──> PreferredLeaderEnforcer::tick() ──> transfers leadership
 //
-// Balancing counts shards and ignores their load, because leaders that follow the load would move
-// back and forth. An operator can choose a preferred leader with `seshat transfer-leader ID
+// Balancing counts shards and ignores their load, because balancing by load would move leaders back
+// and forth. An operator can choose a preferred leader with `seshat transfer-leader ID
 // --shard N`. That choice lasts until a replica moves.
 //
 // Threads: the loop.
@@ -43,9 +43,10 @@ inline NodeId node_preferred_by_fewest_shards(const std::vector<GroupInfo>& shar
                           [&](NodeId node) { return count_shards_preferring(shards, node); });
 }
 
-// Makes the node `path.back()` the preferred leader of one shard fewer. The node that gains a shard
-// must have had at most `max_count` shards. This may take a chain: A passes one shard to B, and B
-// passes another to C (an augmenting path). Returns true on success.
+// Takes one shard away from the node `path.back()`, by giving the shard another preferred leader.
+// The node that gains a shard must have had at most `max_count` shards. A chain of moves may be
+// needed: A passes one shard to B, and B passes another to C (an augmenting path). `path` lists the
+// nodes that were already tried. Returns true on success.
 inline bool try_reassign_preferred_leader(std::vector<GroupInfo>& shards, std::vector<NodeId>& path,
                                           std::ptrdiff_t max_count) {
   const NodeId from = path.back();

@@ -73,8 +73,8 @@ class PubSubRelay {
   // How long a node keeps receiving messages after its last subscriber has left. The next
   // subscriber often comes soon.
   static constexpr std::uint64_t kLingerAfterLastSubscriberMs = 10'000;
-  // A node without subscribers asks its peers to stop sending Pub/Sub messages above this rate. At
-  // lower rates, stopping is not worth the risk: a new subscriber can miss a message that is
+  // If messages arrive faster than this, a node without subscribers asks its peers to stop sending.
+  // At lower rates, stopping is not worth the risk: a new subscriber can miss a message that is
   // published before the peers resume.
   static constexpr std::uint64_t kMaxUnwantedMessagesPerSec = 1'000;
   static constexpr std::uint64_t kQueryTimeoutMs = 1'000;
@@ -124,9 +124,9 @@ class PubSubRelay {
   bool publish_to_peers(bool is_sharded, std::string_view channel, std::string_view text,
                         GroupId shard = {});
 
-  // Returns the id of the last Pub/Sub message that this node has published. The id is empty if
-  // that message is not recent. The id is attached to a script's log entry, so that the script's
-  // own messages are delivered after that message.
+  // Returns the id of the last Pub/Sub message that this node has published, or an empty id if that
+  // message is not recent. The caller attaches the id to a script's log entry, so that the script's
+  // messages are delivered after that message.
   [[nodiscard]] PubSubMessageId last_sent_message_id() const {
     return message_id_if_recent(last_sent_message_);
   }
@@ -158,8 +158,9 @@ class PubSubRelay {
     return !is_waiting_for_peers_to_resume_;
   }
 
-  // Delivers the messages from other nodes to the local subscribers. Execute pending client
-  // requests first, so that a SUBSCRIBE takes effect before a message that was published after it.
+  // Delivers the messages from other nodes to the local subscribers. The caller should execute
+  // pending client requests first. A SUBSCRIBE then takes effect before any message that was
+  // published later.
   void deliver_received_messages() {
     for (auto& [from, message] : std::exchange(undelivered_messages_, {}))
       handle_message(from, message);
@@ -205,8 +206,9 @@ class PubSubRelay {
   [[nodiscard]] bool has_subscribers() const {
     return subscribers_ != nullptr && subscribers_->has_subscribers();
   }
-  // Returns the id of `sent` if it was sent recently, or else an empty id. New messages must not
-  // wait for an old one, because a recently started node has never received it.
+  // Returns the id of `sent` if it was sent recently, or else an empty id. A new message must not
+  // name an old one as its predecessor. A recently started node has never received the old message,
+  // and would wait for it in vain.
   [[nodiscard]] PubSubMessageId message_id_if_recent(const SentMessage& sent) const {
     return clock_.now_ms() < sent.at_ms + MessageReorderBuffer::kMaxWaitMs ? sent.id
                                                                            : PubSubMessageId{};

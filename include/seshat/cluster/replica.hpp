@@ -13,9 +13,9 @@
 // sends one message to each peer. New proposals can be held back for a few iterations, so that more
 // of them share a write.
 //
-// Guarantees: every Waiter is called exactly once. A Refusal that says "nothing was appended" is
-//             only used where that is true. A proposal that is in the log can only end with
-//             on_done(), kTimeout or kOutcomeUnknown (docs/consistency.md, "Errors").
+// Guarantees: Every Waiter is called exactly once. Once a proposal is in the log, it can only end
+//             with on_done(), kTimeout or kOutcomeUnknown. Any other Refusal means that nothing was
+//             appended (docs/consistency.md, "Errors").
 // Threads:    none inside; one owner makes every call, including those that report finished I/O.
 // Needs:      raft.hpp, format/records.hpp (GroupId). The daemon (node.hpp) and the simulator both
 //             drive it.
@@ -68,14 +68,16 @@ class Replica {
   // that index as `after`. If the proposal is refused, calls waiter.on_failed() and returns 0.
   Index propose(std::string data, Waiter& waiter);
   // Returns whether a linearizable read may access the state machine now. `after` is the index of
-  // the caller's last write, which the read must see. Reads the clock on every call. After a pause
-  // of the process, a cached time could make an expired lease look valid.
+  // the caller's last write, which the read must see. The function reads the clock on every call,
+  // because a cached time could make an expired lease look valid after the process was paused.
   [[nodiscard]] bool can_read_now(Index after) {
     if (has_disk_failed_) return false;
     const auto index = raft_.lease_read(dependencies_.clock.now_ms());
     return index && raft_.last_applied() >= std::max(*index, clamp_to_last_log_index(after));
   }
-  // Calls waiter.on_read_allowed() as soon as can_read_now(after) is true.
+  // Starts a linearizable read on the leader. Calls waiter.on_read_allowed() once leadership is
+  // confirmed, and the log is applied up to the read index and `after`. Otherwise calls
+  // waiter.on_failed().
   void start_linearizable_read(Index after, Waiter& waiter);
   // Calls waiter.on_read_allowed() as soon as this replica has applied all entries up to `index`. A
   // follower serves reads this way, after getting `index` from the leader.
@@ -101,8 +103,8 @@ class Replica {
   void transfer_leadership_now(NodeId to = {}) {
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to);
   }
-  // Starts a leadership transfer to `to` in a way that clients should not notice. If
-  // LeaderTransferHooks are set, they handle the request.
+  // Starts a graceful leadership transfer to `to`, which clients should not notice. If
+  // LeaderTransferHooks are set, passes the request to them instead.
   void request_leadership_transfer(NodeId to) {
     if (leader_transfer_hooks_.request) return leader_transfer_hooks_.request(to);
     raft_.transfer_leadership(dependencies_.clock.now_ms(), to, true);
@@ -277,7 +279,7 @@ class Replica {
                    ready.committed.back().index);
     }
   }
-  // Shows the current Raft state to the listener, if there is one.
+  // Passes the current Raft state to the listener, if one is listening.
   void report_raft_state() const {
     if (has_active_listener()) dependencies_.listener->on_step(group_, raft_);
   }
@@ -286,8 +288,9 @@ class Replica {
     if (has_disk_failed_) return Refusal::kDiskFailed;
     return lacks_quorum() ? Refusal::kNoQuorum : Refusal::kNotLeader;
   }
-  // Returns `after`, but at most the last log index. A read waits for the write at index `after`.
-  // If a new leader has removed that write from the log, the read could otherwise wait forever.
+  // Returns `after`, but at most the last log index. `after` is the index of a write that a read
+  // waits for. A new leader may have removed that write from the log. Without this limit, the read
+  // could then wait forever.
   [[nodiscard]] Index clamp_to_last_log_index(Index after) const {
     return std::min(after, raft_.log().last_index());
   }
@@ -349,9 +352,9 @@ class Replica {
       read.waiter->on_failed(read_refusal);
   }
   void handle_any_leadership_change();
-  // Returns whether this node has lost leadership since the last process_ready(). A node may be
-  // elected, accept a proposal and be deposed, all between two calls. That counts too, because
-  // another leader's entry may have replaced the proposal.
+  // Returns whether this node has lost leadership since the last process_ready(). Also returns true
+  // if the node was elected, accepted a proposal and was deposed, all since that call. Another
+  // leader's entry may then have replaced the proposal.
   [[nodiscard]] bool has_lost_leadership() const {
     const bool leading = raft_.is_leader();
     if (was_leader_at_last_check_ && (!leading || raft_.current_term() != term_at_last_check_))
@@ -377,7 +380,7 @@ class Replica {
   // The leadership state at the end of the last process_ready()
   Term term_at_last_check_;
   NodeId leader_at_last_check_;
-  // Keeps its value while the group has no leader.
+  // The most recent known leader. It keeps its value while the group has no leader.
   NodeId last_known_leader_;
   bool was_leader_at_last_check_ = false;
 };

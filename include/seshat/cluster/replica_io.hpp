@@ -84,10 +84,11 @@ struct Outcome {
   struct ReadOnlyDuringImport {
     friend bool operator==(ReadOnlyDuringImport, ReadOnlyDuringImport) = default;
   };
-  // A shard refuses to commit multi-shard transactions with this timestamp or an earlier one. The
-  // transaction's coordinator must retry with a later timestamp. The outcome's `kind` is kRetry.
+  // A timestamp that a shard returns when it refuses to commit a multi-shard transaction. The shard
+  // commits no transaction with this timestamp or an earlier one. The transaction's coordinator
+  // must retry with a later timestamp. The outcome's `kind` is kRetry.
   enum class AbortCutoffTimestamp : std::uint64_t {};
-  // What has become of a key move's leftover rows, whose keys belong to another shard. The
+  // The state of the rows that a key move has left in a shard that does not own their keys. The
   // outcome's `kind` is kReply.
   enum class UnownedRowsState : std::uint8_t { kGone = 0, kPurging = 1, kKept = 2 };
   // Extra information about an outcome. The Index alternative is the operation's log index. It is

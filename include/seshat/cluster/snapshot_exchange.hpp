@@ -129,9 +129,10 @@ class SnapshotExchange final : public SnapshotSender {
   }
 
  private:
-  // How many snapshot intervals of log entries may pile up before the database is forced to flush.
-  // The log can be compacted only up to the last flush. Rare flushes write less, because newer
-  // changes overwrite older ones in memory.
+  // The database is forced to flush once the log has this many times snapshot_interval_entries
+  // removable entries. The flush is needed because the log can be compacted only up to the last
+  // flush. It is delayed because rare flushes write less: newer changes overwrite older ones in
+  // memory.
   static constexpr std::uint64_t kSnapshotIntervalsBeforeFlush = 8;
   static constexpr std::uint64_t kRetryDelayMs = 1'000;
   static constexpr std::uint64_t kRetriesBeforeBackoff = 30;
@@ -198,9 +199,10 @@ class SnapshotExchange final : public SnapshotSender {
 
   // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
   void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
-  // Returns whether large entries are filling the log: less than a second after the last
-  // compaction, another one could free more than early_compaction_threshold_bytes(). Such a log is
-  // compacted early, so that RocksDB never has to flush these entries to disk.
+  // Returns whether large entries are filling the log quickly. That is the case if, within a second
+  // of the last compaction, another one could already free more than
+  // early_compaction_threshold_bytes(). Such a log is compacted early, so that its entries are
+  // deleted before RocksDB flushes them.
   [[nodiscard]] bool is_log_filling_quickly(GroupId group, const LogStats& log,
                                             Index compactable) const {
     const auto compacted_at = last_compaction_at_ms_.find(group);
@@ -312,8 +314,8 @@ class SnapshotExchange final : public SnapshotSender {
     const auto kept = pinned_snapshots_.find(group);
     return kept != pinned_snapshots_.end() && kept->second == index;
   }
-  // Removes the group's snapshot unless one is being sent or built. A snapshot keeps old database
-  // files alive, so it takes more disk space the longer it exists.
+  // Removes the group's snapshot, unless it is pinned or a snapshot is being sent or built. A
+  // snapshot keeps old database files alive, so it takes more disk space the longer it exists.
   void remove_snapshot_if_unused(GroupId group) {
     const bool used =
         std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
@@ -526,8 +528,8 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
   const auto found = outgoing_transfers_.find(route);
   if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
   const auto [group, peer] = route;
-  // Only the leader may offer a snapshot. A deposed leader erases the transfer now, so that it can
-  // start a new one if it is quickly reelected.
+  // Only the leader may offer a snapshot. If this node was deposed, erase the transfer at once. A
+  // leftover transfer would block a new one if the node is quickly reelected.
   if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
     remove_damaged_snapshot(group, found->second.index);
@@ -757,9 +759,8 @@ inline void SnapshotExchange::on_receive_failed(GroupId group,
 // ---- Deleting a replica -------------------------------------------------------------------------
 
 inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
-  // Discard a partly received snapshot: no leader will send the rest to a removed node. But if the
-  // replica is already empty, the snapshot may mean that this node is being added again, so keep
-  // it.
+  // Discard a partly received snapshot, because no leader will send the rest to a removed node.
+  // Keep the snapshot if the replica is already empty: this node may be rejoining the shard.
   const auto incoming = incoming_transfers_.find(group);
   if (incoming != incoming_transfers_.end() && incoming->second.is_idle() &&
       !find_replica(group)->raft().is_empty()) {

@@ -43,7 +43,7 @@ class SnapshotStore {
   // Returns the approximate size of the log's entries up to and including `last`.
   [[nodiscard]] virtual std::uint64_t log_size_until(GroupId group, Index last) const = 0;
   // Removes the applied entries up to and including `to`, once the applied state is durable. The
-  // store then calls on_log_cut().
+  // store then calls StoreEvents::on_log_cut().
   virtual void cut_log(GroupId group, Index to) = 0;
   // Starts flushing the group's applied changes to disk, so that the group's log can be compacted.
   virtual void write_soon(GroupId group) = 0;
@@ -68,9 +68,10 @@ class SnapshotStore {
   // Prepares to store an incoming snapshot. `done` gets the writer for its rows, or an error.
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
   // Replaces the group's state and log with the snapshot, once all earlier appends and applies have
-  // finished. Then calls on_snapshot_installed(). The writer must come from receive_snapshot(), and
-  // its finish() must have succeeded. During the installation, the caller may still write the
-  // group's term and vote. It must not append entries, apply entries or install another snapshot.
+  // finished. Then calls StoreEvents::on_snapshot_installed(). The writer must come from
+  // receive_snapshot(), and its finish() must have succeeded. During the installation, the caller
+  // may still write the group's term and vote. It must not append entries, apply entries or install
+  // another snapshot.
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) = 0;
   // Destroys a snapshot writer and deletes the rows it has received. The work runs on a thread that
   // may block.
@@ -95,7 +96,7 @@ struct SnapshotTransferOptions {
 struct SnapshotProgress {
   std::uint64_t sent_bytes = 0;  // bytes sent over all connections of this transfer
   std::uint64_t connection_attempts = 0;
-  // If true, a retry with this snapshot is useless.
+  // Whether the sender could not read its own snapshot. A retry with that snapshot is useless.
   bool is_snapshot_unreadable = false;
 };
 

@@ -37,8 +37,8 @@ class StateMachine {
   virtual ~StateMachine() = default;
   // Applies `entries`, which follow the last applied entry, and returns an Outcome for each applied
   // entry. The call may stop early, but applies at least one entry. After an error, the state is
-  // unchanged and the batch must be discarded. A failed disk read or ApplyOptions::is_urgent may
-  // cause an error on one replica alone. Any other error occurs on every replica.
+  // unchanged and the batch must be discarded. Errors are deterministic, and so occur on every
+  // replica. The exceptions are a failed disk read and an error caused by ApplyOptions::is_urgent.
   [[nodiscard]] virtual Result<std::vector<Outcome>> apply(Batch& batch,
                                                            const std::vector<raft::Entry>& entries,
                                                            const ApplyOptions& options) = 0;

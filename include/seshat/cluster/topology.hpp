@@ -40,9 +40,9 @@ struct ClusterNode {
 
 struct ClusterShard {
   std::vector<SlotRange> slots;
-  // The shard's last known leader; 0 if none was ever known. It stays listed during an election, as
-  // a failed master does in Redis. Otherwise clients would see a slot without a node, and discard
-  // their map of the cluster.
+  // The shard's last known leader; 0 if none was ever known. The old leader stays listed during an
+  // election, as a failed master does in Redis. Otherwise clients would see a slot without a node,
+  // and discard their map of the cluster.
   NodeId leader;
   bool has_leader = false;  // whether the shard has a leader now
   std::vector<NodeId> replicas;
@@ -93,16 +93,16 @@ struct Topology {
   }
 };
 
-// Returns the topology to show to Redis Cluster clients. They assume that a node is either a
-// master, or a replica of all slots of one master. With any other layout, they miss keys, or count
-// them several times.
+// Returns the topology to show to Redis Cluster clients. These clients assume that each node is
+// either a master, or a replica of all slots of one master. With any other layout, they would miss
+// keys, or count keys several times. So the cluster is shown in one of two ways:
 //
 //   any node can serve all slots   one master; all other nodes are its replicas
 //   shards are placed              every node is the master of the shards it leads; no replicas
 //
 // If a shard's leader is down, another master is listed in its place. That master refuses or
-// redirects the shard's requests. Without it, many clients would give up, because a slot would have
-// no reachable master.
+// redirects the shard's requests. Without this stand-in, many clients would give up, because a slot
+// would have no reachable master.
 [[nodiscard]] inline Topology redis_cluster_view(Topology topology) {
   if (topology.gateway) topology.shards = {*topology.gateway};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });

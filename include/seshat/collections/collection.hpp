@@ -14,11 +14,11 @@
 //   type        packed order       tree order                second tree
 //   hash, set   as inserted        hash of the field, field
 //   list        position           position
-//   sorted set  score, member      score, member             hash of the member, member: its score
+//   sorted set  score, member      score, member             (hash of member, member) -> score
 //   stream      key                key (collections/stream.hpp)
 //
 // Errors:  see collections/page_rows.hpp. After the last call, check failed().
-// Threads: as PageRows.
+// Threads: the same rules as for PageRows (collections/page_rows.hpp).
 #ifndef SESHAT_COLLECTIONS_COLLECTION_HPP
 #define SESHAT_COLLECTIONS_COLLECTION_HPP
 
@@ -95,7 +95,7 @@ inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
 // Returns the number of elements of a collection, given the data stored with its key.
 [[nodiscard]] std::uint64_t decode_element_count(std::string_view data);
 // Returns the hash by which fields and members are ordered. The hash also serves as a scan cursor.
-// The algorithm must never change.
+// The algorithm must never change, because the hashes are stored on disk as part of the keys.
 [[nodiscard]] inline std::uint64_t element_hash(std::string_view field) {
   constexpr std::uint64_t kMultiplier = 0x9e3779b97f4a7c15;  // from the golden ratio
   const std::uint64_t hash = fnv1a(field);

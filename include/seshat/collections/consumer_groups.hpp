@@ -16,10 +16,11 @@
 //   02 G 03 id          a pending entry: C, when it was last delivered, how often
 //   02 G 04 C id        the same entry, by consumer
 //
-// Pending counts are not stored. They are computed from the ranks at both ends of a key range.
+// The number of pending entries is not stored. It is computed by subtracting the ranks (positions
+// in the collection) at the two ends of the entries' key range.
 //
 // Errors:  after the last call, check Stream::failed().
-// Threads: as Stream.
+// Threads: the same rules as for Stream.
 #ifndef SESHAT_COLLECTIONS_CONSUMER_GROUPS_HPP
 #define SESHAT_COLLECTIONS_CONSUMER_GROUPS_HPP
 
@@ -155,7 +156,8 @@ class ConsumerGroup {
   }
 
   // Decodes one stored record of a consumer group, and calls on_consumer(name, consumer) or
-  // on_pending(id, entry). Skips the records of secondary indexes.
+  // on_pending(id, entry). Skips the records that serve only as indexes: a consumer's name by
+  // number, and pending entries by consumer.
   template <class OnConsumer, class OnPending>
   static void decode_consumer_or_pending(const Element& element, OnConsumer on_consumer,
                                          OnPending on_pending);

@@ -12,7 +12,7 @@
 // removes it.
 //
 // Errors:  after the last call, check failed(); see collections/page_rows.hpp.
-// Threads: as PageRows.
+// Threads: the same rules as for PageRows.
 #ifndef SESHAT_COLLECTIONS_HASH_HPP
 #define SESHAT_COLLECTIONS_HASH_HPP
 
@@ -161,8 +161,9 @@ class Hash {
     fields_.put_all(fields);
     return size() - before;
   }
-  // Erases fields and returns how many were erased. Expired fields are left in place. They would
-  // not count as erased, and callers save the hash only if the count is above 0.
+  // Erases fields and returns how many were erased. Expired fields are left in place, because
+  // erasing them would be a change that the result does not count. Callers save the hash only if
+  // the result is above 0.
   std::uint64_t erase_all(std::span<const std::string_view> fields) {
     if (!expiry_times_) return fields_.erase_all(fields);
     std::vector<std::string_view> live_fields(fields.begin(), fields.end());

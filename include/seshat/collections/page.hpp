@@ -37,8 +37,8 @@ inline constexpr std::size_t kMaxMergedPageBytes = 1536;
 inline constexpr std::size_t kMaxInlineElementBytes = 512;  // a larger element has a row of its own
 // How much of a large element's key is stored in the leaf.
 inline constexpr std::size_t kInlineKeyPrefixBytes = 128;
-inline constexpr std::size_t kMaxPackedCollectionBytes = 4096;  // a larger one becomes a tree
-inline constexpr std::size_t kMinTreeCollectionBytes = 1024;    // a smaller one is packed again
+inline constexpr std::size_t kMaxPackedCollectionBytes = 4096;  // above this: a tree of pages
+inline constexpr std::size_t kMinTreeCollectionBytes = 1024;    // below this: one row again
 
 // An entry of a B+ tree page: an element in a leaf, or a child pointer in an inner page. The string
 // views point into the page's bytes. In a new or changed entry, they point into the caller's
@@ -257,7 +257,7 @@ inline void encode(const Page& page, std::string& out) {
 
 // Decodes `bytes` into `page`. gnu::flatten keeps the ByteReader in registers, even with -O1.
 [[gnu::flatten]] inline bool decode(std::string_view bytes, Page& page) {
-  // Kept small, because resize() initializes each entry.
+  // The initial capacity is small, because resize() has to initialize each entry.
   constexpr std::size_t kInitialEntryCapacity = 12;
   ByteReader in(bytes);
   const std::string_view level = in.read_bytes(1);

@@ -60,8 +60,8 @@ inline void mark_pages_as_garbage(Batch& batch, const CollectionId& id) {
 }
 
 // The state of a collection's page number allocator, stored in the collection's header. Page
-// numbers have 64 bits, because 32 would run out. The numbers of a deleted subtree are never
-// reused, so a constantly trimmed stream may use a billion each week.
+// numbers have 64 bits, because 32-bit numbers would run out. The page numbers of a deleted subtree
+// are never reused, so a constantly trimmed stream may use up a billion numbers each week.
 struct PageAllocator {
   // The maximum length of the free list. A few entries are enough for a Redis list that is used as
   // a queue, because it reuses pages as fast as it frees them.
@@ -99,7 +99,7 @@ class PageRows {
     return false;
   }
 
-  // Return the total size of the rows that this object has read and written, respectively.
+  // These two functions return the total size of the rows that this object has read or written.
   [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
   [[nodiscard]] std::uint64_t bytes_written() const { return bytes_written_; }
 
@@ -156,8 +156,8 @@ class PageRows {
 //   50 collection page    a subtree was erased: that page and all rows below it are garbage
 //
 // Deleting a large collection takes constant time, because the log entry only writes one of these
-// markers. Once the marker is in RocksDB, each node removes the pages by itself, outside the log.
-// Replicas do so at different times. That is harmless, because no command reads these pages.
+// markers. Once the marker is in RocksDB, each node removes the pages by itself, without a Raft log
+// entry. Replicas do so at different times. That is harmless, because no command reads these pages.
 
 // The result of one call of find_garbage_rows().
 struct GarbageRows {

@@ -6,7 +6,7 @@
 // Scores are doubles without NaN; -0 becomes 0. Members with equal scores are ordered byte by byte.
 //
 // Errors:  after the last call, check failed(); see collections/page_rows.hpp.
-// Threads: as PageRows.
+// Threads: the same rules as for PageRows.
 #ifndef SESHAT_COLLECTIONS_SORTED_SET_HPP
 #define SESHAT_COLLECTIONS_SORTED_SET_HPP
 
@@ -120,8 +120,8 @@ class SortedSet {
   // Erases `count` members from rank `first` on. The cost is O(log n) for each erased member. If
   // most members are erased, the cost is O(log n) for each remaining member instead.
   void erase_range(std::uint64_t first, std::uint64_t count);
-  // Limits erase_range() to about 16 MB of members in memory at a time. The limit affects which
-  // pages are written, so either all replicas must call this function, or none.
+  // Makes erase_range() hold at most about 16 MB of members in memory at a time. The limit affects
+  // which pages are written, so either all replicas must call this function, or none.
   void enable_erase_memory_limit() { max_bytes_per_erase_step_ = 16 << 20; }
 
  private:

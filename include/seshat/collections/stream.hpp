@@ -16,7 +16,7 @@
 // the Redis key (Stream::Metadata).
 //
 // Errors:  after the last call, check failed(); see collections/page_rows.hpp.
-// Threads: as PageRows.
+// Threads: the same rules as for PageRows.
 #ifndef SESHAT_COLLECTIONS_STREAM_HPP
 #define SESHAT_COLLECTIONS_STREAM_HPP
 

@@ -8,7 +8,7 @@
 //   offset   0           4096        8192        12288
 //            [ page 0    ][ no row   ][ page 2 ]  [ page 3 ]      missing bytes are zeros
 //
-// So a change costs one page, and a bitmap with few bits set has few rows.
+// So a small change rewrites only one page, and a bitmap with few bits set has few rows.
 //
 // Errors:  check read_status() after the last call, and discard all results unless it is kFound.
 // Threads: read on any thread that may use the map; write only where log entries are applied.

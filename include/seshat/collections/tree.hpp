@@ -12,7 +12,7 @@
 // Guarantees: The same operations give the same rows, on every machine.
 // Errors:     see collections/page_rows.hpp. If a row can't be read, results are 0 or false, and
 //             PageRows::failed() is true.
-// Threads:    as PageRows.
+// Threads:    the same rules as for PageRows.
 #ifndef SESHAT_COLLECTIONS_TREE_HPP
 #define SESHAT_COLLECTIONS_TREE_HPP
 
@@ -170,7 +170,8 @@ class Tree {
                                           std::uint64_t& erased);
 
   // Writes the changed leaf at the end of search_path_, and updates its ancestors. Splits and
-  // merges pages if needed. `added` is the change in the number of elements.
+  // merges pages if needed. `added` is the change in the number of elements. If `check_all` is set,
+  // every page on the path is encoded and checked again, even if `added` is 0.
   void write_leaf_and_rebalance(std::int64_t added, bool check_all = false);
   static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.entry_index];
@@ -255,8 +256,8 @@ inline bool Tree::decode_page(PathNode& node) {
 }
 
 // Reads page `number` into search_path_[level]. The page is read even if search_path_ still holds
-// it from the last search. Each read is charged to the work budget, and all replicas must charge
-// the same amount for a log entry.
+// it from the last search. The reason is that each read is charged to the work budget. All replicas
+// must charge the same amount for a log entry, whatever their buffers hold.
 inline bool Tree::load_page_into_path(std::size_t level, std::uint64_t number) {
   if (level == kMaxLevels) (void)page_rows_.fail();
   if (!page_rows_.read(number, page_buffer_)) return false;

@@ -93,9 +93,8 @@ class CredentialsLoader {
 
  private:
   // Reports an error if other machines can reach the peer port without authentication. A node with
-  // existing data gets only a warning, so that it still starts after an upgrade. That exception
-  // does not apply if SQL is enabled, because an attacker could then run programs through
-  // PostgreSQL.
+  // existing data gets only a warning, so that it still starts after an upgrade. If SQL is enabled,
+  // it is always an error, because an attacker could then run programs through PostgreSQL.
   void check_peer_port_protection() {
     const auto port = split_host_port(config_.node.internal_addr);
     const bool is_protected =

@@ -8,7 +8,7 @@
 // the flags. To add a setting, add a field to Config, a row to kSettingDefinitions, and a line to
 // seshat.toml.example.
 //
-// Threads: a Config is a plain value, and does not change after startup.
+// Threads: a Config is a plain value.
 // See:     config/rules.hpp for rules across settings, and config.hpp for how settings are read.
 #ifndef SESHAT_CONFIG_KEYS_HPP
 #define SESHAT_CONFIG_KEYS_HPP

@@ -7,8 +7,8 @@
 // Each setting has two names: the one in Redis ("timeout") and its path ("client.timeout"). Values
 // are written as in Redis (yes, no). Error texts are those of Redis 7.4.
 //
-// On SIGHUP, the configuration is read again. Changes to these settings, to certificates and to
-// secrets take effect at once; other changes need a restart. A value from CONFIG SET survives a
+// On SIGHUP, the configuration is read again. Changes to kLiveSettings, cluster.dial, certificates
+// and secrets take effect at once; other changes need a restart. A value from CONFIG SET survives a
 // reload unless the same setting has changed in the file.
 //
 // Threads: any; these are pure functions.

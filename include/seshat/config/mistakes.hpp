@@ -128,9 +128,9 @@ inline constexpr std::string_view kWhitespace = " \t\r\n";
 
 [[nodiscard]] inline bool is_ascii(char c) { return static_cast<unsigned char>(c) < 0x80; }
 
-// Returns the position after the TOML string that begins at `start`. There is one exception. toml++
-// can't parse a non-ASCII character after a backslash in a triple-quoted string. The function then
-// returns that character's position, so that the caller can report it.
+// Returns the position after the TOML string that begins at `start`. If a triple-quoted string has
+// a non-ASCII character after a backslash, returns that character's position instead. toml++ can't
+// parse such a string, so the caller must report it.
 [[nodiscard]] inline std::size_t find_toml_string_end(std::string_view text, std::size_t start) {
   const char quote = text[start];
   const std::string triple_quote(3, quote);

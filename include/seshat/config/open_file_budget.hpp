@@ -57,8 +57,8 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
   return 16 + 4 * config.node.threads + (config.listens_for_peers() ? 10 : 0);
 }
 
-// Returns how many file descriptors to reserve for SQL. A SQL connection uses two descriptors, or
-// three if it reads Redis keys.
+// Returns how many file descriptors to reserve for SQL. The result includes a margin: a SQL
+// connection uses two descriptors, or three if it reads Redis keys.
 [[nodiscard]] inline std::size_t sql_descriptor_count(const Config& config) {
   return config.sql.enabled ? 4 * config.sql.max_connections + 256 : 0;
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/config/profile.hpp - node.profile: settings that are changed together for one purpose.
+// seshat/config/profile.hpp - node.profile: a preset that changes the defaults of several settings.
 //
 //   profile = "applications"    for programs that were written for Redis: values of up to
 //                               16 MB, and any client works with any node
@@ -29,7 +29,8 @@ struct ProfileSetting {
 };
 
 // The lowest request size limit of the "applications" profile: room for two values of the maximum
-// size. The limit grows with the node's memory, because job queues send many jobs in one request.
+// size. A node with more memory gets a higher limit, which helps job queue libraries that send many
+// jobs in one request.
 inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
 // Returns the default request size limit of the "applications" profile: 1/16 of the memory, but
 // between 32 and 256 MB.

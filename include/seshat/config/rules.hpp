@@ -550,8 +550,8 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
 }
 
 // Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb. Explicitly
-// configured sizes are kept, with one exception: if storage.memory_mb was left at its default and
-// is too small for them, they are lowered. Returns a warning for each lowered size.
+// configured sizes are normally kept. They are lowered only if they do not fit and the user has not
+// set storage.memory_mb. Returns a warning for each lowered size.
 [[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
     Config& config, const ExplicitlySetKeys& given) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);

@@ -227,7 +227,8 @@ struct Config {
   // Returns whether this node opens a port for other nodes. A single-node cluster may open this
   // port too, so that new nodes can join.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }
-  // Returns the request size that all nodes accept, even those with less memory or older releases.
+  // Returns a request size limit that is safe for the whole cluster. A limit that was derived from
+  // this node's memory may be too high for nodes with less memory or an older release.
   [[nodiscard]] std::uint64_t cluster_max_request_bytes() const {
     if (!limits.has_automatic_request_size) return limits.max_request_size_bytes;
     return std::max(config::kMinProfileRequestLimitBytes, limits.max_value_size_bytes);

@@ -173,8 +173,8 @@ class EmbeddedNode final : public Database::Node {
   EmbeddedNode(Settings settings, std::function<void(const std::string&)> on_failure)
       : settings_(std::move(settings)), on_failure_(std::move(on_failure)) {}
 
-  // Runs the server until it stops, then destroys it. The server must be destroyed without holding
-  // mutex_. Its destructor runs the remaining callbacks, and a callback that calls execute() would
+  // Runs the server until it stops, then destroys it. The server's destructor runs the remaining
+  // callbacks, which may call execute(). So mutex_ must not be held at that point, or they would
   // deadlock.
   void run_server() {
     name_this_thread("seshat");

@@ -6,11 +6,13 @@
 //   supported version     members are upgraded  the leader    applied stamp    the version here
 //
 // The log contains commands, not their effects, so all nodes must execute a command identically.
-// Any change to a command's writes, reply or step count must therefore depend on this version:
+// If a release changes what a command writes, replies or counts as work, the new behavior must
+// therefore depend on the cluster version:
 //
 //   if (keys.cluster_version() >= ClusterVersion::k1_1) ...
 //
-// Until the version has risen, nodes write only what the older release can read.
+// The cluster version rises only after all members are upgraded. Until then, upgraded nodes write
+// only what the older release can read.
 //
 // Threads: any.
 #ifndef SESHAT_FORMAT_CLUSTER_VERSION_HPP

@@ -16,8 +16,9 @@
 // read. A record with a newer version is refused with an explanation. A decoded std::string_view
 // refers to the input.
 //
-// Most describe() field lists are generated. A new field must be added to any hand-written list.
-// tests/unit/format/wire_codec_test.cpp compares the bytes with those of nanopb.
+// Most describe() field lists are generated from proto/seshat.proto. If you add a field to a record
+// whose list is hand-written, add it to that list, too. tests/unit/format/wire_codec_test.cpp
+// compares the bytes with those of nanopb.
 //
 // Threads: any.
 #ifndef SESHAT_FORMAT_CODEC_HPP
@@ -194,7 +195,7 @@ inline Result<raft::Entry> entry_from_fields(const DecodedEntryFields& fields,
 }  // namespace detail
 
 // Appends `entry` to `out` as a VersionedLogEntry. The record's version is at least `min_version`.
-// Raise it to make older releases refuse the entry.
+// Pass a higher `min_version` to make older releases refuse the entry.
 inline void encode(const raft::Entry& entry, std::string& out, std::uint32_t min_version = 1) {
   append_record(out, LogEntryRow{entry, std::max(record_version_of(entry), min_version)},
                 entry.size_bytes());

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/databases.hpp - the storage numbers and key counts of a group's databases.
 //
-// Row keys identify a Redis database by its storage number, not by the index that clients select:
+// Each Redis database has an index, which clients pass to SELECT, and an internal storage number.
+// The keys of rows on disk contain only the storage number:
 //
 //   index for SELECT          0   1   2  ...  15    16          17          ... 1023
 //   initial storage number    0   1   2  ...  15    2^31 + 16   2^31 + 17   ...
@@ -36,7 +37,8 @@ struct DatabaseState {
 };
 
 // The states of all Redis databases of a Raft group. Databases 16 and above take no memory until
-// their first use. The size matters because this object is copied for each batch of log entries.
+// their first use. This keeps the object small, which matters because it is copied for each batch
+// of log entries.
 class DatabaseStates {
  public:
   DatabaseStates() {

@@ -157,8 +157,8 @@ struct MessageReader {
     return copier.ok;
   }
   // Decodes one string, number or message. Returns false if the input has a number where bytes are
-  // expected. nanopb passes numbers in a temporary stream, which we recognize by its different
-  // `in->callback`.
+  // expected. That case shows in `in->callback`: nanopb passes a number in a temporary stream,
+  // whose callback is not ours.
   template <class Message, class T>
   static bool read_element(pb_istream_t* in, T& value) {
     if constexpr (codec::Text<T>) {

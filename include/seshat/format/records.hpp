@@ -108,9 +108,10 @@ struct MachineState {
   // The log index at which the shard began to record key deletions, which WATCH needs
   // (kv/keyspace.hpp). 0 if recording has not begun.
   Index removals_since = {};
-  // These two fields support WATCH on absent keys. `last_creation` is the index of the last log
-  // entry that created a key. `creation_before_flush` is the value that `last_creation` had at the
-  // last flush or SWAPDB. Tracking begins at `removals_since`.
+  // These two fields let WATCH detect that an absent key may have been created and then flushed.
+  // `last_creation` is the index of the last log entry that created any key.
+  // `creation_before_flush` is the value that `last_creation` had at the last flush or SWAPDB. Both
+  // are tracked from the index `removals_since` on.
   Index last_creation = {};
   Index creation_before_flush = {};
   DatabaseStates databases = {};
@@ -123,8 +124,8 @@ struct MachineState {
   // Number of leftover rows deleted after moving keys between shards.
   std::uint64_t purged_rows = 0;
   ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry
-  // The index of the database being imported, plus one. 0 means all databases. Added in release
-  // 1.1.
+  // While `is_importing` is set: the index of the database being imported, plus one, or 0 if all
+  // databases are imported. Added in release 1.1.
   std::uint32_t imported_database = 0;
 
   [[nodiscard]] bool is_importing_all_databases() const {
@@ -297,8 +298,9 @@ struct Operation {
   // (kv/shards/access_state.hpp).
   std::uint64_t routing_epoch = 0;  // version of the shard map that routed the operation
   std::uint32_t pipeline = 0;       // identifies the client's connection; 0: none
-  // Keeps pipelined writes in order. The shard refuses this write if it has refused an earlier
-  // write of the same connection at or after this log index.
+  // Keeps pipelined writes in order. If the shard has refused an entry of the same connection at or
+  // after this log index, it refuses this write too, so that this write can't overtake the refused
+  // one. 0: no check.
   Index ordered_since = {};
   bool awaits_locks = false;            // the leader may wait for locked keys (node/lock_queue.hpp)
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
@@ -433,7 +435,8 @@ struct ShardMap {
   std::vector<std::uint64_t> fenced = {};
   // The value of `epoch` when routing last changed: keys moved, or `rules_since` was updated.
   std::uint64_t routing_epoch = 0;
-  // The epoch of the last change to the scripts' key restrictions (script_key_scope_of()).
+  // The value of `epoch` when the rule for which keys a script may use last changed
+  // (script_key_scope_of()).
   std::uint64_t rules_since = 0;
   // The latest plan for moving keys between shards, if any.
   std::optional<MovePlan> plan = {};
@@ -541,8 +544,8 @@ struct PeerMessage {
   raft::Message message;
 };
 
-// A hash of what the log entries from `first` to `last` have written on a node. The hash must be
-// equal on all nodes with the same version; see kv/state_digests.hpp.
+// A hash of the rows that the log entries from `first` to `last` have written on a node. If nodes
+// with the same version report different hashes, a replica has diverged; see kv/state_digests.hpp.
 struct StateDigest {
   Index first;
   Index last;
@@ -669,7 +672,7 @@ struct ForwardedReply {
 
 using ForwardedMessage = std::variant<ForwardedRequest, ForwardedReply>;
 
-// ---- Published messages (cluster/pubsub_relay.hpp) ------------------------------------------------
+// ---- Published messages (cluster/pubsub_relay.hpp) ----------------------------------------------
 
 // The kinds of Pub/Sub messages between nodes. The numbers must never change.
 enum class PubSubMessageKind : std::uint8_t {
@@ -689,8 +692,8 @@ struct Published {
   std::uint64_t number = 0;  // a message's sequence number; in a request or reply, the request's id
   std::uint64_t channel_size_bytes = 0;  // length of the channel name at the start of `body`
   std::string body = {};
-  // Keeps Pub/Sub messages in order. Before this message, subscribers must receive everything that
-  // was published by the scripts in the log entry with this index.
+  // A log index that keeps Pub/Sub messages in order. If the scripts in that log entry published
+  // messages, subscribers must receive those before this one.
   Index after_entry = {};
   GroupId after_group = {};  // the group whose log contains `after_entry`
   friend bool operator==(const Published&, const Published&) = default;
@@ -745,8 +748,8 @@ struct Frame {
   std::vector<ForwardedRequest> forwarded;
   std::vector<ForwardedReply> forwarded_replies;
   bool heard = false;  // confirms that the sender has recently heard from the receiver
-  // If not 0, this frame announces a message that is too large for one frame, and this is the size
-  // of its body. The body follows in the `piece` fields of later frames.
+  // If not 0, the body size of a message that is too large for one frame. This frame only announces
+  // the message; the body follows in the `piece` fields of later frames.
   std::uint64_t body_size_bytes = 0;
   std::string piece;  // the next chunk of a large message body
   // Pub/Sub messages and their control messages.

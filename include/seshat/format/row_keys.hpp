@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/row_keys.hpp - the keys of the rows that store a data group.
 //
-// The rows of a data group (column family data_kv). The slot comes first, so that the keys of a
-// slot can be moved, counted and scanned. The hash gives SCAN a cursor that stays valid.
+// A data group stores everything as key-value rows in RocksDB (column family data_kv). The row key
+// of a user's key starts with the slot, so the keys of a slot are adjacent and can be moved,
+// counted and scanned together. A hash of the key follows; it gives SCAN a cursor that stays valid.
 //
 //   row key                                       row value
 //   00                                            MachineState

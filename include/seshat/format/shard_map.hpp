@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/shard_map.hpp - which Raft groups a cluster has, and which of them has a key.
+// seshat/format/shard_map.hpp - the Raft groups of a cluster, and which group owns which keys.
 //
 // The system group records a ShardMap. Nodes open the groups in this map and route requests by it.
 //
@@ -8,7 +8,7 @@
 //                1       data     0 to 16383            1 to 15       all members
 //
 //   two shards   0       system                                       all members
-//   and SQL      1       data     (only the users)                    all members
+//   and SQL      1       data     (only ACL users)                    all members
 //                2       data     0 to 8191             1, 3, 5 ...   placed
 //                3       data     8192 to 16383         2, 4, 6 ...   placed
 //                4       SQL                                          all members
@@ -52,8 +52,9 @@ namespace seshat {
   return map;
 }
 
-// Adds the system group and the databases to a shard map from before release 1.0. Such maps still
-// exist, because the upgrade to 1.0 did not rewrite them. Newer maps are returned unchanged.
+// Completes a shard map from before release 1.0, which lists neither the system group nor the
+// databases. Such maps still exist, because the upgrade to 1.0 did not rewrite them. Newer maps are
+// returned unchanged.
 [[nodiscard]] inline ShardMap upgrade_legacy_shard_map(ShardMap map) {
   if (!map.other_groups.empty() && !map.shards.empty()) return map;
   ShardMap complete = initial_shard_map(1);

@@ -75,8 +75,8 @@ struct Ownership {
   };
 
   // The keys that have moved out of this shard, or are still moving in. The shard hides them from
-  // clients. Other keys that the shard does not own are not listed, because requests for them never
-  // arrive here.
+  // clients. Keys that were never in this shard are not listed, because no shard map routes their
+  // requests here.
   KeySet absent;
   std::uint64_t changed_in = 0;  // ShardMap::epoch when the shard last gained or lost keys
   // The oldest ShardMap::epoch that this shard accepts. Requests that were routed with an older map
@@ -93,8 +93,8 @@ struct Ownership {
   bool is_closed = false;   // requests for `keys` must wait until the move commits or is cancelled
   std::uint64_t token = 0;  // a random id of the process that sends the rows
   std::uint64_t sequence = 0;
-  // Detects whether a database was flushed during the move. This is a hash of the databases'
-  // storage numbers, and a flush assigns a new storage number.
+  // A hash of the moving databases' storage numbers, taken when the move began. A flush assigns a
+  // new storage number, so a different hash shows that a database was flushed during the move.
   std::uint64_t numbers = 0;
   std::vector<KeyCount> counts;  // number of keys that have reached the target shard, by database
 
@@ -131,8 +131,8 @@ struct CommitStep {
 
   Kind kind = Kind::kPrepare;
   TransactionId id = {};
-  // In a kPrepare step: the shard that decides whether the transaction commits. 0 marks a step that
-  // is not part of a client's transaction, but locks a whole shard for a backup.
+  // In a kPrepare step: the shard that decides whether the transaction commits. If 0, the step is
+  // not part of a client's transaction; it locks the whole shard for a backup.
   GroupId home = {};
   std::vector<GroupId> others = {};  // in a kCommit step: the other participating shards
   bool needs_absent_keys = false;  // the transaction requires that none of its keys exist (MSETNX)

@@ -73,9 +73,9 @@ class ApplyReportQueue {
   }
 
   // ---- Applying
-  // Starts the report for the next batch of log entries. The order of the assignments matters,
-  // because another thread may call try_enable_reporting() at the same time. That call must return
-  // false if this batch goes unreported.
+  // Starts the report for the next batch of log entries. Another thread may call
+  // try_enable_reporting() at the same time, and must get false if this batch goes unreported. That
+  // is why `has_unreported_batch_` is set before `is_reporting_enabled_` is read.
   void begin_batch() {
     has_unreported_batch_ = true;
     should_report_batch_ = is_reporting_enabled_;
@@ -198,9 +198,9 @@ struct ReadyKeys {
     std::ranges::sort(sorted, {}, [](const auto* entry) { return entry->second.fill_order; });
     return sorted;
   }
-  // Merges `gain` into the report for `key`. If the report already says to wake all clients, it
-  // stays that way. For example, the clients blocked on a deleted stream must wake up even if the
-  // key is then recreated.
+  // Merges `gain` into the report for `key`. A report that says to wake all clients is never
+  // overwritten. For example, the clients blocked on a deleted stream must wake up even if the key
+  // is then recreated.
   void add(Key key, const KeyReadiness& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
     KeyReadiness& known = at->second;

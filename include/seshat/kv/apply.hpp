@@ -50,9 +50,9 @@ namespace kv {
 [[nodiscard]] std::string_view size_error(const Command& command,
                                           std::span<const std::string_view> args,
                                           const CommandToApply& to_apply);
-// Rolls back the transaction or script if `reply` reports an exceeded limit. This applies only to
-// limits that Redis does not have. Programs written for Redis do not expect these errors, so
-// without a rollback their work would stay half done.
+// Rolls back the transaction or script if `reply` is an error about a limit that only Seshat has.
+// Programs written for Redis do not expect such errors, so without a rollback their work would stay
+// half done.
 void undo_if_limit_error(const CommandToApply& to_apply, std::string_view reply);
 
 }  // namespace kv

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/called_commands.hpp - the commands that scripts called, for MONITOR and commandstats.
 //
-// A script's calls are collected in a report, which travels with the reply. They can't be counted
-// at once, because the script may run on another thread or node, or be stopped and run again.
+// A script's calls are collected in a report, which is returned along with the script's reply. The
+// calls can't be added to the statistics as they happen: the script may run on another thread or
+// node, and it may be stopped and run again. A report has these kinds of lines:
 //
 //   set 2 0               for each command: how often it was called, and how often it failed
 //   0 "set" "k" "v"       for each call, if MONITOR is on: the database and the arguments
@@ -90,10 +91,10 @@ class ScriptCallRecorder {
     return keys;
   }
 
-  // These markers flag a script as unsafe for sharding. encode_report() lists them among the names
-  // of the called commands. kCrossSlotMarker means that the script would fail if database 0 were
-  // sharded. kCrossDatabaseMarker means that the script would fail in any cluster with several
-  // shards.
+  // These markers say that a script would break if the cluster were sharded. encode_report() lists
+  // them as if they were called commands. kCrossSlotMarker means that the script would fail if
+  // database 0 were sharded. kCrossDatabaseMarker means that the script would fail in any cluster
+  // with several shards.
   static constexpr std::string_view kCrossSlotMarker = "!slots";
   static constexpr std::string_view kCrossDatabaseMarker = "!databases";
   // Records the marker `name`, unless it is already recorded.

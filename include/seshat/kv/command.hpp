@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/command.hpp - the table entry that defines a command, and its function's context.
+// seshat/kv/command.hpp - the table entry that defines a command, and its handler's arguments.
 //
 //   {.name = "get", .read = &get, .arity = 2, .flags = kReadOnly, .keys = {1, 1, 1}, ...}
 //
@@ -45,7 +45,7 @@ using Args = std::span<const std::string_view>;  // a command's name, followed b
 // The value of ReadCall::first_key_position if no hash slot was precomputed. No argument has this
 // position.
 inline constexpr int kNoKeyPosition = 1 << 30;
-// The lowest work limit for a script that runs as a read, measured in Lua instructions. The limit
+// A script that runs as a read may always execute at least this many Lua instructions. The number
 // can be high, because reads do not delay writes.
 inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 
@@ -65,16 +65,16 @@ struct ReadCall {
   Args args;
   Slot slot;  // the slot of the first key
   ReadScratch& scratch;
-  // For expiry checks.
+  // The clock values that decide whether a key has expired, or a way to get them when needed.
   std::variant<ExpiryCheckTimes, LazyReadTimes> clock;
   int first_key_position = 1;  // position in `args` of the key from which `slot` was computed
   std::optional<std::uint64_t> key_count = {};  // for DBSIZE; nullopt: read the count from `map`
-  // The limits on reply size and work. Only commands with many keys or values approach these
-  // limits.
+  // The limits on the reply's size and on CPU work. They matter only for commands that read many
+  // keys or values.
   Budget budget = {};
   std::uint32_t database = 0;  // the database that the client has selected
-  // The number that identifies `database` in row keys (format/databases.hpp). Scans use this field
-  // only inside a transaction or script.
+  // The number that identifies `database` in row keys (format/databases.hpp). A scan outside a
+  // transaction or script ignores this field, and reads the number from `map`.
   std::uint32_t database_storage_number = 0;
   // The seed for commands that choose elements at random. In a log entry, every replica uses the
   // same seed. 0 means that the command picks its own seed.
@@ -216,8 +216,8 @@ inline void reply_invalid_expire_time(const WriteCall& call) {
 // ---- The table ----------------------------------------------------------------------------------
 
 // The RESP2 encoding of a null array. Write commands must append this constant instead of calling
-// null_array(). Their replies are first built in RESP3, which has no null array. A RESP2 client
-// would therefore receive the result of null_array() as a null string.
+// resp::Writer::null_array(). The reason: their replies are built in RESP3 and converted later, and
+// RESP3 has only one kind of null. The conversion would turn that null into a RESP2 null string.
 inline constexpr std::string_view kNullArrayReply = "*-1\r\n";
 
 // The size limit for channel names and subscription patterns.
@@ -262,15 +262,15 @@ void bound_write_handler(WriteCall& call) {
   kFunction(call, kConstants...);
 }
 
-// Returns the timeout of a blocking request in ms: 0 for no timeout, nullopt if it does not block.
+// Returns how long a request may block, in ms: 0 for forever, nullopt if the request never blocks.
 // The server does the waiting (server/blocked_clients.hpp). If the command replies with null, the
 // server retries it once one of its keys gains an element. In MULTI and scripts, null is the final
 // reply.
 using BlockTimeoutFunction = std::optional<std::uint64_t> (*)(Args args);
 // Returns whether these arguments make a write command read-only.
 using IsReadOnlyFunction = bool (*)(Args args);
-// Returns the stream consumer group that a request reads for. Clients in different consumer groups
-// can all receive the same stream entry.
+// Returns the stream consumer group that a request reads for. The server needs the group to wake
+// blocked clients: a new stream entry can serve one client in each group.
 using ConsumerGroupFunction = std::string_view (*)(Args args);
 // Builds an AdminRequest from the arguments. If the function returns an error text, the request is
 // not sent.
@@ -284,7 +284,8 @@ enum class CommandKind : std::uint8_t {
   kWrite,      // changes keys when its log entry is applied, on every replica
   kAdmin,      // turns its arguments into an AdminRequest, which the cluster carries out
   kLocal,      // answers from the session and the server, and never touches Raft
-  // The remaining kinds are local commands. Most of their code is in server/requests/executor.hpp.
+  // The remaining kinds are local commands that need special handling. Most of their code is in
+  // server/requests/executor.hpp.
   kExec,
   kChangeUsers,
   kBackup,
@@ -293,8 +294,9 @@ enum class CommandKind : std::uint8_t {
   kCountSubscribers,
 };
 
-// The command flags of Redis, named as COMMAND shows them. kConnectionCategory and kDangerous stand
-// for ACL categories (kv/permissions.hpp).
+// The properties of a command. The first group holds Redis' command flags, named as COMMAND shows
+// them. kConnectionCategory and kDangerous are exceptions: they put the command into an ACL
+// category (kv/permissions.hpp).
 enum CommandFlag : std::uint32_t {
   kWrite = 1U << 0,
   kReadOnly = 1U << 1,
@@ -319,7 +321,7 @@ enum CommandFlag : std::uint32_t {
   kScripting = 1U << 20,           // runs, stores or removes scripts: needs OperationType::kScripts
   kNoMulti = 1U << 21,             // not allowed inside a transaction
   kNotQueuedInMulti = 1U << 22,    // runs immediately inside MULTI, and is not queued
-  kClearsWatches = 1U << 23,       // clears the client's watches; runs after pending WATCHes
+  kClearsWatches = 1U << 23,       // clears the client's watches; waits for earlier WATCHes
   kSelectsDatabase = 1U << 24,     // SELECT: changes the database of later commands
   kWaitsForReplies = 1U << 25,     // runs after all earlier requests of its client are answered
   kSubscribes = 1U << 26,          // the command subscribes to channels, as SUBSCRIBE does
@@ -348,7 +350,7 @@ enum class AccessScope : std::uint8_t {
 // How the replies of several shards become one, like Redis' response_policy.
 enum class ReplyMergePolicy : std::uint8_t {
   kAllSucceeded,  // return the first error; if all shards succeed, return any one reply
-  kOneSucceeded,  // like kAllSucceeded, but ignores "not found" if any shard succeeds
+  kOneSucceeded,  // like kAllSucceeded, but one success overrides "Library not found"
   kSum,
   kLogicalAnd,   // combine the shards' arrays with AND, element by element
   kConcatenate,  // concatenate the shards' arrays
@@ -423,7 +425,8 @@ class OptionalFunction {
 struct Command {
   std::string_view name;  // the name in lower case; a subcommand has the form "client|list"
   // The functions that implement the command. Usually only one is set, and it determines `kind`.
-  // Script commands set two: `read` is tried first if allowed, and `write` runs in log entries.
+  // Script commands such as EVAL set two: `read` tries to run the script without a log entry, and
+  // `write` runs it when a log entry is applied.
   OptionalFunction<ReadFunction> read = {};
   OptionalFunction<WriteFunction> write = {};
   OptionalFunction<LocalFunction> local = {};
@@ -444,7 +447,8 @@ struct Command {
   std::span<const Command> subcommands = {};
   BlockTimeoutFunction block_timeout = nullptr;       // null if the command never blocks
   ConsumerGroupFunction consumer_group_of = nullptr;  // returns the consumer group of an XREADGROUP
-  // Detects BITFIELD requests that only read. They run as the command's "_ro" variant.
+  // Returns whether a request of this write command only reads. Such a request runs as the
+  // command's "_ro" variant. Only BITFIELD sets this field.
   IsReadOnlyFunction is_read_only_request = nullptr;
   // How the command's RESP3 reply is converted for RESP2 clients.
   Resp2Conversion resp2_conversion = Resp2Conversion::kStandard;

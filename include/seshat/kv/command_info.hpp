@@ -54,8 +54,8 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
 }
 
 // Returns the command tips that tell cluster clients where to send a command (request_policy) and
-// how to merge the replies (response_policy). By default, clients concatenate the replies. See
-// https://redis.io/docs/latest/develop/reference/command-tips/
+// how to merge the replies (response_policy). Without a response_policy, clients concatenate the
+// replies. See https://redis.io/docs/latest/develop/reference/command-tips/
 inline std::vector<std::string> routing_policy_tips(const Command& command) {
   constexpr std::array<std::string_view, 8> kResponsePolicies = {
       "all_succeeded", "one_succeeded", "agg_sum", "agg_logical_and", "", "", "special", "special"};

@@ -338,9 +338,9 @@ inline bool is_valid_payload(PayloadReader& input, std::size_t size_bytes, std::
          longest_bytes <= max_value_size_bytes;
 }
 
-// Returns the work limit for validating a RESTORE payload. The early argument check may give up on
-// a large payload. That is safe, because RESTORE validates the payload again when it is applied,
-// within the log entry's work limit.
+// Returns the work limit for validating a RESTORE payload. The check that runs before the command
+// is proposed may give up on a large payload. That is safe, because RESTORE validates the payload
+// again when it is applied, within the log entry's work limit.
 [[nodiscard]] inline std::uint64_t validation_work_limit(const WriteCall& call) {
   constexpr std::uint64_t kMaxEventLoopWorkUnits = 50'000;
   if (call.entry == nullptr)
@@ -382,7 +382,8 @@ inline void dump_hash(const ReadCall& call, CollectionReader& in, std::string& p
   });
 }
 
-// Writes the stream at args[1] to `payload` in RDB format. Returns false if it can't be read.
+// Writes the stream at args[1] to `payload` in RDB format. Returns false if the stream's contents
+// can't be encoded.
 inline bool dump_stream(const ReadCall& call, CollectionReader& in, std::string& payload) {
   collections::Stream* stream = in.open<ValueType::kStream>(call.args[1]);
   if (stream == nullptr) return true;
@@ -542,8 +543,8 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
 
 // SESHAT.XRESTORE key part ...
 // Restores a stream from a backup. Each `part` is a piece of the stream, such as an entry or a
-// consumer group (backup/record.hpp). It is safe to send a part twice. Standard Redis commands are
-// not enough, because they can't mark a deleted stream entry as pending.
+// consumer group (backup/record.hpp). It is safe to send a part twice. This command exists because
+// standard Redis commands can't restore a pending entry that was deleted from its stream.
 inline void xrestore(WriteCall& call) {
   // The cost of each argument in a stream part. It counts towards the log entry's work limit.
   constexpr std::uint64_t kWorkPerArgument = 20;
@@ -627,8 +628,8 @@ inline void restore_key(WriteCall& call, const RestoreOptions& options, std::str
 }
 
 // RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
-// Creates a key from a DUMP payload. The command is charged for unpacking the payload or for
-// storing it, whichever is more work.
+// Creates a key from a DUMP payload. The work that counts against the log entry's limit is that of
+// validating the payload or that of storing it, whichever is larger.
 inline void restore(WriteCall& call) {
   constexpr std::uint64_t kWorkPerPayload = 5000;
   const auto options = parse_restore_options(call);

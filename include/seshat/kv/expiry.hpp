@@ -4,16 +4,16 @@
 //   a key is due ──> the leader scans the expiry index ─┬─> expired keys ──> removal log entries
 //                                                       └─> the time at which the next key is due
 //
-// Rows identify their database by an internal number (DatabaseState::number). The index has
-// two parts: one for internal number 0, and one for all other databases (kv/keyspace.hpp). Each
-// part is sorted by time, so the next key to expire is in the first row of one of the parts.
+// The expiry index has one row for each key that can expire (format/row_keys.hpp). It has two
+// parts: one for the database with storage number 0, and one for all other databases. Each part is
+// sorted by expiry time, so the next key to expire is in the first row of one of the parts.
 //
 // Each scan starts where the previous one ended, to avoid the tombstones of removed rows. If a
 // write adds a row before that position, a later scan starts further back.
 //
 // A round is a series of back-to-back scans. It removes all keys that had expired when the round
-// began. Rounds start at least kMinRoundIntervalMs apart, because each one forces a disk write.
-// When clients set many expiry times, the scans grow larger to keep up.
+// began. Rounds start at least kMinRoundIntervalMs apart, because their log entries force a disk
+// write. When clients set many expiry times, the scans grow larger to keep up.
 //
 // Reads never return an expired key, even if its row still exists (kv/keyspace.hpp). A removal
 // entry lists keys and their databases. Each replica removes a listed key only if the key has
@@ -60,7 +60,7 @@ struct ExpiredKeys {
   std::vector<std::string> keys;
   // The earliest time at which a further key may expire; 0 if the scan has failed.
   std::uint64_t next_expiry_at_ms = 0;
-  // For each of `keys`, the internal number of its database (DatabaseState::number).
+  // For each of `keys`, the storage number of its database (DatabaseState::number).
   std::vector<std::uint32_t> database_numbers = {};
   ExpiryCursor begin = {};  // index position of the first key found
   ExpiryCursor end = {};    // index position after the last key found
@@ -160,9 +160,9 @@ class ExpiryScheduler final : public Waiter {
   // The phase of key expiry. kHasMore means that another scan should follow at once.
   enum class State : std::uint8_t { kIdle, kScanning, kRemoving, kHasMore };
 
-  // Ends a scan of the expiry index, and decides whether the next scan starts at once. If some
-  // expired keys were not removed, the cursor stays in place, so that a later scan finds them
-  // again.
+  // Ends a scan of the expiry index, and decides whether the next scan starts at once. If a removal
+  // entry failed or ran out of time, the cursor does not advance, so that a later scan finds the
+  // remaining keys again.
   void end_scan() {
     if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
@@ -188,12 +188,12 @@ class ExpiryScheduler final : public Waiter {
 namespace expiry_detail {
 
 // A scan of the expiry index stops after skipping this many obsolete rows, such as those of a
-// flushed database. It then reports the time in its current row as the next expiry time. At worst,
-// the next scan runs too early.
+// flushed database. The scan then reports the time of the row at which it stopped as the next
+// expiry time. No live key expires before that time, so at worst the next scan runs too early.
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
-// the internal number 0, and part 1 covers all others. `absent` holds the slots and databases that
+// the storage number 0, and part 1 covers all others. `absent` holds the slots and databases that
 // this shard does not own; their keys are skipped.
 inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map,
                                          const ExpiryScanRequest& scan, const MachineState& state,

@@ -73,8 +73,8 @@ constexpr CommandEventNames element_removal_event_names(std::string_view name,
   return {name, event_class, write_event, {}, "del", {}, {}, true};
 }
 
-// The event names of each command. Names that depend on the arguments are empty here. The last row
-// is the fallback for all other commands.
+// The event names of each command. A name that depends on the arguments or on the data is empty
+// here, and is set when the command runs. The last row is the fallback for all other commands.
 inline constexpr auto kEventNamesByCommand = std::to_array<CommandEventNames>({
     {"append", kStringEvents, "append"},
     {"bitfield", kStringEvents, "setbit"},
@@ -409,8 +409,8 @@ inline void KeyEventCollector::on_key_written(std::uint32_t database, std::strin
     add_if_enabled(kGenericEvents, names.persist_event, database, key);
 }
 
-// Records the events for the removal of `key`. Our MOVE writes the new key before it removes the
-// old one. Its events are reordered here, because Redis sends "move_from" before "move_to".
+// Records the events for the removal of `key`. For MOVE, also swaps the last two events: Seshat
+// writes the new key before it removes the old one, but Redis sends "move_from" before "move_to".
 inline void KeyEventCollector::on_key_removed(std::uint32_t database, std::string_view key) {
   const bool is_source = !source_key_event_names_.command.empty() && key == source_key_;
   const CommandEventNames& names = is_source ? source_key_event_names_ : event_names_;

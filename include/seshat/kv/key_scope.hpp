@@ -4,7 +4,7 @@
 //   database 0       a command's keys must share one slot, except for MSET and similar commands
 //   other databases  any keys of the same database may be used together
 //
-// The rules do not depend on which shard owns a slot or a database. The error texts below must be
+// These rules apply even if the keys happen to be in the same shard. The error texts below must be
 // the same on every replica. A script can store an error text in a key, so different texts would
 // make the replicas diverge.
 //
@@ -68,8 +68,9 @@ inline constexpr std::string_view kSortPatternsError =
   return false;
 }
 
-// Returns the error text if the command needs data outside one shard, or "" if it does not. The
-// keys that the command names are not checked here.
+// Returns the error text if the command needs data outside one shard, or "" if it does not.
+// `is_single_shard` means that the selected database lies entirely in one shard. The keys that the
+// command names are not checked here.
 [[nodiscard]] inline std::string_view find_cross_shard_error(const Command& command, Args args,
                                                              bool is_single_shard) {
   switch (command.access_scope) {

@@ -45,10 +45,10 @@
 
 namespace seshat {
 
-// Decides which script compilations are charged to the work limit of a log entry. All replicas must
-// make the same decision, regardless of what they have cached. The entry's first compilation is not
-// charged, because it has a separate limit. Rerunning one of the entry's last few scripts is not
-// charged either, because every replica caches those scripts.
+// Decides whether compiling a script counts against the work limit of a log entry. All replicas
+// must decide alike, so the decision can't depend on whether this replica has the script cached.
+// The entry's first script is free, because its compilation has a separate limit. Rerunning one of
+// the entry's last few scripts is free too, because every replica still has those scripts cached.
 class ScriptCompileTracker {
  public:
   // Records that the log entry runs the script `id`. Returns whether compiling the script counts
@@ -90,7 +90,8 @@ class KeyAccessObserver {
 class Keyspace {
  public:
   static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
-  // Copying this many bytes costs as much as writing one byte; see charged_memory_bytes().
+  // For the memory limit, this many copied bytes count as one written byte; see
+  // charged_memory_bytes().
   static constexpr std::uint64_t kWriteToCopyCostRatio = 32;
   // Buffers that are reused for every log entry, to avoid allocations.
   struct ScratchBuffers {
@@ -137,8 +138,9 @@ class Keyspace {
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
     return is_import_batch_ ? 0 : machine_state_.time_ms;
   }
-  // Marks this log entry as part of an import (kv/commands/import.hpp). No key expires during it.
-  // `database` is the only database that the import changes, or nullopt if it may change any.
+  // Marks this log entry as part of an import (kv/commands/import.hpp). No key expires while the
+  // entry is applied. `database` is the only database that the import changes, or nullopt if it may
+  // change any.
   void begin_import_batch(bool is_last, std::optional<std::uint32_t> database) {
     is_import_batch_ = true;
     machine_state_.is_importing = !is_last;
@@ -152,8 +154,8 @@ class Keyspace {
                : std::nullopt;
   }
   [[nodiscard]] bool is_import_batch() const { return is_import_batch_; }
-  // Returns whether the selected database is reserved for an import. Always false for the import's
-  // own log entries.
+  // Returns whether a running import blocks writes to the selected database. Always false for the
+  // import's own log entries.
   [[nodiscard]] bool is_locked_by_import() const {
     return machine_state_.is_importing_database(selected_database_) && !is_import_batch_;
   }
@@ -227,7 +229,7 @@ class Keyspace {
   [[nodiscard]] bool is_watched_key_unchanged(std::string_view key, const struct WatchToken& token);
   // Returns the earliest expiry time that this log entry has set, or kNeverExpires.
   [[nodiscard]] std::uint64_t earliest_new_expiry_ms() const { return earliest_new_expiry_ms_; }
-  // Returns the number of schedule_expiry_scan() calls for this log entry.
+  // Returns how many expiry times this log entry has set (calls of schedule_expiry_scan()).
   [[nodiscard]] std::uint64_t new_expiry_count() const { return new_expiry_count_; }
   // Returns the size of the values and pages that the log entry has written.
   [[nodiscard]] std::uint64_t written_bytes() const {
@@ -239,8 +241,8 @@ class Keyspace {
     const bool counts_copies = cluster_version() == ClusterVersion::k1_0;
     return written_bytes() + (counts_copies ? copied_bytes_ / kWriteToCopyCostRatio : 0);
   }
-  // Returns how much memory this log entry may use. `reply_bytes` and `memory_bytes` are the
-  // configured limits.
+  // Returns how much memory this log entry may use. `reply_bytes` is the size limit for the entry's
+  // replies, and `memory_bytes` is the configured memory limit for one write.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t reply_bytes,
                                                  std::uint64_t memory_bytes) const {
     if (cluster_version() == ClusterVersion::k1_0 || rows_.budget().must_finish_quickly)
@@ -262,7 +264,8 @@ class Keyspace {
   void attach_observer(ReadyKeyReports& reports) {
     if (reports.should_report_batch()) ready_key_reports_ = &reports;
   }
-  // Keeps the next put() of a stream from waking blocked clients. For writes that append nothing.
+  // Keeps the next put() of a stream from waking blocked clients. Call it if the write does not
+  // affect those clients.
   void skip_next_stream_wakeup() { skips_next_stream_wakeup_ = true; }
   // Returns the next pseudo-random number. Every replica gets the same sequence.
   [[nodiscard]] std::uint64_t next_random();
@@ -272,12 +275,13 @@ class Keyspace {
   // memory limits.
   [[nodiscard]] Batch& unbudgeted_rows() { return unbudgeted_rows_; }
   void attach_observer(KeyAccessObserver& observer) { key_access_observer_ = &observer; }
-  // Keeps new collection ids from colliding with those that were moved here from another shard.
-  // `tag` is this shard's group id, and becomes the high bits of each new collection id.
+  // Sets the high bits of each new collection id to `tag`, which is this shard's group id. New ids
+  // then can't collide with the ids of collections that were moved here from another shard.
   void set_collection_id_prefix(std::uint64_t tag) { collection_id_prefix_ = tag; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
-  // Makes the next scan for expired keys start no later than the expiry time `at_ms`.
+  // Makes sure that the scan for expired keys finds keys that expire at `at_ms` or later, even if
+  // the scan has already passed that time (kv/expiry.hpp).
   void schedule_expiry_scan(std::uint64_t at_ms) {
     earliest_new_expiry_ms_ = std::min(earliest_new_expiry_ms_, at_ms);
     ++new_expiry_count_;
@@ -388,13 +392,14 @@ class Keyspace {
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
-  // Makes written_bytes() count only the last value if a log entry writes a key several times.
+  // Subtracts the loaded key's old value from written_bytes() if this log entry wrote that value. A
+  // key that is written several times then counts only once.
   void subtract_overwritten_bytes() {
     if (loaded_row_exists_ && loaded_value_.mod_index == entry_index_)
       written_value_bytes_ -= loaded_value_.data.size();
   }
-  // Returns the log index of the last recorded deletion in the loaded key's hash bucket, or 0.
-  // WATCH uses this index to check absent keys.
+  // Returns the log index of the last recorded removal of any key in the loaded key's hash bucket,
+  // or 0. EXEC uses this index to check watched keys that are absent.
   [[nodiscard]] Index last_removal_index();
   void record_key_removal(Index index);
   // Records that the current log entry has created a key. EXEC needs this to check watched keys
@@ -455,13 +460,13 @@ struct WatchToken {
   // deletions.
   Index watch_index;
   std::uint32_t database = 0;
-  // The database's internal number, which changes when the database is flushed or swapped.
+  // The database's storage number, which changes when the database is flushed or swapped.
   std::uint32_t database_number = 0;
 
   friend bool operator==(const WatchToken&, const WatchToken&) = default;
 };
 // Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `number`
-// is the database's internal number. The caller must set `token.database`.
+// is the database's storage number. The caller must set `token.database`.
 [[nodiscard]] Lookup read_watch_token(const OrderedMap& map, std::string_view key,
                                       const ExpiryCheckTimes& times, WatchToken& token,
                                       std::uint32_t number = 0);
@@ -630,8 +635,8 @@ inline bool Keyspace::erase(std::string_view key, PageHandling pages) {
   (void)rows_.try_charge_work(kWorkPerChangedRow);
   subtract_overwritten_bytes();
   adjust_key_count(-1);
-  // Record the removal for WATCH. Removing an expired key is not a change that clients can see, so
-  // that removal is backdated to the key's last write.
+  // Record the removal for WATCH. Clients already see an expired key as absent, so removing it must
+  // not count as a new change. Such a removal gets the log index of the key's last write.
   record_key_removal(existed ? entry_index_ : loaded_value_.mod_index);
   is_key_loaded_ = false;
   return existed;
@@ -805,9 +810,9 @@ inline void Keyspace::record_key_removal(Index index) {
                        value_buffer_);
 }
 
-// Returns whether a watched key is unchanged since WATCH created `token`. An absent key may have
-// been created and then flushed, which leaves no trace. So an absent key counts as changed if any
-// key at all was created between WATCH and a flush.
+// Returns whether a watched key is unchanged since WATCH created `token`. A key that was absent at
+// WATCH may have been created and then flushed, which leaves no trace. To be safe, such a key
+// counts as changed if any key at all was created between the WATCH and the flush.
 inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
   const bool was_emptied = database_storage_number_ != token.database_number;

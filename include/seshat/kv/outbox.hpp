@@ -2,14 +2,16 @@
 // seshat/kv/outbox.hpp - executes the commands of seshat.at_commit() exactly once.
 //
 // A committed SQL transaction leaves its Redis commands in an outbox table, one command per row.
-// The SQL leader groups rows into a numbered batch and commits the grouping. It then sends each
-// command to the shard that owns its keys (sql/postgres/outbox_delivery.hpp). A command may arrive
-// twice: a new leader resends the batch after a crash, and an old leader's request may be delayed.
+// The SQL leader assigns rows to a numbered batch, and commits that assignment. The leader then
+// sends each command to the shard that owns its keys (sql/postgres/outbox_delivery.hpp). A command
+// may arrive twice: a new leader resends the batch after a crash, and an old leader's request may
+// be delayed.
 //
 // Batch numbers increase, and so do the row ids within a batch. To detect duplicates, it is
 // therefore enough to remember the last executed row. A DeliveryProgress does that for one outbox
-// table in one slot or database. It moves between shards with the keys. It also holds the errors of
-// the last batch, so that a resent batch returns the same errors.
+// table in one slot or database. When that slot or database moves to another shard, its
+// DeliveryProgress moves too. A DeliveryProgress also holds the errors of the last batch, so that a
+// resent batch returns the same errors.
 //
 //   progress row, key:    78  slot or database (2 bytes)  source table
 //   progress row, value:  batch number (8 bytes)  row id (8 bytes)  "id error\n" ...
@@ -66,8 +68,7 @@ inline constexpr char kProgressKeyPrefix = '\x78';
   return key.append(source);
 }
 
-// Extracts the slot or database from `key`, which must be a result of
-// delivery_progress_key().
+// Extracts the slot or database from `key`, which must be a result of delivery_progress_key().
 [[nodiscard]] inline KeyUnit key_unit_of_progress_key(std::string_view key) {
   return static_cast<KeyUnit>(read_big_endian(key.substr(1, 2)));
 }

@@ -115,7 +115,8 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
 
 // ---- Permissions --------------------------------------------------------------------------------
 
-// The reason why ACL rules deny a request, or kNone. Later enumerators are more specific.
+// The reason why ACL rules deny a request, or kNone. If a user's selectors deny a request for
+// different reasons, the reason that comes last in this enum is reported.
 enum class DenialReason : std::uint8_t { kNone, kCommand, kKey, kChannel };
 
 struct AclCheckResult {

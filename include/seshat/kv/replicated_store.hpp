@@ -118,8 +118,8 @@ class ReplicatedStore {
   [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
-  // Returns whether a Redis Cluster client's slot map may still list this node as the shard's
-  // master. `ms` is the age of that slot map.
+  // Returns whether this node may have led the group within the last `ms` milliseconds. If so, a
+  // Redis Cluster client whose slot map is that old may still list this node as the master.
   [[nodiscard]] virtual bool was_announced_master_within(GroupId group, std::uint64_t ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
   // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
@@ -129,8 +129,8 @@ class ReplicatedStore {
   // RemoteReadHandler, and waiter.on_done() gets the reply.
   virtual void read_remotely(GroupId group, WriteTicket after, std::string body,
                              Waiter& waiter) = 0;
-  // Returns whether requests wait for this group to elect a leader
-  // (LocalNode::update_pending_elections).
+  // Returns whether the group has no reachable leader but should elect one soon, so that requests
+  // should wait for the election.
   [[nodiscard]] virtual bool should_wait_for_election(GroupId group) const = 0;
   // Timestamps and proposes the operation (see Replica::propose). A follower forwards it to the
   // leader instead.
@@ -138,8 +138,9 @@ class ReplicatedStore {
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;
-  // Identifies the last two-phase commit entry, other than a prepare, that this node has proposed
-  // to `group`. Reads that follow a multi-shard write must wait for that entry.
+  // Returns the ticket of the last two-phase commit entry that this node has proposed to `group`.
+  // Prepare entries do not count. A read that follows a multi-shard write must wait for this
+  // ticket.
   [[nodiscard]] virtual WriteTicket last_commit_step_ticket(GroupId group) const = 0;
   // Returns which keys the shard owns, and which of them are locked.
   [[nodiscard]] virtual const PublishedAccessState& access_state(GroupId group) const = 0;
@@ -167,10 +168,11 @@ class ReplicatedStore {
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
   // caught up with the log for the first time.
   [[nodiscard]] virtual bool has_loaded_acl_users() = 0;
-  // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
+  // Returns a view of the group's rows that never reads the disk. Looking up a row that is not
+  // cached returns kNotInMemory.
   [[nodiscard]] virtual const OrderedMap& cached_rows(GroupId group) const = 0;
-  // Returns the internal number of each database, which is part of its row keys. Any thread may use
-  // the result.
+  // Returns the storage number of each database, which identifies it in row keys. Any thread may
+  // use the result.
   [[nodiscard]] virtual const DatabaseStorageNumbers& database_storage_numbers(
       GroupId group) const = 0;
   // Returns the access times of keys for OBJECT IDLETIME, or null if they are not recorded. Any
@@ -200,8 +202,8 @@ class ReplicatedStore {
   // log's memory, or when too many forwarded writes wait for the leader. Further writes then stay
   // in the input buffers of their connections until the pause ends.
   [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
-  // Returns true while a new cluster is raising its cluster version. Requests that depend on that
-  // version must wait.
+  // Returns true while a newly created cluster is still upgrading from version 1.0 to the newest
+  // cluster version. Requests that need the newer version must wait.
   [[nodiscard]] virtual bool pause_if_version_bump_pending() = 0;
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.

@@ -10,7 +10,7 @@
 //                           kv::apply_command() <── LogEntryScriptHost <──┘
 //
 // A script that runs as a read is stopped at its first write command. The interpreter remembers
-// this, so that later runs of the script can go straight to the log.
+// that the script writes, so that later runs can go straight to the log.
 //
 // Every replica runs a log entry's script and gets the same result (script/interpreter.hpp). If a
 // script raises an error, its earlier writes stay, as in Redis. If the script exceeds a limit, its
@@ -187,8 +187,8 @@ inline std::string validate_without_compiling(std::string_view body) {
 }
 
 // Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply.
-// Scripts see a fixed number of databases, because a setting could differ between replicas. In a
-// cluster with several shards, a script cannot switch databases.
+// Scripts always see kStandardDatabaseCount databases, because a configured number could differ
+// between replicas. In a cluster with several shards, a script cannot switch databases.
 [[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
                                                              const ScriptPermissions* user,
                                                              KeyScope scope, std::uint32_t current,
@@ -252,9 +252,9 @@ class BudgetedScriptHost : public script::ScriptHost {
     return static_cast<std::int64_t>(std::min(rows_.remaining_work_units() / kWorkPerLuaInstruction,
                                               max_steps_between_commands_));
   }
-  // Returns how many more Lua instructions the script may run. First charges the instructions and
-  // ACL checks since the last call to the work limit. `left` is the number of instructions that the
-  // script had left.
+  // Charges the script's recent work against the work limit, and returns how many more Lua
+  // instructions the script may run. The charge covers the instructions and ACL checks since the
+  // previous call. `left` is the unused part of the previous allowance.
   std::int64_t sync_step_budget(std::int64_t left) final {
     const std::uint64_t checks_bytes =
         user_permissions_ != nullptr ? user_permissions_->take_spent_work_units() : 0;
@@ -330,7 +330,7 @@ class BudgetedScriptHost : public script::ScriptHost {
 // ---- Log entries --------------------------------------------------------------------------------
 
 // Returns how many steps (Lua instructions) a script may run without calling a command. This limit
-// stops an endless Lua loop early. The log entry's work limit is too high for that purpose.
+// stops an endless Lua loop well before the log entry's work limit would.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keys) {
   if (keys.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,
@@ -483,8 +483,8 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
   return thread_local_interpreter().last_compile_result().succeeded;
 }
 
-// Returns whether a command may compile Lua code on this thread. Compiling is too slow for the
-// event loop. There, this function returns false and makes another thread retry the log entry.
+// Returns whether a command may compile Lua code on this thread. On the event loop, compiling would
+// take too long, so the function returns false and the log entry is retried on another thread.
 [[nodiscard]] inline bool try_begin_compile(Keyspace& keys) {
   if (keys.rows().budget().must_finish_quickly) keys.rows().mark_over_budget();
   return !keys.is_over_budget();
@@ -492,9 +492,9 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-// A map with repeatable reads. It keeps a copy of each row that was read. If the copies exceed
-// kMaxReadSetBytes, lookups return kNotInMemory. The script then runs again on a snapshot, which
-// needs no copies.
+// A map that returns the same value each time a script reads a row, even if the row changes in
+// between. The map keeps a copy of each row that was read. If the copies exceed kMaxReadSetBytes,
+// lookups return kNotInMemory. The script then runs again on a snapshot, which needs no copies.
 class RepeatableReadMap final : public OrderedMap {
  public:
   explicit RepeatableReadMap(const ReadCall& call)

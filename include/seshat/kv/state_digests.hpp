@@ -8,8 +8,8 @@
 // the same digests. node/divergence_detector.hpp compares them. A digest is not affected by how a
 // replica batches its entries, or by rows that are removed in the background.
 //
-// After a restart or a snapshot, a replica usually starts in the middle of an interval. The digest
-// of that partial interval is not compared.
+// After a restart or a snapshot, a replica usually starts in the middle of an interval. The
+// replica's digest of that partial interval is not compared with those of other replicas.
 //
 // Threads: the thread that applies entries; any thread may call recent_digests().
 #ifndef SESHAT_KV_STATE_DIGESTS_HPP

@@ -10,7 +10,7 @@
 // own clock, settings or random numbers. No entry is applied twice or skipped after a crash,
 // because the applied index is written atomically with the data.
 //
-// The rows of a data group (column family data_kv) are described in kv/keyspace.hpp.
+// The rows of a data group (column family data_kv) are described in format/row_keys.hpp.
 //
 // Threads: apply() runs on the thread that owns the batch. The accessors return results that are
 //          published for other threads.
@@ -109,15 +109,15 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] KeyEventClasses enabled_event_classes() const {
     return key_event_collector_.enabled_event_classes();
   }
-  // The next two getters are thread-safe. Their values change only after the new rows are visible.
-  // Otherwise a reader could compare an outdated expiry time with the new clock, and treat a live
-  // key as expired.
+  // The next two getters return the state machine's clock, and whether any key may expire. Both are
+  // thread-safe. Their values change only after a batch's rows are visible. Otherwise a reader
+  // could compare a key's old expiry time with the new clock, and treat a live key as expired.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
-  // Returns whether the replica was moved to another node. May be called only before any entry is
-  // applied.
+  // Returns whether this node has deleted the shard's keys because the replica moved to another
+  // node. May be called only before any entry is applied.
   [[nodiscard]] bool is_replica_dropped() const { return state_.is_dropped; }
-  // Returns the internal number of each database, as last committed. Thread-safe.
+  // Returns the storage number of each database, as of the last visible batch. Thread-safe.
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
     return database_storage_numbers_;
   }
@@ -149,7 +149,8 @@ class KeyValueStateMachine final : public StateMachine {
   // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
                                             const ApplyOptions& options, BatchCost& cost);
-  // Returns an operation's memory and work limits.
+  // Returns an operation's memory and work limits. `is_urgent` means that the entry is applied on
+  // the event loop. `is_first` means that the entry is the first of its batch.
   [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
                                                    std::size_t entry_bytes, bool is_urgent,
                                                    bool is_first);
@@ -180,7 +181,7 @@ class KeyValueStateMachine final : public StateMachine {
     access_state_writer_.undo_batch();
     move_change_recorder_.roll_back();
   }
-  // Makes the internal database numbers, the current time and the expiry state visible to other
+  // Makes the databases' storage numbers, the current time and the expiry state visible to other
   // threads.
   void publish_applied_state();
   void free_large_buffers();
@@ -203,8 +204,8 @@ class KeyValueStateMachine final : public StateMachine {
   static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
   // The work limit for a batch of log entries that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopBatchWorkLimit = 16ULL << 20;
-  // The work charged for each value in a transaction's replies. It pays for parsing the value
-  // later.
+  // The work charged for each RESP value in a transaction's replies. The charge covers parsing the
+  // replies after the entry is applied.
   static constexpr std::uint64_t kWorkPerReplyValue = 200;
   // Returns how many values a transaction's replies may contain, given their size limit.
   static constexpr std::uint64_t max_reply_values(std::uint64_t max_bytes) {
@@ -625,9 +626,9 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext&
   return run_transaction_commands(work, *transaction);
 }
 
-// Runs the commands of a transaction. Their replies count towards its size limit. All replicas must
-// compute the same size, so even those without a waiting client build the replies. Short error
-// replies are not counted, because their texts may differ between releases.
+// Runs the commands of a transaction. The replies count towards the transaction's size limit. All
+// replicas must compute the same size, so a replica builds the replies even if no client waits.
+// Short error replies are not counted, because their texts may differ between releases.
 inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     const EntryContext& work, const DecodedTransaction& transaction) {
   std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;

@@ -88,9 +88,9 @@ inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft:
   }
 }
 
-// Stores a new membership and returns 1. Returns 0 instead if the new version does not directly
-// follow the stored one. That happens if two leaders have each proposed a change. The proposer then
-// retries.
+// Stores a new membership and returns 1. If the new membership's version does not directly follow
+// the stored version, stores nothing and returns 0. That happens if two leaders have each proposed
+// a change. The proposer then retries.
 inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch, std::string_view record) {
   Result<ClusterMembership> next = codec::decode_membership(record);
   if (!next) return next.error();

@@ -256,8 +256,8 @@ class ArgumentReader {
   return watched;
 }
 
-// Removes the first RESP reply from `replies`, and returns it. A bulk string bypasses the parser,
-// because the parser would copy a string that may be many MB long.
+// Removes the first RESP reply from `replies`, and returns it. The length of a bulk string is read
+// directly, because the RESP parser would copy the string, which may be many MB long.
 [[nodiscard]] inline std::string_view take_first_reply(std::string_view& replies) {
   std::size_t size_bytes = 0;
   const std::size_t end_of_line = replies.find("\r\n");

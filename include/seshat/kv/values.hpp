@@ -29,7 +29,7 @@ struct ExpiryCheckTimes {
   // of hash fields is checked only against applied_time_ms, not leader_time_ms. Without this rule,
   // a read of a large hash could wait forever while one field after another expires.
   bool is_applied_time_fresh = false;
-  // Returns the time from which a key's remaining time to live is computed.
+  // Returns the later of the two clocks. A key's remaining time to live is measured from it.
   [[nodiscard]] std::uint64_t latest_time_ms() const {
     return leader_time_ms > applied_time_ms ? leader_time_ms : applied_time_ms;
   }
@@ -48,7 +48,7 @@ struct ReadScratch {
   bool is_budget_exceeded = false;  // the command exceeded its Budget, so its reply is invalid
 };
 
-// Reads the value of a key, even if it has expired. `number` is the database's internal number.
+// Reads the value of a key, even if it has expired. `number` is the database's storage number.
 // `value.data` points into `scratch.encoded_row`.
 [[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
                                 std::string_view key, ReadScratch& scratch, StoredValue& value);
@@ -80,7 +80,8 @@ struct ReadScratch {
   return last_expiry_ms != 0 && last_expiry_ms <= time_ms;
 }
 
-// Limits how far in the past a write can place a key in the expiry index.
+// A key's time in the expiry index is at most this long before the key's last write. This matters
+// for a hash that is written while it still holds fields that expired long ago.
 inline constexpr std::uint64_t kMaxExpiryBackdatingMs = 5000;
 
 // Returns a value's time in the expiry index: when the key or its first field expires. Returns 0 if

@@ -92,9 +92,10 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent for a backup. `hold` is the transaction that blocks
-  // writes to all shards, and must still be open in the snapshot. A single-shard backup has no
-  // `hold`; its shard must own all keys. Call load_snapshot_info() first.
+  // Returns whether the snapshot is consistent enough for a backup. With several shards, `hold` is
+  // the transaction that blocks writes to all of them. That transaction must still be open in the
+  // snapshot. With one shard, `hold` is empty, and the shard must own all keys. Call
+  // load_snapshot_info() first.
   [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
     std::string row;
     if (hold == TransactionId{}) return key_ownership_.absent.empty() && !key_ownership_.is_closed;
@@ -426,7 +427,7 @@ class BackupService final : public BackupSource {
     std::deque<LocalGroupBackup> groups;
     std::size_t pending_steps = 0;  // catch-ups, RPCs or snapshots that have not completed yet
     std::size_t next_group_index = 0;
-    // The peers that still have shard data to send, each with its own id for this backup.
+    // The peers that still have shard data to send. Each value is that peer's id for this backup.
     std::map<NodeId, std::uint64_t> remote_backup_ids;
     backup::BackupInfo remote_info;
     std::uint64_t keepalive_sent_at_ms = 0;
@@ -490,8 +491,8 @@ class BackupService final : public BackupSource {
     const GroupInfo* group = environment_.routing.find_group(id);
     return group != nullptr && group->is_placed;
   }
-  // Returns how many running backups were requested by other nodes. Unlike a client's backup, these
-  // never include the first data group.
+  // Returns how many running backups were requested by other nodes. Such a backup is recognized by
+  // its groups: unlike a client's backup, it never includes the first data group.
   [[nodiscard]] std::size_t count_backups_served_to_peers() const {
     return static_cast<std::size_t>(std::ranges::count_if(active_backups_, [](const auto& job) {
       return job.second.groups.front().id != kFirstDataGroup;

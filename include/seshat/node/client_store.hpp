@@ -73,8 +73,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     coordinator_.tick(shards);
   }
 
-  // Schedules the run_on_shard_change_or_tick() callbacks of groups whose routing, locks or leader
-  // have changed. If `is_tick` is set, schedules all callbacks.
+  // Schedules the callbacks that were registered with run_on_shard_change_or_tick(). If `is_tick`
+  // is false, only schedules those whose group's routing, locks or leader have changed.
   void wake_shard_change_waiters(bool is_tick) {
     if (shard_change_waiters_.empty()) return;
     std::erase_if(shard_change_waiters_, [&](ShardChangeWaiter& each) {
@@ -159,9 +159,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool should_wait_for_election(GroupId group) const override {
     return pending_elections_.is_awaiting_leader(group);
   }
-  // Appends the operation to the group's log, or forwards it to the leader. Internal writes that a
-  // read triggers, such as advancing the expiry clock, are forwarded even for clients that normally
-  // get MOVED.
+  // Appends the operation to the group's log, or forwards it to the leader. A read can trigger an
+  // internal write, for example to advance the expiry clock. Such a write is forwarded even if the
+  // client normally gets a MOVED redirect.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     if (operation.type == OperationType::kScripts)
       operation.after_message = environment_.pubsub_relay.last_sent_message_id();
@@ -303,8 +303,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     environment_.storage.read_from_disk(group, how, std::move(work));
   }
   void post(std::function<void()> work) override { environment_.post(std::move(work)); }
-  // Returns whether so many voters have a full disk that the rest are not a majority. Returns false
-  // on a joining node, which knows no voters yet.
+  // Returns whether the group's voters that still have disk space are too few for a majority.
+  // Returns false on a joining node, which knows no voters yet.
   [[nodiscard]] bool is_disk_full(GroupId group) const override {
     const std::vector<NodeId>& voters =
         placement().has_local_replica(group)
@@ -326,9 +326,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     write_paused_groups_.insert(group);
     return true;
   }
-  // Returns true while requests should wait for a new cluster to upgrade from version 1.0. The wait
-  // has a timeout, because the upgrade cannot happen while a member is down or runs an older
-  // release.
+  // Returns true while requests should wait for the cluster version to be raised. A new cluster
+  // starts at version 1.0, and upgrades itself soon after. The wait has a timeout, because the
+  // upgrade can't happen while a member is down or runs an older release.
   [[nodiscard]] bool pause_if_version_bump_pending() override {
     constexpr std::uint64_t kMaxWaitMs = 2000;
     if (!is_version_upgrade_pending_ || cluster_version() == ClusterVersion::kNewest) return false;

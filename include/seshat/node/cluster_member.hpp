@@ -153,9 +153,9 @@ class ClusterMember final : public Group,
   // Returns whether this node can reach a majority of the group's voters. Voters that have lost
   // acknowledged entries do not count.
   [[nodiscard]] bool can_reach_majority(const Replica& replica) const;
-  // Returns whether this node's connections show reliably which nodes are alive. Returns false just
-  // after startup. Also returns false once this node is leaving the cluster, because its peers then
-  // close their connections.
+  // Returns whether this node can conclude from a missing connection that a peer is down. Returns
+  // false just after startup, while connections are still opening. Also returns false while this
+  // node leaves the cluster, because its peers then close their connections.
   [[nodiscard]] bool knows_peer_liveness() const {
     constexpr std::uint64_t kConnectGraceMs = 2'000;
     const MemberState state = membership_.member_state(id()).value_or(MemberState::kActive);
@@ -268,7 +268,8 @@ class ClusterMember final : public Group,
     return groups;
   }
   // Switches to a new shard map and opens its groups. Ignores a map that is older than the current
-  // one. A newly joined node sees such maps while it replays the log.
+  // one. A newly joined node gets the current map in the join reply, and then sees older maps while
+  // it replays the log.
   [[nodiscard]] Result<void> adopt_shard_map(const ShardMap& map) {
     if (map.epoch < routing_.shard_map().epoch) return {};
     const RoutingTable before = std::exchange(routing_, RoutingTable(map));
@@ -364,7 +365,8 @@ class ClusterMember final : public Group,
   Network* network_ = nullptr;
 
   std::unique_ptr<ClusterJoiner> joiner_;  // null unless this node is joining
-  // Peers' handshakes that this node will answer after it has joined the cluster.
+  // The handshakes that arrived before this joining node knew the cluster id. end_joining() answers
+  // them.
   std::map<NodeId, std::function<void()>> deferred_handshakes_;
 
   std::string new_cluster_id_;  // random id to use if this node creates the cluster
@@ -448,8 +450,9 @@ inline Result<void> ClusterMember::resolve_origin() {
   if (!resolved->warning.empty()) logger_.warn(resolved->warning);
   if (Result<void> recorded = storage.record_origin(resolved->origin); !recorded) return recorded;
   membership_.set_founders(resolved->origin.founders, resolved->origin.incarnations);
-  // Determine whether the node began as a cluster of one. Use its recorded origin, because its
-  // settings may have changed since the first start.
+  // Corrupt data should stop this node only if other nodes have a copy. Without a membership
+  // record, check whether the node began as a cluster of one. Use its recorded origin for that,
+  // because its settings may have changed since the first start.
   const bool was_alone =
       !resolved->origin.has_join_address() && resolved->origin.founders.size() == 1;
   storage.set_ends_on_damage(
@@ -612,10 +615,10 @@ inline void ClusterMember::recover_shards() {
   }
 }
 
-// Updates this node's handshake message and its permission to vote. `seshat recover` may have
-// removed this node from a shard while it was offline, and its vote could then elect a second
-// leader. So in shards that run on a subset of the nodes, it votes only after it has contacted a
-// majority of the cluster.
+// Updates this node's handshake message and its permission to vote. In a shard that is on selected
+// nodes, this node votes only after it has contacted a majority of the cluster. The reason is that
+// `seshat recover` may have removed this node from the shard while it was offline. Its vote could
+// then elect a second leader.
 inline void ClusterMember::refresh_hello_and_voting() {
   for (const auto& [group, replica] : replicas_) {
     has_voted_ = has_voted_ || (may_vote_ && replica->raft().voted_for() != NodeId{});
@@ -698,8 +701,9 @@ inline void ClusterMember::remove_member_for_rejoin(NodeId node,
 
 inline void ClusterMember::answer_hello(const Hello& hello,
                                         const std::function<void(HelloReply)>& answer) {
-  // A joining node needs the cluster id to check the peer, so the reply waits until the id is
-  // known. The reply must not wait for the whole join, which may need this peer to complete.
+  // A joining node can't check the peer until it knows the cluster id, so the reply is deferred
+  // until then. The reply must not wait for the end of the join, because the join may depend on a
+  // connection to this peer.
   if (joiner_ && membership_.cluster_id().empty()) {
     // Remember this peer as another address to join through. This node may have to repeat its join
     // request, and the original address may no longer answer.

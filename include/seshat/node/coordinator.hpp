@@ -16,12 +16,12 @@
 // kAbort, the earlier entry wins. The reply to kAbort names the winner, and the participants then
 // commit or abort accordingly.
 //
-// An abort changes no key, and also leads to kEnded. If a key was locked or moving
-// (kv/shards/access_state.hpp), the WriteRequest waits and starts again (server/requests.hpp).
-// On the first attempt, only kCommit may wait for locks in the LockQueue. On later attempts,
-// kPrepare may wait too. The client gets TRYAGAIN after limits.request_timeout_secs. If a shard has
-// no leader, a request of up to 1 MB is retried for a few seconds, and then gets CLUSTERDOWN. Other
-// errors, such as NOQUORUM, are returned at once.
+// An abort changes no key, and also leads to kEnded. If the cause was a locked or moving key
+// (kv/shards/access_state.hpp), the client's WriteRequest waits and starts a new attempt
+// (server/requests.hpp). On the first attempt, only the kCommit entry may wait for locks in the
+// LockQueue. On later attempts, kPrepare entries may wait too. The client gets TRYAGAIN after
+// limits.request_timeout_secs. If a shard has no leader, a request of up to 1 MB is retried for a
+// few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM, are returned at once.
 //
 // The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
 // unknown. The shards then complete the transaction. A participant sends kAbort to the decision
@@ -31,7 +31,7 @@
 // shard has no majority, `a` stays locked, even for GET.
 //
 // If the link between two nodes stays broken, new requests that need the link fail for about 5 s.
-// The two nodes then transfer their shards to nodes that reach all others
+// The two nodes then transfer the leadership of their shards to nodes that reach all others
 // (Placement::is_self_partially_partitioned).
 //
 // FLUSHALL and changes to Lua functions lock whole shards. Their decision shard is group 1. The
@@ -102,8 +102,8 @@ class TransactionCoordinator {
     prepare_participants(attempt);
   }
 
-  // Identifies the last two-phase commit entry that this node has proposed to `shard`. Prepare
-  // entries do not count.
+  // Returns the ticket of the last two-phase commit entry that this node has proposed to `shard`.
+  // Prepare entries do not count.
   [[nodiscard]] WriteTicket last_commit_step_ticket(GroupId shard) const {
     return last_commit_step_tickets_.at(shard.value);
   }
@@ -119,7 +119,7 @@ class TransactionCoordinator {
         std::make_shared<CommitAttempt>(id, nothing, store_.routing_table(), waiter);
     for (const GroupId shard : store_.routing_table().shards())
       attempt->split_operation.parts_by_shard()[shard];
-    // Pass the maximum `waited_ms`, for the top lock priority.
+    // Pass a huge `waited_ms`, so that this attempt gets the highest lock priority.
     lock_whole_shards(attempt, UINT32_MAX);
   }
   // Releases the locks of transaction `id` in `shards`. Does not commit the transaction.
@@ -322,8 +322,8 @@ class TransactionCoordinator {
     return true;
   }
 
-  // Returns the outcome of an aborted multi-shard operation. `part_outcome` comes from a shard that
-  // did not execute its commands.
+  // Returns the outcome to report for an aborted multi-shard operation. `part_outcome` is the
+  // outcome from the shard that did not execute its commands, and so caused the abort.
   [[nodiscard]] Outcome outcome_after_abort(const CommitAttempt& attempt,
                                             const Outcome& part_outcome) {
     if (part_outcome.kind == Outcome::Kind::kNone)
@@ -341,8 +341,9 @@ class TransactionCoordinator {
     release_locks(attempt.id, std::exchange(attempt.locked_shards, {}));
     if (attempt.phase != CommitPhase::kEnded) attempt.end_and_get_waiter().on_done(outcome);
   }
-  // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. An aborted
-  // attempt is known to have changed nothing, so kNotLeader replaces an "outcome unknown" error.
+  // Aborts the attempt: unlocks the participants, and passes `refusal` to the waiter. If `refusal`
+  // means "outcome unknown", passes kNotLeader instead, because an aborted attempt has certainly
+  // changed nothing.
   void abort(CommitAttempt& attempt, Refusal refusal) {
     raft::require(attempt.phase != CommitPhase::kDeciding || !may_have_run(refusal),
                   "a transaction is aborted that may be committed");
@@ -353,8 +354,9 @@ class TransactionCoordinator {
 
   // ---- After the decision. Any node may take these steps, and repeat them.
 
-  // Tells all participants of a committed transaction to apply it and release their locks. Calls
-  // `then` with true if all participants have done so, and otherwise with false.
+  // Tells all participants of a committed transaction to apply it and release their locks. `home`
+  // is the decision shard, and `writes` says whether a participant has changes to apply. Calls
+  // `then` with true if all participants have finished, and otherwise with false.
   void finish_participants(
       TransactionId id, GroupId home, const std::vector<GroupId>& participants,
       const std::function<bool(GroupId)>& writes,

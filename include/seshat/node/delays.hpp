@@ -155,10 +155,10 @@ class RoundTripTimes {
 //   proposed ──> [ waits ] ── nearly all expected writes have arrived, or a timeout ──> replicated
 //
 // A round of replication needs a message to each peer, a sync on each node, and several thread
-// wake-ups. It costs as much CPU time for one write as for fifty. When all cores are busy, a few
-// large rounds are therefore faster than many small ones. Batches also tend to stay large, because
-// clients that get their replies together send their next writes together. When cores are idle,
-// waiting only adds latency, so writes wait only after set_enabled(true).
+// wake-ups. So a round costs as much CPU time for one write as for fifty. When all cores are busy,
+// a few large rounds are therefore faster than many small ones. Batches also tend to stay large,
+// because clients that get their replies together send their next writes together. When cores are
+// idle, waiting only adds latency, so writes wait only after set_enabled(true).
 class BatchingPolicy {
  public:
   using Clock = std::chrono::steady_clock;

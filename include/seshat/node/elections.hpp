@@ -48,8 +48,8 @@ class PendingElections {
         awaited |= group_mask_bit(shard->id());
       }
     }
-    // The return value only says whether any group still waits for a leader. Set a flag if just
-    // some groups have stopped waiting, so that their requests can resume.
+    // When all groups stop waiting, the return value tells the caller to resume their requests.
+    // When only some groups stop waiting, the return value stays true, so set a flag instead.
     has_leader_wait_ended_ =
         has_leader_wait_ended_ || (awaited != 0 && (electing_groups_mask_ & ~awaited) != 0);
     electing_groups_mask_ = awaited;
@@ -59,8 +59,8 @@ class PendingElections {
   [[nodiscard]] bool is_awaiting_leader(GroupId group) const {
     return (electing_groups_mask_ & group_mask_bit(group)) != 0;
   }
-  // Returns whether some, but not all, of the leaderless groups have stopped waiting for a leader
-  // since the last call.
+  // Returns whether, since the last call, some group has stopped waiting for a leader while others
+  // still wait. The caller should then resume the paused requests.
   [[nodiscard]] bool take_wait_ended_flag() { return std::exchange(has_leader_wait_ended_, false); }
 
  private:
@@ -71,8 +71,8 @@ class PendingElections {
     return std::uint64_t{1} << group.value;
   }
   // Returns whether the group has a leader that can take requests. If requests may be forwarded,
-  // the leader must also be connected. Raft alone would report a crashed leader until the next
-  // election starts.
+  // the leader must also be connected. The connection is checked because Raft keeps reporting a
+  // crashed leader until the next election starts.
   [[nodiscard]] bool has_usable_leader(const raft::Raft& raft, bool may_forward) {
     const NodeId leader = raft.leader();
     if (leader == NodeId{} || raft.transferring()) return false;
@@ -100,7 +100,7 @@ class PendingElections {
   std::vector<NodeId> connected_leaders_;
   std::map<GroupId, std::uint64_t> leaderless_since_ms_;
   std::uint64_t electing_groups_mask_ = 0;  // one bit for each group that awaits a leader
-  // Whether some, but not all, of the leaderless groups have stopped waiting for a leader.
+  // Whether some group has stopped waiting for a leader while others still wait.
   bool has_leader_wait_ended_ = false;
 };
 

@@ -31,8 +31,8 @@ class LostEntriesLogger {
         continue;
       }
       std::vector<NodeId> now = raft.members_that_forgot();
-      // Log the postponed warning about lost entries even if this node has caught up in the
-      // meantime. The next call of log_losses_and_recoveries() then reports the catch-up.
+      // This node's own warning was postponed above, until the loss was on disk. Log that warning
+      // even if the node has caught up by now. The next call then reports the catch-up.
       if (groups_with_pending_warning_.erase(group) != 0 && !raft.has_forgotten())
         now.push_back(raft.id());
       if (now.empty() && members_with_logged_loss_.empty()) continue;

@@ -60,15 +60,16 @@ class LocalGroups final : public LogStore {
   }
 
   // ---- the event loop
-  // Tells all groups to expect a slow disk if an entry has changed many rows. Otherwise they could
-  // mistake the busy disk for a stalled one.
+  // If applying an entry has written much data, tells all groups to expect a slow disk. Otherwise
+  // they could mistake the busy disk for a stalled one.
   void extend_disk_timeouts() {
     for (const auto& shard : shards_)
       warn_groups_of_large_write(shard->take_largest_change_bytes(), {});
   }
-  // If pending disk work has made no progress for a while, makes each idle leader do a test write.
-  // An idle leader would otherwise not notice that its disk has stalled. Call this function every
-  // tick. `is_reading` means that the membership and shard map are being read from the disk.
+  // Makes each idle leader do a test write if the node's pending disk work has made no progress for
+  // a while. Without a write, an idle leader would not notice that its disk has stalled. Call this
+  // function every tick. `is_reading` means that the membership and shard map are being read from
+  // the disk.
   void probe_disk_if_stalled(bool is_reading) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
     bool is_waiting = is_reading;

@@ -55,8 +55,9 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.groups.find(group)->on_state_machine_changed();
     });
   }
-  // Processes the queued storage events. If `has_time` is set, runs the event loop on this thread.
-  // Otherwise wakes the loop's own thread.
+  // Makes the event loop process the queued storage events. If the calling thread has time to spare
+  // (`has_time`), it runs an iteration of the event loop itself. Otherwise it wakes the loop's own
+  // thread.
   void on_batch_end(bool has_time) override {
     if (environment_.mailbox.try_claim_wake_up())
       has_time ? environment_.callbacks.run_loop_iteration() : environment_.callbacks.wake();
@@ -89,8 +90,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // ---- PeerEvents
   // Queues a frame (a batch of messages) from a peer for the event loop. If the queue is full, the
   // frame is dropped. Raft resends its own messages, but forwarded requests and replies are not
-  // resent. Dropping one of those closes the connection, which fails the waiting requests on both
-  // nodes. SQL messages have their own limits and are never dropped.
+  // resent. So if a dropped frame contains one of those, the connection is closed, which fails the
+  // waiting requests on both nodes. SQL messages have their own limits and are never dropped.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
       if (!is_sql_message(message) || (environment_.sql != nullptr &&

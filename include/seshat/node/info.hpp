@@ -46,8 +46,8 @@ struct NodeComponents {
   [[nodiscard]] bool has_replica(GroupId group) const {
     return cluster.placement().has_local_replica(group);
   }
-  // Returns whether this node has a replica of the group. Returns false for groups that Redis
-  // clients do not need: the SQL group, and shards that own no keys.
+  // Returns whether this node has a replica of the group, and Redis clients need that group.
+  // Clients need neither the SQL group nor the shards that own no keys.
   [[nodiscard]] bool hosts_group_needed_by_clients(GroupId group) const {
     const GroupInfo* info = cluster.routing().find_group(group);
     const bool is_spare = info != nullptr && info->is_placed && !info->owns_keys();
@@ -403,9 +403,9 @@ inline std::string why_not_serving(const NodeComponents& node, const Replica& re
   return {};
 }
 
-// Returns why a rolling update must not stop the next node yet, or "" if it may. A restarted node
-// fails its readiness check until then. With `must_reach_voters`, this node must also be connected
-// to every voter that is up.
+// Returns why it is not yet safe to stop another node, or "" if it is safe. A restarted node fails
+// its readiness check until it is safe, which makes a rolling update wait. With
+// `must_reach_voters`, this node must also be connected to every voter that is up.
 inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const Topology& topology,
                                              bool must_reach_voters) {
   const ClusterMember& cluster = node.cluster;

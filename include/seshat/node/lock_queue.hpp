@@ -6,11 +6,12 @@
 //
 // Deadlock: a transaction gives up instead of waiting for a transaction with a higher lock priority
 // ("wait-die"; Rosenkrantz, Stearns and Lewis, 1978). The priority (CommitStep::rank) grows with
-// the time that a request has waited. Transactions with priority 0 may wait for each other. But
-// once such a transaction holds locks, it waits only in the highest-numbered of its shards. These
-// waits therefore can't form a cycle.
+// the time that a request has waited. Transactions with priority 0 may wait for each other. Their
+// waits can't form a cycle, because such a transaction never waits in one shard while it holds
+// locks in a higher-numbered one.
 //
-// Invariants: 1. Each waiter is called once, here or by the log. 2. Only a leader keeps waiters.
+// Invariants: 1. Each Waiter is called once: by this queue, or by the Replica after the append.
+//             2. Only a leader has queued operations.
 //
 // The queue only avoids retries, and is not needed for correctness. The state machine checks the
 // locks again when it applies an entry (kv/shards/access_state.hpp).
@@ -112,9 +113,9 @@ class LockQueue {
   };
   using Queue = std::list<QueuedOperation>;
 
-  // Returns whether an operation can run (kAllowed), must wait (kWait) or must start again
-  // (kMoved). `position` is its place in the queue. The prepare step of a two-phase commit never
-  // overtakes earlier operations that wait for the same locks.
+  // Returns whether the operation `next` can run (kAllowed), must wait (kWait), or must be retried
+  // by its proposer (kMoved). `position` is the operation's place in the queue. The prepare step of
+  // a two-phase commit never overtakes earlier operations that wait for the same locks.
   [[nodiscard]] ShardAccessState::AccessDecision check_key_access(QueuedOperation& next,
                                                                   Queue::iterator position) const {
     const ShardAccessState& guard = *access_state_.current();

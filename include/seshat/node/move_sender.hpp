@@ -10,14 +10,14 @@
 // faster than the sender copies, the keys are blocked until the sender has caught up.
 //
 // The sender is a node with a replica of the source shard. The sender records the changed rows only
-// in memory, so the move fails if the sender restarts or installs a snapshot. A stuck sender gives
-// up if the keys are blocked, or if another node leads the source shard. The cluster then retries
-// the move, with the source shard's leader as the sender.
+// in memory, so the move fails if the sender restarts or installs a snapshot. A sender that makes
+// no progress gives up after 2 s if the keys are blocked, or after 10 s if another node leads the
+// source shard. The cluster then retries the move, with the source shard's leader as the sender.
 //
 // Invariants:
 // 1. One step is in flight at a time. It is retried until its outcome is known.
 // 2. kComplete follows kClose and all changes made before kClose. The keys then stay blocked.
-// 3. The state of the MoveReport changes only once.
+// 3. The MoveReport's state changes only once: from kCopying to kComplete or kFailed.
 //
 // Memory:  one batch of rows, plus the changed rows (see MoveChangeRecorder).
 // Threads: the event loop. During a background read, a storage thread uses the scanners.
@@ -290,9 +290,9 @@ class MoveSender final : public MoveTask {
       set_keys_blocked(true);
     }
   }
-  // Returns whether the source shard may give up the moving keys now. A shard that still stores
-  // two-phase commit decisions must not give up all its keys, because the cluster may discard an
-  // empty shard.
+  // Returns whether the source shard may give up the moving keys now. The shard must not lose its
+  // last keys while it still stores two-phase commit decisions. The cluster may abandon a shard
+  // without keys, and the decisions would be lost with it.
   [[nodiscard]] bool can_source_release_keys() const {
     return store_.access_state(move_.from).current()->committed.empty() ||
            !(store_.routing_table().find_group(move_.from)->owned_keys() - move_.keys).empty();
@@ -317,8 +317,8 @@ class MoveSender final : public MoveTask {
     if (row_scanner_.was_database_flushed()) return "a database was emptied";
     return has_read_failed_ ? "its sender can't read the keys" : "";
   }
-  // Returns whether `change_recorder_` is up to date. For that, this node's replica of the source
-  // shard must have applied the move's latest step and all writes seen by the last scan.
+  // Returns whether `change_recorder_` is up to date. That is the case when this node's replica of
+  // the source shard has applied the move's latest step and all writes seen by the last scan.
   [[nodiscard]] bool is_source_caught_up() const {
     const Ownership& own = key_ownership_of(move_.from);
     return own.move == move_number() && own.sequence == last_sequence_by_shard_.at(move_.from) &&
@@ -375,9 +375,9 @@ class MoveSender final : public MoveTask {
              row_scanner_.read_page_deletion_lists(map, unsent_rows_, page_deletion_markers_);
     });
   }
-  // Adds the changed rows to `unsent_rows_`, and then the page deletion markers. A marker tells the
-  // target shard to delete linked pages of a collection. The changed rows must arrive first,
-  // because they may update the links.
+  // Adds the changed rows to `unsent_rows_`, followed by the page deletion markers. A large
+  // collection is stored in linked pages, and a marker tells the target shard which obsolete pages
+  // to delete. The changed rows must arrive first, because they may update the links.
   void queue_changed_rows() {
     has_queued_changed_rows_ = true;
     MoveChangeRecorder::Changes changes = change_recorder_.take_changes();

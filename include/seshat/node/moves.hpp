@@ -9,11 +9,11 @@
 //                           up without the keys
 //   UnownedRowsPurger       the same leader                    deletes the old rows
 //
-// The source shard does not delete the moved rows at once. A node may replicate both shards, and
-// its replica of the target may lag. Without the old rows, that node would have no copy of the
-// keys, and `seshat recover` there would lose them. The source waits until each such node has the
-// new copy or is unreachable. The wait also ends after ten minutes, or when the shard's next move
-// starts.
+// The source shard does not delete the moved rows at once. A node may have replicas of both shards,
+// and its replica of the target may lag. If the old rows were deleted, that node would have no copy
+// of the keys. Running `seshat recover` on that node would then lose the keys. So the source waits
+// until each such node has the new copy or is unreachable. The wait also ends after ten minutes, or
+// when the shard's next move starts.
 //
 // Threads: the event loop only.
 #ifndef SESHAT_NODE_MOVES_HPP
@@ -27,9 +27,9 @@
 
 namespace seshat {
 
-// Tells the source and target shards of a key move whether the move succeeded or was cancelled.
-// Then polls each shard until it has deleted its leftover rows. If a lagging node still needs those
-// rows, the polling stops after a few seconds.
+// Tells the source and target shards of a key move whether the move succeeded or was cancelled. The
+// task repeats this step until the shard has deleted the rows that it does not own. If the shard
+// keeps those rows for a lagging node, the task stops waiting after a few seconds.
 class MoveFinisher final : public MoveTask {
  public:
   // Creates the task for the move in `map`. Normally the system group's leader runs this task. A
@@ -298,8 +298,8 @@ class MoveRunner final : private MoveHost {
   [[nodiscard]] bool has_cluster_leader() const override {
     return environment_.cluster.placement().leader(kSystemGroup) != NodeId{};
   }
-  // Returns how much disk space a majority of the shard's replicas has for moved keys. A node whose
-  // space is unknown counts as having unlimited space.
+  // Returns how many bytes of moved keys fit on the disks of a majority of the shard's replicas. A
+  // node whose space is unknown counts as having unlimited space.
   [[nodiscard]] std::uint64_t usable_disk_bytes(GroupId shard) const override {
     std::vector<NodeId> nodes = store_.routing_table().find_group(shard)->replicas;
     if (nodes.empty()) nodes = environment_.cluster.raft().configuration().voters;
@@ -387,9 +387,9 @@ class MoveRunner final : private MoveHost {
     if (!is_wanted) tasks.erase(shard.id());
   }
 
-  // Sends the system group's commit index to all peers, and logs the move's result, if any. The
-  // index lets the peers apply the new shard map at once. Otherwise their clients would wait until
-  // the next heartbeat.
+  // Sends the system group's commit index to all peers, so that they apply the new shard map at
+  // once. Otherwise their clients would wait until the next heartbeat. Also logs the move's result,
+  // if any.
   void announce_shard_map(const Move& move) {
     for (const raft::PeerStatus& peer : environment_.cluster.raft().peers())
       environment_.cluster.replica().send_commit_index(peer.id);
@@ -420,8 +420,8 @@ class MoveRunner final : private MoveHost {
   std::map<GroupId, std::shared_ptr<UnownedRowsPurger>> purgers_;
   // For each shard, the task that allows old rows to be deleted after keys have moved.
   std::map<GroupId, std::shared_ptr<MovedRowsRetentionTask>> row_retention_tasks_;
-  // The latest key move that this node has fully received. When it changes, this node sends its
-  // status to its peers.
+  // The number of the latest key move that this node has fully received. When the number changes,
+  // this node sends its status to its peers.
   std::uint64_t last_received_move_number_ = 0;
   // The shard map's epoch at the last call of announce_shard_map().
   std::uint64_t announced_map_epoch_ = 0;

@@ -34,8 +34,9 @@ inline constexpr const char* kFusedMultiplyAddError =
     "this program would compute other scores and distances than other nodes, because its compiler "
     "has fused multiplications and additions: compile it with -ffp-contract=off";
 
-// Returns whether the compiler emits fused multiply-add. The product below is slightly less than 1.
-// A separate multiplication rounds it to 1, but a fused one does not.
+// Returns whether the compiler emits fused multiply-add. The exact product `a * b` is slightly less
+// than 1. A separate multiplication rounds the product to 1, so the difference is 0. A fused
+// multiply-add does not round the product, so the difference is not 0.
 [[nodiscard]] inline bool uses_fused_multiply_add() {
   const volatile double a = 1 + 0x1p-30;
   const volatile double b = 1 - 0x1p-30;

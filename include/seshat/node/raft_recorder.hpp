@@ -281,7 +281,7 @@ class RaftRecorder final : public RaftListener {
   // Building a trace is expensive, because it scans all recorded events.
   static constexpr std::uint64_t kMaxTracesPerSecond = 500;
 
-  // The source of time. It is called only while events are recorded.
+  // A function that returns the current time. It is called only while timings are recorded.
   using Clock = std::function<std::chrono::steady_clock::time_point()>;
   RaftRecorder(Clock clock, NodeId self) : clock_(std::move(clock)), own_node_id_(self) {}
 
@@ -608,7 +608,8 @@ inline void RaftRecorder::update_append_times(const RaftEvent& event) {
   }
 }
 
-// Removes the timings of all AppendEntries up to `match_index`, and returns those of the last one.
+// Returns this follower's timings for the latest AppendEntries that ends at or before
+// `match_index`. Removes the timings of that message and of all earlier ones.
 inline std::optional<raft::FollowerTimes> RaftRecorder::take_follower_times(GroupId group,
                                                                             Index match_index) {
   std::optional<raft::FollowerTimes> times;

@@ -70,8 +70,9 @@ namespace recovery_detail {
     // because the node opens groups before it receives the shard map.
     map.retired.push_back(id);
   }
-  // Also check the first shard's rows and log for signs of moved keys. The shard map alone is not
-  // enough, because the survivor's copy may be older than a resharding.
+  // A cluster that never had more than one shard needs no shard recovery. The shard map alone does
+  // not prove that, because the survivor's copy may predate a resharding. So also check the first
+  // shard's rows and log for signs of moved keys.
   Ownership ownership;
   const SurvivingNode::Group& first = survivor.groups.at(kFirstDataGroup);
   has_one_shard = has_one_shard && read_ownership(*first.rows, ownership) && ownership.move == 0 &&

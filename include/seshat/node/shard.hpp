@@ -62,9 +62,9 @@ class Shard final : public Group {
 
   [[nodiscard]] StateMachine& state_machine() override { return state_machine_; }
   void start(StartOptions with) override {
-    // If this shard is on a subset of the nodes, a joining node must start from a snapshot.
-    // Replaying old log entries could wrongly make it a voter, if a former voter had the same node
-    // id.
+    // If this shard is on selected nodes only, a joining node must start from a snapshot. An old
+    // configuration in the log may list a former voter with the same node id. Replaying that entry
+    // could wrongly make this node a voter.
     const bool is_new =
         with.restored.base_index == Index{} && with.restored.entries.empty() && with.is_joining;
     with.restored.is_empty =
@@ -130,9 +130,9 @@ class Shard final : public Group {
   }
   // The longest time that a client's SCAN iteration is assumed to take.
   static constexpr std::uint64_t kMaxScanDurationMs = 15 * 60'000ULL;
-  // Returns whether this node may have led the shard in the last `ms` milliseconds. To let clients
-  // finish a SCAN on a former leader, `ms` is raised to kMaxScanDurationMs unless the shard never
-  // had data.
+  // Returns whether this node may have led the shard in the last `ms` milliseconds. If the shard
+  // had data when this node stepped down, `ms` is raised to at least kMaxScanDurationMs. That lets
+  // clients finish a SCAN on the former leader.
   [[nodiscard]] bool may_have_led_within_ms(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader. For one minute, assume that it was.
@@ -163,7 +163,8 @@ class Shard final : public Group {
     return leader_clock_.next_timestamp_ms(raft().current_term(), environment_.clock.now_ms(),
                                            state_machine_.applied_time_ms());
   }
-  // Returns the work of all entries applied since startup, in the unit of max_steps_per_write.
+  // Returns the CPU cost of all entries applied since startup. The unit is the "step" of
+  // limits.max_steps_per_write.
   [[nodiscard]] std::uint64_t total_work_steps() const { return state_machine_.total_work_steps(); }
   // Starts to collect ready keys: keys that gain elements, and so may unblock a client (BLPOP).
   // Returns false if some keys may be missed because log entries are already being applied.
@@ -333,9 +334,9 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
 
 // ---- Clients that cache values ------------------------------------------------------------------
 
-// Returns the keys that have changed since the last call. A lagging node can't know which keys have
-// changed. To keep client caches fresh, it reports all keys as changed every
-// kMaxClientCacheStalenessMs.
+// Returns the keys that have changed since the last call. A lagging node does not know the latest
+// changes. So while this node lags, it reports all keys as changed every
+// kMaxClientCacheStalenessMs, which keeps client caches from going stale.
 inline ChangedKeys Shard::take_changed_keys() {
   ChangedKeys changed =
       state_machine_.changed_key_reports().take_reports_up_to(raft().last_applied());

@@ -84,8 +84,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
     set_report_wanted(id, &WantedReports::ready_keys, true);
     return groups_[id].start_tracking_ready_keys();
   }
-  // Turns on the reporting of changed keys. Returns true if the reporting is already in effect, so
-  // that no change will be missed.
+  // Turns on the reporting of changed keys for shard `id`. Returns true if the reporting is already
+  // in effect, so that no change will be missed.
   [[nodiscard]] bool start_tracking_changed_keys(GroupId id) override {
     ShardReportingState& group = state_of(id);
     if (!group.wanted_locally.changed_keys && !placement_.has_local_replica(id)) {
@@ -208,8 +208,9 @@ class ShardChangeNotifier final : public KeyChangeTracker {
     must_resend_status_ = true;
     state_of(id).last_report_at_ms = clock_.now_ms();
   }
-  // Returns whether this node still waits for the leader's first report of changed keys. That
-  // report need not invalidate any key, because no client has cached anything yet.
+  // Returns whether this node still waits for the leader's first report of changed keys. A first
+  // report normally marks all keys as changed. During this wait that is unnecessary, because no
+  // client has cached anything yet.
   [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& group) const {
     return clock_.now_ms() < group.first_report_deadline_ms;
   }

@@ -77,8 +77,8 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   void update_cluster_view(const raft::Configuration& roles,
                            const std::optional<ClusterMembership>& record, bool disk_low);
   // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
-  // threads read. Those threads must see that the lease has ended before Raft sends a message that
-  // lets another node lead. The view is therefore also updated first.
+  // threads read. The view is updated both before and after Raft's work. Raft may send a message
+  // that lets another node lead, and other threads must first see that this node's lease has ended.
   void end_loop_iteration(bool /*holds_proposals*/) override {
     if (lease_was_used_.exchange(false)) (void)replica_->can_read_now({});  // keeps the lease alive
     publish_leader_and_lease();
@@ -211,7 +211,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   };
 
   // Returns whether this node leads and has applied an entry of its own term. The node has then
-  // also applied all entries of earlier leaders. The caller holds mutex_.
+  // also applied all entries of earlier leaders. The caller must hold mutex_.
   [[nodiscard]] bool is_caught_up_leader() const {
     return group_view_.leader == group_view_.self && applied_term_ == group_view_.term;
   }

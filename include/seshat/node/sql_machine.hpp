@@ -112,8 +112,8 @@ class SqlStateMachine final : public StateMachine {
     return key;
   }
 
-  // Applies one log entry, which appends WAL, trims old WAL or marks the database as established.
-  // Returns false if the entry is rejected.
+  // Applies one log entry. The entry appends WAL, trims old WAL, or marks the database as
+  // established (copied to a majority of the nodes). Returns false if the entry is rejected.
   [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view bytes,
                                                 sql::WalMetadata& log) {
     const Result<sql::SqlLogEntry> entry = sql::decode<sql::SqlLogEntry>(bytes);

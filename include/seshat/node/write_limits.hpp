@@ -24,8 +24,8 @@ class WriteLimits {
   // Replaces the limits after CONFIG SET.
   void set_configured_limits(const Config::Limits& limits) { configured_limits_ = limits; }
 
-  // Returns the size of the largest log entry that every node accepts. The size allows for a
-  // request, the overhead of its arguments, and its watched keys.
+  // Returns the size of the largest log entry that every node accepts. The size leaves room for the
+  // largest request, the encoding overhead of its arguments, and its watched keys.
   [[nodiscard]] std::size_t max_operation_size_bytes() const {
     return 2 * config_.cluster_max_request_bytes() +
            TransactionQueue::kMaxWatchedKeys * config_.limits.max_key_size_bytes;
@@ -74,8 +74,8 @@ class WriteLimits {
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type)) return;
     const std::uint64_t steps = configured_limits_.max_steps_per_write;
-    // Release 1.0 relies on the CPU limit to bound a write's memory use. At that cluster version, a
-    // very high CPU limit is unsafe, so use the default instead.
+    // Release 1.0 relies on the CPU limit to bound a write's memory use. So a very high CPU limit
+    // is unsafe at cluster version 1.0, and is replaced by the default (encoded as 0).
     const bool is_too_high = cluster_version() == ClusterVersion::k1_0 && steps > 5'000'000'000;
     operation.max_steps = steps == Operation::kDefaultMaxSteps || is_too_high ? 0 : steps;
     if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;

@@ -63,8 +63,8 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
   explicit AddressBook(Resolver resolver = resolve_host) : resolver_(std::move(resolver)) {}
 
   // Returns the IP addresses to try for `addr`, and refreshes the DNS lookup. The result is empty
-  // if no address is known yet. `source`, the IP address that the peer connects from, may belong to
-  // a proxy. It is therefore tried only on every other retry, or if no other address is known.
+  // if no address is known yet. `source` is the IP address that the peer connects from. It may
+  // belong to a proxy, so it is tried only on every other retry, or if no other address is known.
   [[nodiscard]] IpAddresses candidate_ips(const std::string& addr, const std::string& source = {}) {
     const std::lock_guard lock(mutex_);
     Entry& entry = entries_[addr];

@@ -5,8 +5,8 @@
 //   done <─────────────────────────────────── CallReply ───── answer <──────── now, later, or never
 //
 // A call uses the unary gRPC method "/seshat.Peer/Call", on its own connection and without a
-// handshake. The request names its sender, and on_call decides whether to accept the request.
-// Unknown nodes may call, because a node must ask to join before it is a member.
+// handshake. The caller need not be a member, because a new node uses a call to ask to join. The
+// request names its sender, and PeerEvents::on_call() decides whether to accept the request.
 //
 // Guarantees: `done` is called exactly once and on time, even if gRPC does not release the call or
 //             the GrpcNetwork is destroyed.
@@ -121,8 +121,9 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
 
 // ---- A call to us -------------------------------------------------------------------------------
 
-// Serves a call from another node: reads one request and writes one reply. The thread that sets
-// is_finished_ ends the call, with or without a reply.
+// Serves a call from another node: reads one request and writes one reply. Several threads may try
+// to end the call, with a reply or with an error. Only the first thread to set is_finished_ does
+// so.
 class IncomingCall final : public ServerStreamReactor,
                            public std::enable_shared_from_this<IncomingCall> {
  public:

@@ -53,7 +53,7 @@ void describe(auto& field, Is<Published> auto& published) {
   proto::Published::describe(field, published);
 }
 
-// ---- Raft messages: a struct for each on our side, one flat message on the wire -----------------
+// ---- Raft messages: one struct per type in memory, one flat layout for all types on the wire ----
 
 // The type of a Raft message on the wire. These numbers must never change.
 enum class RaftMessageType : std::uint8_t {
@@ -87,8 +87,8 @@ struct RaftMessageScalarFields {
   bool asks_for_times = false;  // the leader requests held_us and sync_us, for tracing
   std::uint32_t held_us = 0;    // how long the follower took to reply
   std::uint32_t sync_us = 0;    // how long the follower's disk sync took
-  // After losing entries, a follower must reach this index to count towards commits again. The
-  // index is 0 if nothing was lost.
+  // The index that a follower must reach after it has lost log entries. Until then, the follower
+  // does not count towards commits. 0 if nothing was lost.
   Index catch_up_index;
   bool is_empty = false;  // the follower has no data and needs a snapshot
 };
@@ -112,8 +112,8 @@ void describe(auto& field, Message& message) {
 
 namespace detail {
 
-// Pairs each scalar member of `body` with its field in `flat`, and calls visit_pair(field, member).
-// Returns the type of the message.
+// Calls visit_pair(field, member) for each scalar member of the Raft message `body`. `field` is the
+// member's counterpart in the wire layout `flat`. Returns the type of the message.
 template <class Body>
 RaftMessageType visit_wire_and_body_fields([[maybe_unused]] auto visit_pair,
                                            RaftMessageScalarFields& flat, Body& body) {

@@ -2,8 +2,8 @@
 // seshat/peer/core.hpp - the state that all streams and calls of a node share.
 //
 // Streams and calls use gRPC's generic API with the encoding of peer/codec.hpp, and no generated
-// code. gRPC uses each call object (peer/reactor.hpp) until the object's on_done() runs.
-// NetworkCore keeps the object alive until then, and outlives all such objects.
+// code. Each stream or call is an object (peer/reactor.hpp) that gRPC uses until the object's
+// on_done() runs. NetworkCore keeps the object alive until then, and outlives all such objects.
 //
 // Threads: see peer.hpp. Needs: peer/link.hpp, peer/reactor.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CORE_HPP
@@ -130,7 +130,8 @@ class OutgoingRpc {
   virtual void tick() = 0;
   // Cancels the stream or call. Thread-safe. Only the first reason is kept.
   virtual void abort_call(std::string reason) = 0;
-  // Returns whether the stream is up, and needs no timer except the one for keepalive frames.
+  // Returns whether the stream is up. The timer thread may tick less often while all streams are
+  // up.
   [[nodiscard]] virtual bool is_established() const { return false; }
   // Returns whether this is a stream to `peer` that has not yet been reported as closed. Such a
   // stream prevents a new dial to `peer`.
@@ -279,7 +280,8 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     if (dropped != 0) log_peer_fault("dropped messages that are not this peer's to us", from, "");
   }
 
-  // Locks the mutex and returns the streams in a map such as `outgoing_rpcs`.
+  // Returns the streams in `kept`, which is a map such as `outgoing_rpcs`. Locks `mutex` to copy
+  // them.
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> list_streams(
       const std::map<Stream*, std::shared_ptr<Stream>>& kept);
@@ -422,9 +424,9 @@ inline void NetworkCore::log_repeated_fault(std::string_view what, const std::st
 
 // ---- Connections --------------------------------------------------------------------------------
 
-// The gRPC settings for both ends of a connection. By default, gRPC pings for each message to
-// estimate the bandwidth, and checks for compression and statistics. Our few streams have fixed
-// limits and need none of that.
+// The gRPC settings for both ends of a connection. They turn off work that gRPC does for each
+// message by default: pings to estimate the bandwidth, compression checks and statistics. Our few
+// streams have fixed limits and need none of that.
 inline constexpr std::array<std::pair<const char*, int>, 6> kCommonChannelArguments{{
     {GRPC_ARG_HTTP2_BDP_PROBE, 0},
     {GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, 4 << 20},

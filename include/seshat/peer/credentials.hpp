@@ -30,7 +30,7 @@
 #include <grpc/credentials.h>
 #endif
 
-// gRPC's log is captured only before version 1.65, because later versions log through Abseil.
+// Capturing gRPC's log requires a gRPC older than 1.65. Later versions log through Abseil.
 #if GRPC_CPP_VERSION_MAJOR == 1 && GRPC_CPP_VERSION_MINOR < 65
 #define SESHAT_GRPC_HAS_LOG_FUNCTION
 #include <grpc/support/log.h>
@@ -82,8 +82,8 @@ using Metadata = std::multimap<grpc::string_ref, grpc::string_ref>;
 [[nodiscard]] std::string with_tls_advice(const std::string& reason, const PeerSecurity& security);
 
 // Starts to collect gRPC's log lines about handshakes and errors, instead of writing them to
-// stderr. A listener learns about failed handshakes only this way. Does nothing if GRPC_VERBOSITY
-// is set in the environment.
+// stderr. These lines are the only way for a listening node to learn of failed TLS handshakes. Does
+// nothing if GRPC_VERBOSITY is set in the environment.
 void start_grpc_log_capture(const PeerSecurity& security);
 
 struct GrpcLogLine {

@@ -148,12 +148,12 @@ struct PeerQueueLimits {
   // The queue accepts no more entries once it holds this many bytes. The last accepted message may
   // take it over the limit. Entries share their memory with the log.
   std::size_t max_queued_entry_bytes = 64u << 20;
-  // The size of the largest message that is sent or accepted. This size does not depend on the
-  // configured size limits, because existing entries and rows may have been written under higher
+  // The size of the largest message that is sent or accepted. It ignores the configured limits on
+  // requests and values, because existing entries and rows may have been written under higher
   // limits.
   std::size_t max_message_size_bytes = 2040u << 20;
-  // The largest message that a peer on release 1.0 accepts. The size depends on the configured
-  // limits.
+  // The size of the largest message that the configured limits allow. A peer on release 1.0 accepts
+  // nothing larger.
   std::size_t configured_message_size_bytes = 32u << 20;
   // The preferred size of a frame. The send window can lower it. Each kind of message may fill a
   // quarter of a frame, and a larger value is sent in pieces.
@@ -192,9 +192,9 @@ struct PeerOptions {
   // A stream that is silent for this long counts as broken.
   std::uint64_t liveness_timeout_ms = 3000;
   PeerQueueLimits limits;  // limits of each peer's send queue
-  // Whether the timer thread repeats the last Raft heartbeat while the event loop is busy.
-  // Otherwise a very large request could make the followers start an election. A heartbeat is
-  // repeated for at most 5 s.
+  // Whether the timer thread repeats the last Raft heartbeat while the event loop is busy. Without
+  // the repeats, a very large request could stall the loop until the followers start an election. A
+  // heartbeat is repeated for at most 5 s.
   bool repeats_heartbeats = false;
   PeerSecurity security = {};
   std::size_t max_connections = 192;  // limit of incoming connections (peer/port.hpp)
@@ -320,8 +320,8 @@ class PeerLink {
   }
 
   // ---- flow control, and duplicates for the heartbeat connection
-  // Enables flow control and the heartbeat connection's duplicates. Call it after on_connected().
-  // Do not call it for a peer of release 1.0, which supports neither.
+  // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
+  // it after on_connected(). Do not call it for a peer of release 1.0, which supports neither.
   void enable_send_window() { send_window_.emplace(limits_.min_window_bytes); }
   // Records that the peer has acknowledged `total_bytes` (Frame::delivered_bytes). That frees room
   // in the send window, so take_next_frame() may return another frame.
@@ -385,9 +385,9 @@ class PeerLink {
  private:
   using QueuedAppend = peer_detail::AppendEntriesQueue::QueuedAppend;
   using NonRaftMessage = std::variant<ForwardedRequest, ForwardedReply, Published, EncodedMessage>;
-  // A send queue ("lane") for non-Raft messages. The first lane holds forwarded requests and
-  // replies, and the last holds Pub/Sub messages. Each EncodedMessageKind has its own lane in
-  // between.
+  // A send queue, also called a lane, for non-Raft messages. In `non_raft_queues_`, the first queue
+  // holds forwarded requests and replies, and the last holds Pub/Sub messages. The queues in
+  // between hold one EncodedMessageKind each.
   struct SendQueue {
     // The queued messages, each with its size in bytes.
     std::deque<std::pair<NonRaftMessage, std::size_t>> items;
@@ -395,7 +395,7 @@ class PeerLink {
   };
   // The number of send queues (lanes) for messages other than Raft's.
   static constexpr std::size_t kNonRaftQueueCount = 9;
-  // The lane number that means `entry_queue_`.
+  // The queue index that stands for `entry_queue_`. Lower indexes refer to `non_raft_queues_`.
   static constexpr std::size_t kEntryQueueIndex = kNonRaftQueueCount;
   struct RepeatableHeartbeat {
     PeerMessage message;
@@ -464,8 +464,8 @@ class PeerLink {
     return (large_value_ && large_value_queue_index_ == kEntryQueueIndex) ||
            entry_queue_.has_message_for(message.group);
   }
-  // Sets the heartbeat's prev_log_index to 0, which matches every log. A heartbeat that overtakes
-  // entries would otherwise fail the follower's consistency check.
+  // Returns `heartbeat` with a prev_log_index of 0, which matches every log. Otherwise a heartbeat
+  // that overtakes queued entries would refer to an entry that the follower lacks, and be rejected.
   [[nodiscard]] static PeerMessage without_consistency_check(PeerMessage heartbeat) {
     auto& append = std::get<raft::AppendEntries>(heartbeat.message.body);
     append.prev_log_index = {};
@@ -540,7 +540,8 @@ class PeerLink {
   std::size_t large_value_sent_bytes_ = 0;
   // The send queue (lane) from which `large_value_` was taken.
   std::size_t large_value_queue_index_ = kEntryQueueIndex;
-  // Whether the next frame carries small messages. They take turns with pieces of large values.
+  // Whether the next frame carries small messages. Such frames alternate with frames that carry a
+  // piece of a large value.
   bool are_small_messages_next_ = true;
   std::optional<NodeStatus> node_status_;
   // Whether this node's status, which also serves as a keepalive, is waiting to be sent.
@@ -783,7 +784,7 @@ inline void PeerLink::on_disconnected(std::uint64_t now_ms) {
   large_value_.reset();
   non_raft_queues_.fill(SendQueue());
   disconnected_at_ms_ = now_ms;
-  // A connection that breaks right after it is up counts as a failure.
+  // A connection that breaks soon after it was established counts as a failed dial.
   failed_dial_count_ = now_ms - connected_at_ms_ < kMaxDialDelayMs ? failed_dial_count_ + 1 : 0;
   next_dial_at_ms_ = now_ms + next_dial_delay_ms();
 }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/listener.hpp - accepts gRPC streams, calls and snapshots from other nodes.
 //
-// Limits:  at most kMaxPendingHandshakes streams may wait for their handshake. A peer has one
-//          accepted stream: a newer one replaces the older, whose connection is probably dead.
+// Limits:  at most kMaxPendingHandshakes streams may wait for their handshake. Each peer has at
+//          most one accepted stream. A new stream replaces the old one, which is probably dead.
 // Threads: see peer.hpp. peer/stream.hpp has the rules that apply to all streams.
 // Needs:   peer/incoming.hpp, peer/call.hpp, peer/port.hpp, peer/snapshot_receiver.hpp; libgrpc++.
 #ifndef SESHAT_PEER_LISTENER_HPP
@@ -119,8 +119,8 @@ class IncomingPeerStream final : public IncomingStream,
     const std::lock_guard lock(outgoing_link_state_->mutex);
     outgoing_link_state_->link.on_frame_received();
   }
-  // Returns whether this node has recently used its outgoing stream to acknowledge the peer's
-  // frames. If so, this incoming stream need not send a keepalive.
+  // Returns whether this node's outgoing stream has recently told the peer that the peer's frames
+  // arrive (Frame::heard). If so, this incoming stream need not send a keepalive.
   [[nodiscard]] bool has_recently_acked_peer() {
     NodeId from;
     {

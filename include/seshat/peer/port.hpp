@@ -8,9 +8,9 @@
 // chosen one. It passes each connection to gRPC, which then owns it. To end a connection, PeerPort
 // shuts its socket down; gRPC then reads the end of the stream.
 //
-// Bounds:  at most `max_connections`; each counts until gRPC has closed it. If the port is full, a
-//          new connection replaces an unauthenticated one (base/unauthenticated.hpp). If all are
-//          authenticated, the new connection waits in the kernel's queue.
+// Bounds:  at most `max_connections`. A connection counts until gRPC has closed it. Near the limit,
+//          a new connection replaces an unauthenticated one (base/unauthenticated.hpp). If the port
+//          is full of authenticated connections, new ones wait in the kernel's accept queue.
 // Threads: PeerPort runs its own thread. Any thread may call mark_authenticated().
 // Needs:   asio, POSIX. Not gRPC.
 #ifndef SESHAT_PEER_PORT_HPP
@@ -224,8 +224,8 @@ inline void PeerPort::close_overdue_connections() {
 }
 
 // Shuts down a connection's socket. Works on a duplicate of the descriptor, because gRPC may close
-// the original at any time. Its number could then be reused, and the wrong socket would be shut
-// down.
+// the original at any time. Another socket could then get the same descriptor number, and be shut
+// down by mistake.
 inline void PeerPort::disconnect(UnauthenticatedConnections::Id id) {
   unauthenticated_connections_.remove(id);
   Connection& connection = connections_.at(id);

@@ -4,10 +4,10 @@
 //   any thread       read, write, finish ──> gRPC ──> completion queue
 //   the callback thread                               └──> on_read_done, on_write_done, on_done
 //
-// The callback thread polls the completion queue, and thus the sockets. So an incoming message
-// wakes only one thread. gRPC's own callback API looks similar, but runs at least two threads.
-// In that API, a thread that gets a socket event first wakes another thread to continue polling.
-// With few cores, this extra wake-up is a large part of the cost of a message.
+// These classes replace gRPC's own callback API, so that an incoming message wakes only one thread.
+// Here, the callback thread also polls the sockets, through the completion queue. In gRPC's API, a
+// thread that gets a socket event first wakes another thread to continue polling. With few cores,
+// this extra wake-up is a large part of the cost of a message.
 //
 // Guarantees: each call has at most one read and one write in progress. Their buffers must live
 //             until the callback. Callbacks run one at a time, in the queue's order. on_done() runs
@@ -73,9 +73,9 @@ class CallbackQueue {
       : completion_queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* completion_queue() { return completion_queue_.get(); }
-  // Runs callbacks as their operations complete. The function `then` runs after each one. Returns
-  // once close() was called and all gRPC calls have ended. This is the main function of the
-  // callback thread, which is named "seshat-peers".
+  // Runs callbacks as their operations complete. Calls `then` after each callback. Returns once
+  // close() was called and all gRPC calls have ended. This is the main function of the callback
+  // thread, which is named "seshat-peers".
   void run(const std::function<void()>& then = [] {});
   // Tries to complete a gRPC operation on this thread, to avoid waking the callback thread. `start`
   // must begin the operation, with `done` as its callback. Returns true if the operation completed
@@ -85,9 +85,9 @@ class CallbackQueue {
   // Schedules callback(ok) on the callback thread. The gRPC call that owns `callback` must be
   // registered (see register_call()).
   void post(CompletionCallback& callback, bool ok);
-  // Registers a gRPC call. The queue then stays open until the matching unregister_call().
-  // Registration must precede the gRPC call's first operation. After close(), only a registered
-  // call may register another.
+  // Keeps the queue open for a gRPC call, until the matching unregister_call(). Use it before the
+  // gRPC call's first operation. After close(), it may be used only while another call is still
+  // registered.
   void register_call() { active_call_count_.fetch_add(1); }
   // Unregisters a gRPC call. After close(), unregistering the last one shuts the queue down.
   void unregister_call() {
@@ -313,8 +313,8 @@ inline void CallbackQueue::run(const std::function<void()>& then) {
   }
 }
 
-// Starts an operation and returns whether it completed on this thread. Leaves the completion events
-// of other threads in gRPC's queue.
+// Starts an operation and returns whether it completed on this thread. Checks only gRPC's
+// thread-local cache, so completions from other threads stay in the queue.
 inline bool CallbackQueue::try_complete_inline(const CompletionCallback& done,
                                                const std::function<void()>& start) {
   grpc_completion_queue_thread_local_cache_init(completion_queue_->cq());

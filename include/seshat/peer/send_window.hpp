@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/send_window.hpp - flow control for the stream to a peer.
 //
-//   frames ── Frame::sent_bytes, several times in a window ──> the peer
-//          <── Frame::delivered_bytes: the same number ───────┘
+//   this node ── Frame::sent_bytes: the total sent so far, several times per window ──> the peer
+//             <── Frame::delivered_bytes: that total, as an acknowledgement ────────────┘
 //
-// Without a window, gRPC and the kernel would buffer megabytes, and no urgent message could
-// overtake that data. With the window, the data waits in PeerLink, where groups and kinds of
-// messages take turns. While the link has spare capacity, the window doubles with each round trip.
+// The send window limits how many bytes may be unacknowledged. Without it, gRPC and the kernel
+// would buffer megabytes, and heartbeats would have to wait behind that data. With the window, the
+// data waits in PeerLink, where groups and kinds of messages take turns. While the link has spare
+// capacity, the window doubles with each round trip.
 //
 // Threads: none inside. The caller passes the time, in milliseconds.
 #ifndef SESHAT_PEER_SEND_WINDOW_HPP

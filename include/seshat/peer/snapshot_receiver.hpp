@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/snapshot_receiver.hpp - receives snapshots from other nodes.
 //
-//   kAwaitingOffer     until the offer arrives
+// An incoming snapshot stream goes through these states, in this order:
+//
+//   kAwaitingOffer     until the sender's SnapshotOffer arrives
 //   kAwaitingApproval  until this node accepts or declines the offer
 //   kAwaitingWriter    until no other stream uses the SnapshotWriter
 //   kReceiving         until the last chunk is written
@@ -146,8 +148,8 @@ class IncomingSnapshotStream final : public IncomingStream,
     if (written && !chunk.last) acknowledge_chunk(chunk.number);
     release_hold();
   }
-  // Validates `chunk` and passes its rows to the snapshot writer. A partial chunk is only buffered.
-  // Returns false on failure.
+  // Validates `chunk` and passes its rows to the snapshot writer. A chunk marked `is_partial` is
+  // only buffered, until the rest of its rows arrive. Returns false on failure.
   [[nodiscard]] bool try_write_rows(const SnapshotChunk& chunk);
   void acknowledge_chunk(std::uint64_t number) {
     {
@@ -362,7 +364,7 @@ inline void IncomingSnapshotStream::try_begin_receiving() {
   release_hold();
 }
 
-// ---- One stream for a writer --------------------------------------------------------------------
+// ---- Exclusive use of a SnapshotWriter ----------------------------------------------------------
 
 inline IncomingSnapshotStream::AcquireWriterResult IncomingSnapshotStream::try_acquire_writer(
     const std::shared_ptr<SnapshotWriter>& writer) {
@@ -423,8 +425,9 @@ inline bool IncomingSnapshotStream::try_write_rows(const SnapshotChunk& chunk) {
   return static_cast<bool>(done);
 }
 
-// Finishes the writer after the last chunk and passes the writer to
-// PeerEvents::on_snapshot_received(). That happens even if the stream breaks during this call.
+// Calls the writer's finish() after the last chunk, and passes the writer to
+// PeerEvents::on_snapshot_received(). The writer is passed on even if the stream breaks during this
+// call.
 inline void IncomingSnapshotStream::finish_snapshot() {
   std::shared_ptr<SnapshotWriter> writer;
   {

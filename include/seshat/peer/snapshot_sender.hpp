@@ -12,8 +12,8 @@
 //           after the last row that the receiver has.
 // Reader:   one disk thread at a time uses the SnapshotReader; a gRPC thread never does.
 // Memory:   each transfer holds at most kMaxRowBatchesInFlight + 1 batches of rows.
-// Liveness: after it has answered the offer, the receiver sends something about twice per
-//           liveness timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
+// Liveness: once the offer is accepted, the receiver sends a reply about twice per liveness
+//           timeout. A sender that has to wait (slow disk, rate limit) sends empty chunks.
 // Threads:  see peer.hpp. Needs: peer/core.hpp, format/snapshot_rows.hpp; libgrpc++.
 #ifndef SESHAT_PEER_SNAPSHOT_SENDER_HPP
 #define SESHAT_PEER_SNAPSHOT_SENDER_HPP
@@ -338,7 +338,7 @@ inline void OutgoingSnapshot::read_and_enqueue_rows(
     progress_.is_snapshot_unreadable = !rows;
   }
   if (rows) stream->enqueue_rows(std::move(*rows));  // ignored if the stream has ended
-  // Allow the next read only now, after enqueue_rows() has recorded where that read must start.
+  // Allow the next disk read only now, because enqueue_rows() records where that read must start.
   on_rows_read();
   rows ? schedule_next_read() : fail_transfer("its rows can't be read: " + rows.error().text);
 }
@@ -489,8 +489,8 @@ inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& 
     first = !std::exchange(is_offer_answered_, true);
     if (first) last_queued_key_ = reply.after_key;
     if (first) can_send_partial_chunks_ = reply.takes_partial_chunks;
-    // Installing the snapshot may take a long time. To avoid a timeout, count every reply as
-    // progress after the last chunk is acknowledged.
+    // Once the last chunk is acknowledged, count every reply as progress. Otherwise the transfer
+    // could time out while the receiver installs the snapshot.
     has_progressed = reply.received_chunk > acknowledged_chunk_count_ ||
                      (are_all_rows_queued_ && chunks_in_flight() == 0);
     acknowledged_chunk_count_ = std::max(acknowledged_chunk_count_, reply.received_chunk);

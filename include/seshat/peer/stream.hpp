@@ -10,9 +10,9 @@
 //
 // Writes:   each stream has one write at a time, whose buffer lives until on_write_done(). No lock
 //           is held while a frame is encoded, or during calls to gRPC or PeerEvents.
-// Dialing:  each attempt has its own channel and connection, to an IP from peer/address_book.hpp.
-//           gRPC's backoff (up to 120 s) therefore never delays the next attempt, and a new stream
-//           never uses a dead connection.
+// Dialing:  each attempt opens a new gRPC channel, to an IP address from peer/address_book.hpp. A
+//           reused channel could hold a dead connection, or delay the attempt by gRPC's backoff (up
+//           to 120 s).
 // Liveness: timeouts use PauseIgnoringClock, so that a suspended process does not mistake its own
 //           pause for silence of its peers. The timer ticks less often while the network is idle,
 //           which saves power and CPU time.
@@ -70,8 +70,9 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
     const std::lock_guard lock(peer_.mutex);
     last_received_at_ms_ = core_->now_ms();
   }
-  // Returns whether this stream has recently acknowledged the peer's frames. Returns false while
-  // this stream is busy with bulk data, which may delay the acknowledgement.
+  // Returns whether this stream has recently told the peer that the peer's frames arrive
+  // (Frame::heard). Returns false while this stream is busy with bulk data, which may delay that
+  // confirmation.
   [[nodiscard]] bool has_recently_acked_peer() const {
     const std::lock_guard lock(peer_.mutex);
     return !peer_.link.is_carrying_bulk_data() && last_ack_sent_at_ms_ &&
@@ -146,7 +147,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t began_at_ms_;
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
-  // When this stream last acknowledged the peer's frames.
+  // When this stream last told the peer that the peer's frames arrive (Frame::heard).
   std::optional<std::uint64_t> last_ack_sent_at_ms_;
   // The id by which the heartbeat connection refers to this stream. The id is 0 if the peer accepts
   // no heartbeat connection.

@@ -101,9 +101,9 @@ class Arena {
  private:
   using Offset = std::uint32_t;  // bytes from base_; 0 means no block
 
-  // The granularity of small blocks. Blocks up to kMaxSmallBlockBytes are carved out of chunks, and
-  // have one free list per size class. Larger blocks are multiples of kPageBytes, and share one
-  // free list that is sorted by address.
+  // The sizes of small blocks are multiples of this value. Blocks up to kMaxSmallBlockBytes are
+  // carved out of chunks, and have one free list per size class. Larger blocks are multiples of
+  // kPageBytes, and share one free list that is sorted by address.
   static constexpr std::size_t kBlockGranularityBytes = 16;
   static constexpr std::size_t kLinearSizeClassCount = 32;  // the size classes 16, 32, ... 512
   static constexpr std::size_t kMaxSmallBlockBytes = 32 << 10;

@@ -10,9 +10,10 @@
 //   next pairs unpack tonumber              charge their work to the work limit
 //   collectgarbage gcinfo                   do nothing
 //
-// print, dofile, loadfile and newproxy do not exist, as in Redis.
+// print, dofile, loadfile and newproxy do not exist, as in Redis. getfenv and setfenv are removed
+// too.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_BASE_LIBRARY_HPP
 #define SESHAT_SCRIPT_BASE_LIBRARY_HPP
 
@@ -36,7 +37,7 @@
 
 namespace seshat::script {
 
-// The names of a script and of a library in error messages.
+// The names by which error messages refer to a script and to a function library (FUNCTION LOAD).
 inline constexpr const char* kScriptChunkName = "@user_script";
 inline constexpr const char* kLibraryChunkName = "@user_function";
 
@@ -115,13 +116,12 @@ inline int protected_call_with_handler(lua_State* lua) {
 // ---- Loading ------------------------------------------------------------------------------------
 
 // The cost of compiling one byte of source, in steps (the unit of a script's work limit).
-
 inline constexpr std::size_t kStepsPerSourceByte = 8;
 
 // A lua_Reader that passes the next piece of the source to Lua's compiler. Each piece is charged to
 // the script's work limit. The charge grows with the longest chain in the compiler's hash tables.
 // Otherwise, an attacker could use colliding names to make 1 MB of source compile for a minute.
-// Finding the longest chain is slow in large tables, so larger pieces are used then.
+// Finding the longest chain takes longer as the tables grow, so the pieces grow with the tables.
 inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* size) {
   constexpr std::size_t kMinPieceBytes = 1024;
   constexpr std::size_t kMinBytesPerIdentifier = 2;  // one letter plus a separator
@@ -403,8 +403,9 @@ inline int resume_with_arguments(lua_State* lua, lua_State* thread, int argument
   return results;
 }
 
-// Implements coroutine.create(). Charges some instructions to the work limit in advance.
-// Instructions are counted by a periodic hook, and a short coroutine may end before the hook runs.
+// Implements coroutine.create(). Charges some instructions to the work limit in advance. Otherwise
+// a short coroutine would be free, because it may end before the periodic hook counts its
+// instructions.
 inline int create_coroutine(lua_State* lua) {
   charge_steps(lua, Runtime::kMaxInstructionsBetweenHooks);
   luaL_argcheck(lua, lua_isfunction(lua, 1) && lua_iscfunction(lua, 1) == 0, 1,

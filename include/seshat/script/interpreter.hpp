@@ -14,9 +14,10 @@
 //   numbers    operators whose results depend on the processor are replaced (operators.hpp)
 //   the rest   no clock, files, bytecode or weak tables; collectgarbage() does nothing
 //
-// A script is compiled once, and an image of Lua's memory is saved. Each run begins by restoring
-// that image, which takes a few microseconds. A library's image is saved once its functions are
-// registered. Each function call restores that image, which undoes the changes of earlier calls.
+// A script is compiled once, and then a copy (an image) of Lua's memory is saved. Each run begins
+// by restoring that image, which takes a few microseconds. For a function library (FUNCTION LOAD),
+// the image is saved after the library has registered its functions. Each FCALL restores that
+// image, which undoes the changes of earlier calls.
 //
 // Threads: one owner. Different interpreters may run at the same time.
 // Needs:   liblua5.1-c++.a, if SESHAT_WITH_LUA is defined; see script.hpp.
@@ -107,8 +108,8 @@ class Interpreter {
     runtime_.arena.release_excess_pages();
     return compiles;
   }
-  // The cost and result of compiling a script or library. All
-  // fields except `was_cache_miss` are the same on every node.
+  // The cost and result of compiling a script or library. All fields except `was_cache_miss` are
+  // the same on every node.
   struct CompileResult {
     std::uint64_t steps = 0;  // cost of compiling, plus loading if it is a library
     bool succeeded = false;
@@ -136,8 +137,9 @@ class Interpreter {
     return script_cache_.contains(cache_key({sha1, {}}));
   }
 
-  // Marks a cached script or function as one that writes. The caller then need not try running it
-  // as a read first. The mark is lost when the script is evicted from the cache.
+  // Marks a cached script or function as one that writes. The caller can then skip its usual first
+  // attempt, which runs the script as a read. The mark is lost when the script is evicted from the
+  // cache.
   void record_script_write(const ScriptCall& script) {
     const auto known = script_cache_.find(cache_key(script));
     if (known != script_cache_.end())
@@ -239,9 +241,9 @@ inline int raise_unknown_global_error(lua_State* lua) {
 }
 
 // Disables weak tables by making Lua ignore "__mode" in metatables. Lua recognizes that field by
-// the address of its interned string. This function overwrites the string's first character, so
-// lookups no longer find it. When a script later uses "__mode", Lua creates a new string at a
-// different address.
+// the address of its own interned string "__mode". This function changes the first character of
+// that string. When a script later uses "__mode", Lua finds no such interned string, and creates a
+// new one at a different address.
 inline void disable_weak_tables(lua_State* lua) {
   lua_pushliteral(lua, "__mode");
   const_cast<char*>(lua_tostring(lua, -1))[0] ^= 1;  // NOLINT: the arena is writable

@@ -6,7 +6,7 @@
 // Keys are written in the table's iteration order, which is the same on every node (arena.hpp). The
 // settings of cjson, such as encode_max_depth(), last until the end of the script.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_JSON_LIBRARY_HPP
 #define SESHAT_SCRIPT_JSON_LIBRARY_HPP
 
@@ -225,7 +225,8 @@ class Decoder {
   }
 
  private:
-  // The token types, each named by its first character. '0' stands for any number.
+  // The token types. Each type is represented by the token's first character. '0' stands for any
+  // number.
   static constexpr std::string_view kTokenTypeCharacters{"{}[]\"0tfn:,\0", 12};
   static constexpr char kEndToken = '\0';
   // The token type for invalid input.

@@ -9,7 +9,7 @@
 //
 // `bit` computes with 32-bit integers, as in Redis (Lua BitOp).
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_MATH_LIBRARY_HPP
 #define SESHAT_SCRIPT_MATH_LIBRARY_HPP
 

@@ -3,7 +3,7 @@
 //
 // A table with the keys 1 to n becomes an array; other tables become maps. Functions become nil.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_MSGPACK_LIBRARY_HPP
 #define SESHAT_SCRIPT_MSGPACK_LIBRARY_HPP
 

@@ -3,12 +3,13 @@
 //
 //   x = a % b ^ 2    becomes    x = (("")["%"](a , (("")["^"](b , 2))))
 //
-// script/operators.hpp explains why, and defines the functions. They are looked up as methods of an
-// empty string, because a script can neither shadow nor change string methods. Line numbers stay
-// the same.
+// script/operators.hpp explains why the operators are replaced, and defines the called functions.
+// The rewritten code looks these functions up as methods of an empty string, because a script can
+// neither shadow nor change string methods. Rewriting keeps all line numbers the same.
 //
-// This header ignores statements: it only has to find where operands begin and end (Lua 5.1 manual,
-// 2.5.6). It accepts any text, because Lua reports syntax errors when it compiles the result.
+// The parser below does not check statements: it only has to find where operands begin and end (Lua
+// 5.1 manual, 2.5.6). It accepts any text, because Lua reports syntax errors when it compiles the
+// result.
 //
 // Threads: any.
 #ifndef SESHAT_SCRIPT_OPERATOR_CALLS_HPP
@@ -181,8 +182,9 @@ class OperatorRewriter {
       if (source_[at] == '%' || (source_[at] == '/' && !is_nonzero_literal(divisor)))
         replace_operator_with_call(begin, at);
     }
-    // If the next statement begins with "(", insert a semicolon. Otherwise Lua would join the two
-    // statements into a chained call, as in f(a, b)(c).
+    // If the expression now ends with an inserted call and the next statement begins with "(",
+    // insert a semicolon. Otherwise Lua would join the two statements into a chained call, as in
+    // f(a, b)(c).
     const bool ends_with_call =
         !edits_.empty() && edits_.back().offset == lexer_.previous_token_end();
     if (ends_with_call && lexer_.token_equals("("))

@@ -7,12 +7,12 @@
 //   a % b   is a - floor(a / b) * b, which compilers for ARM64 fuse into one step with one rounding
 //   0 / 0   is "-nan" on x86, and "nan" on ARM64
 //
-// To avoid this, scripts are rewritten to call the functions in this file (see
+// To avoid these differences, scripts are rewritten to call the functions in this file (see
 // script/operator_calls.hpp). Like the operators, the functions convert strings to numbers and use
 // metamethods. They differ from Redis on x86 in two ways. Some powers have a different last digit,
 // and error messages do not name the offending variable.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_OPERATORS_HPP
 #define SESHAT_SCRIPT_OPERATORS_HPP
 

@@ -11,7 +11,7 @@
 //
 // Character classes such as %a and %d follow ASCII, regardless of the locale.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_PATTERNS_HPP
 #define SESHAT_SCRIPT_PATTERNS_HPP
 
@@ -259,8 +259,8 @@ class PatternMatcher {
     }
   }
 
-  // Returns whether `c` is in a set such as "[a-z]". The set occupies the pattern offsets [at,
-  // set_end).
+  // Returns whether `c` is in a set such as "[a-z]". The set occupies the offsets [at, set_end) of
+  // the pattern.
   [[nodiscard]] bool is_in_character_set(char c, std::size_t at, std::size_t set_end) {
     const auto code = static_cast<unsigned char>(c);
     const std::size_t last = set_end - 1;

@@ -4,14 +4,15 @@
 //   math (empty) ── metatable ──> __index ──> the backing table, which holds the real contents
 //                                 __newindex: "Attempt to modify a readonly table"
 //
-// Redis patches Lua for this. Here, a read-only table is empty, so that every assignment calls
-// __newindex. Scripts can't reach the backing table. Functions that ignore metatables are wrapped.
-// For example, rawset() raises the error, and rawget() reads the backing table.
+// Redis patches Lua to get read-only tables. Seshat instead moves a table's contents to a backing
+// table. The read-only table stays empty, so that every assignment calls __newindex. Scripts can't
+// reach the backing table. Functions that ignore metatables are wrapped. For example, rawset()
+// raises the error, and rawget() reads the backing table.
 //
 // The purpose is to give script authors the same errors as in Redis. Scripts are isolated from each
 // other anyway, because each run begins with the same memory (interpreter.hpp).
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_READ_ONLY_HPP
 #define SESHAT_SCRIPT_READ_ONLY_HPP
 
@@ -25,8 +26,8 @@ namespace seshat::script {
 namespace read_only {
 
 // A table is read-only if its metatable holds the function raise_read_only_error() under this key.
-// Scripts have no access to that function, so they can't forge the mark. The next two constants are
-// also keys of that metatable.
+// Scripts have no access to that function, so they can't make another table look read-only. The
+// next two constants are also keys of that metatable.
 inline constexpr int kReadOnlyMarkerKey = 1;
 inline constexpr int kBackingTableKey = 2;      // key of the table that holds the real contents
 inline constexpr int kVisibleMetatableKey = 3;  // key of the value that getmetatable() returns

@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/script/redis_library.hpp - the table `redis`: commands, replies, log, libraries.
+// seshat/script/redis_library.hpp - the Lua table `redis`, through which scripts run commands,
+// build replies, write to the log and register functions.
 //
 // If a command fails, redis.call() raises the error, whereas redis.pcall() returns it. An error is
 // a table with the field `err`.
 //
-// While a library is being loaded, it can call redis.register_function() but cannot run commands.
+// While a function library is being loaded (FUNCTION LOAD), its code can call
+// redis.register_function() but cannot run commands.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_REDIS_LIBRARY_HPP
 #define SESHAT_SCRIPT_REDIS_LIBRARY_HPP
 

@@ -2,12 +2,12 @@
 // seshat/script/reply.hpp - converts RESP replies to Lua values, and back.
 //
 //   redis.call():  ":1\r\n" ──> 1      "+OK\r\n" ──> {ok = "OK"}      "$-1\r\n" ──> false
-//   return value:  1 ──> ":1\r\n"      {1, 2, nil, 3} ──> 1 and 2     {err = "X y"} ──> "-X y\r\n"
+//   return value:  1 ──> ":1\r\n"      {1, 2, nil, 3} ──> [1, 2]      {err = "X y"} ──> "-X y\r\n"
 //
 // The conversions follow Redis 7.4 (see "Data type conversion" in the Redis scripting
 // documentation). Scripts use RESP2 until they call redis.setresp(3).
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_REPLY_HPP
 #define SESHAT_SCRIPT_REPLY_HPP
 

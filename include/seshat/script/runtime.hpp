@@ -5,14 +5,16 @@
 //   allocations  ──────────┘      │
 //                                 └── no steps left ──> stop_script(), which no script can catch
 //
-// A step is the time of a simple instruction, about 4 ns. Work that takes longer costs more steps.
-// Library functions are charged by the work they do, and allocations by their size. vm_costs.hpp
-// finds the few instructions that can be slow. Every node counts the same steps, and so stops a
-// script at the same instruction.
+// A script's work limit is measured in steps. One step is the time of a simple Lua instruction,
+// about 4 ns. Work that takes longer costs more steps. Library functions are charged by the work
+// they do, and allocations by their size. vm_costs.hpp computes the cost of the few instructions
+// that can be slow. Every node counts the same steps, and so stops a script at the same
+// instruction.
 //
-// stop_script() works by making an allocation fail. "Not enough memory" is the only error that
-// bypasses the script's error handler. That handler must not run, because inside the hook it would
-// have no step limit. pcall() and similar functions rethrow the error (base_library.hpp).
+// stop_script() works by making an allocation fail, because "not enough memory" is the only Lua
+// error that bypasses the script's error handler. That handler must not run: Lua would call it from
+// inside the instruction hook, where instructions are not counted. pcall() and similar functions
+// rethrow the error (base_library.hpp).
 //
 // Lua is compiled as C++: its errors are exceptions, and destructors run.
 //
@@ -104,7 +106,8 @@ class Random {
   std::uint64_t state_ = 0x1234ABCD330E;
 };
 
-// The settings of cjson. "Invalid numbers" are NaN and infinity, and other forms that JSON lacks.
+// The settings of cjson. "Invalid numbers" are numbers that JSON does not allow, such as NaN,
+// infinity and hexadecimal numbers.
 struct JsonSettings {
   enum class InvalidNumberEncoding : std::uint8_t { kRefused, kAllowed, kNull };
   int max_encode_depth = 1000;
@@ -422,8 +425,8 @@ template <class... Values>
   return lua_isnoneornil(lua, index) ? fallback : integer_argument(lua, index);
 }
 
-// Charges for converting a number at `index` to a string, and normalizes the sign of a NaN. Must be
-// called before Lua converts the value.
+// If the value at `index` is a number, charges the script for converting it to a string, and
+// normalizes the sign of a NaN. Call this function before Lua converts the value.
 inline void prepare_number_for_tostring(lua_State* lua, int index) {
   if (lua_type(lua, index) != LUA_TNUMBER) return;
   charge_steps(lua, kStepsToFormatNumber);
@@ -435,8 +438,8 @@ inline void prepare_number_for_tostring(lua_State* lua, int index) {
   lua_replace(lua, position);
 }
 
-// Returns the argument at `index` as a string. A number is converted. The view
-// is valid while the value is on the stack.
+// Returns the argument at `index` as a string. A number is converted to a string. The view is valid
+// while the value is on the stack.
 [[nodiscard]] inline std::string_view string_argument(lua_State* lua, int index) {
   prepare_number_for_tostring(lua, index);
   std::size_t size = 0;

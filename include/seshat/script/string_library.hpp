@@ -4,7 +4,7 @@
 // Lua's own functions are not used: they depend on the locale, and can run for hours without being
 // charged to the work limit. string.dump() does not exist, because scripts can't load bytecode.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_STRING_LIBRARY_HPP
 #define SESHAT_SCRIPT_STRING_LIBRARY_HPP
 

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/string_table.hpp - replaces Lua's table of interned strings.
 //
-// The replacement hashes all bytes of a string, as Redis does. Lua 5.1 hashes at most 32 of them.
-// Long strings, such as the jobs in a queue, often differ only in the other bytes. Such strings
-// would collide, and each new one would be compared with all earlier ones.
+// Lua 5.1 hashes at most 32 bytes of a string. Long strings, such as the jobs in a queue, often
+// differ only in the bytes that Lua skips. Such strings would collide, and each new one would be
+// compared with all earlier ones. So the replacement hashes all bytes, as Redis does.
 //
 // Lua's hash function is not configurable. Instead, three functions below define the same symbols
-// as Lua's lstring.c, so the linker omits that module. This works only with Lua's static library.
-// Log entries of cluster version 1.0 still use Lua's original hash. So do Lua states that do not
-// belong to Seshat.
+// as Lua's lstring.c, so the linker omits that module. This technique works only with Lua's static
+// library. Lua's original hash is still used for log entries of cluster version 1.0, and for Lua
+// states that do not belong to Seshat.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_STRING_TABLE_HPP
 #define SESHAT_SCRIPT_STRING_TABLE_HPP
 

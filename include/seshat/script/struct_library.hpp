@@ -3,15 +3,18 @@
 //
 //   struct.pack(">I2 s", 258, "ab")  ──>  01 02 61 62 00
 //
-//   b B  h H  i I  l L  T   integers of 1, 2, 4 (or n), 8 and 8 bytes; upper case: unsigned
-//   f d                     floating point
-//   s  cn                   a zero-terminated string; n characters (c0: see unpack_string())
-//   x                       a byte that is skipped
-//   < > !n                  little or big endian; the alignment
+//   b h i l     a signed integer of 1, 2, 4 or 8 bytes; a number after i sets another size
+//   B H I L T   an unsigned integer of 1, 2, 4, 8 or 8 bytes; a number after I sets another size
+//   f d         a floating-point number of 4 or 8 bytes
+//   s           a zero-terminated string
+//   cn          a string of n characters (for c0, see unpack_string())
+//   x           a byte that is skipped
+//   < >         selects little-endian or big-endian byte order
+//   !n          sets the alignment to n
 //
 // Every machine uses the type sizes of 64-bit Linux. The default byte order is little endian.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_STRUCT_LIBRARY_HPP
 #define SESHAT_SCRIPT_STRUCT_LIBRARY_HPP
 

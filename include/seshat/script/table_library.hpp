@@ -3,7 +3,7 @@
 //
 // table.sort() is Lua's own, so that equal elements end up in the same order as in Redis.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_TABLE_LIBRARY_HPP
 #define SESHAT_SCRIPT_TABLE_LIBRARY_HPP
 

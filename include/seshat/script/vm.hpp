@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/script/vm.hpp - the internal structures of Lua 5.1. Only string_table.hpp changes them.
 //
-// This header mirrors parts of lobject.h, lstate.h and lopcodes.h. They reveal the current
-// instruction and hash collisions, which Lua's API hides. Both are needed to charge a script for
-// slow operations. Otherwise, it could run for hours without reaching its work limit. The
-// structures will not change, because 5.1.5 is the last release of Lua 5.1. Before any script runs,
-// is_lua_layout_supported() in vm_costs.hpp checks the structures against the linked library.
+// This header mirrors parts of lobject.h, lstate.h and lopcodes.h. The mirrored structures reveal
+// the current instruction and hash collisions, which Lua's API hides. Seshat needs both to charge a
+// script for slow operations. Without those charges, a script could run for hours and not reach its
+// work limit. The structures will not change, because 5.1.5 is the last release of Lua 5.1. Before
+// any script runs, is_lua_layout_supported() in vm_costs.hpp checks the structures against the
+// linked library.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_VM_HPP
 #define SESHAT_SCRIPT_VM_HPP
 
@@ -226,7 +227,7 @@ class Frame {
 // ---- Collisions ---------------------------------------------------------------------------------
 //
 // Lua's hashes have no secret seed, so a script can choose keys and strings that all land in one
-// bucket. Every access then walks through all of them.
+// bucket. Every access to that bucket then walks through all of these keys.
 
 // Returns the length of a hash chain, but stops counting at `max_length`.
 template <class Link>

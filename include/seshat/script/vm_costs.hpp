@@ -5,14 +5,15 @@
 // conversions between numbers and strings, copies of strings and value lists, string comparisons,
 // and accesses to tables whose keys collide.
 //
-// The instruction hook samples one instruction in about 500, and charges the sample's cost 500
-// times. The script's seed determines which instructions are sampled. Sampling is enough to stop
-// runaway scripts. However, a malicious script could exceed its limit by predicting the samples.
+// The instruction hook measures the cost of one instruction in about 500, and charges the script
+// 500 times that cost. The script's seed determines which instructions are sampled. Sampling is
+// enough to stop runaway scripts. However, a malicious script could exceed its limit by predicting
+// the samples.
 //
-// Once a script has a large value, every instruction is metered. A single instruction can then be
-// slow, and sampling could miss it. For example, `a .. b` with 10 MB takes 2 ms.
+// Once a script has a large value, the hook measures every instruction. With such a value, a single
+// instruction can be slow, and sampling could miss it. For example, `a .. b` with 10 MB takes 2 ms.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_VM_COSTS_HPP
 #define SESHAT_SCRIPT_VM_COSTS_HPP
 

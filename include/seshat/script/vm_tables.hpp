@@ -6,10 +6,11 @@
 //   t[k] = v           rehashes all keys if the table is full
 //
 // The functions here compute these costs, so that the script can be charged for them. A script can
-// make each operation slow by choosing keys that collide. The usual defense, a random hash seed,
-// would make the order of pairs() differ between nodes. Nothing here modifies Lua's structures.
+// make each operation slow by choosing keys that collide. Seshat can't use the usual defense, a
+// random hash seed, because that would make the order of pairs() differ between nodes. Nothing here
+// modifies Lua's structures.
 //
-// Threads: those of the interpreter.
+// Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_VM_TABLES_HPP
 #define SESHAT_SCRIPT_VM_TABLES_HPP
 
@@ -42,7 +43,7 @@ class LookupCostCounter {
   // Returns the cost of the lookups so far, in steps (Lua instructions).
   [[nodiscard]] std::uint64_t steps() const { return steps_; }
 
-  // Returns whether table[index] is not nil.
+  // Returns whether table[index] is not nil, and adds the cost of that lookup.
   bool probe_integer_key(const Table& table, std::int64_t index) {
     if (index >= 1 && index <= table.array_size) return table.array[index - 1].type != LUA_TNIL;
     return find_table_value(table, {{.number = static_cast<double>(index)}, LUA_TNUMBER}) !=

@@ -40,7 +40,7 @@ namespace seshat {
 
 // Returns whether a client runs on this machine. That is the case if both ends of the connection
 // are loopback addresses or have the same IP address. A remote client can't fake this, because the
-// kernel drops such packets from the network.
+// kernel drops packets that arrive from the network with a local source address.
 [[nodiscard]] inline bool is_local_client(std::string_view address,
                                           std::string_view local_address) {
   const std::string_view client = host_of_address(address);

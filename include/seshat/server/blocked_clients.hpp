@@ -5,15 +5,15 @@
 //                                           ^                                                   │
 //                                           └──────────── the retry found nothing ──────────────┘
 //
-// A client waits on the node that it is connected to. Waiting is not recorded in the Raft log. An
-// attempt is one execution of the command, as an ordinary request. No element goes to two clients,
-// even if the leader or a connection fails. This holds because an attempt takes its element
-// atomically, in one log entry.
+// A client waits on the node that it is connected to. Waiting is not recorded in the Raft log.
+// Instead, the command runs again whenever it may succeed; each run is called an attempt. An
+// attempt takes its element atomically, in one log entry. So no element goes to two clients, even
+// if the leader or a connection fails.
 //
 // Order:   on each node, the client that has waited longest for a key is retried first. That client
 //          keeps its place in the queue if another client takes the element.
-// Wake-up: a key with n elements wakes n requests. Requests already woken for that key count
-//          towards n. If a woken request ends without taking an element, the next one is woken.
+// Wake-up: if a key has n elements, up to n requests are woken, counting those already woken for
+//          that key. If a woken request ends without taking an element, the next one is woken.
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_BLOCKED_CLIENTS_HPP
 #define SESHAT_SERVER_BLOCKED_CLIENTS_HPP
@@ -86,7 +86,8 @@ class BlockedClients {
   [[nodiscard]] Id add(BlockedRequest& request, AwaitedKeys awaited);
   // Blocks a request after its command has found no element. If unblock_request() or stop() was
   // called while the command ran, ends the request instead. Set `may_have_missed_key_change` if the
-  // command may have missed newly added elements. That can happen to reads and forwarded writes.
+  // command may not have seen elements that arrived while it ran. That can happen to reads and
+  // forwarded writes.
   void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
   // Schedules the request to run again at time `ms`. Meant for an attempt that failed temporarily
   // without changing any data.
@@ -105,8 +106,9 @@ class BlockedClients {
 
   // ---- Events
   // Wakes the next request that waits for `key`. Call this function right after proposing a write
-  // that may add elements to `key`. The write and the woken request are then committed together. If
-  // the woken request is a BLMOVE, also wakes the next request that waits for its destination key.
+  // that may add elements to `key`. The woken request then follows the write in the Raft log,
+  // without waiting for the write to commit first. If the woken request is a BLMOVE, also wakes the
+  // next request that waits for its destination key.
   void wake_for_proposed_write(std::uint32_t database, std::string_view key) {
     if (requests_.empty()) return;
     wake_oldest_waiter({database, std::string(key)});
@@ -117,8 +119,8 @@ class BlockedClients {
   // Ends all waiting requests. From now on, new requests end instead of blocking.
   void stop();
   // Wakes the requests whose keys gained elements, and handles timeouts and redirects. Must be
-  // called in each iteration of the event loop. Returns true if any request was retried. The store
-  // then has more work to do.
+  // called in each iteration of the event loop. Returns true if any request was retried. The loop
+  // then needs another iteration, so that the store processes the retries.
   bool run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms);
 
   // ---- State
@@ -189,9 +191,9 @@ class BlockedClients {
   // The blocking requests whose command is being executed right now.
   std::set<Id> in_flight_request_ids_;
   std::set<std::pair<std::uint64_t, Id>> deadlines_;
-  // Used to detect when this node starts redirecting a Raft group's writes. Each flag says whether
-  // writes were redirected at the last check. Index 1 is for clients that can follow redirects, and
-  // index 0 for those that can't.
+  // For each Raft group, whether this node redirected its writes at the last check. A change to
+  // true means that waiting clients may have to be redirected. Index 1 is for clients that can
+  // follow redirects, and index 0 for those that can't.
   std::map<GroupId, std::array<bool, 2>> last_redirect_state_by_group_;
   // Work for run_wakeups_and_timeouts(): requests to retry, and keys whose waiters must be woken.
   // The work is deferred to avoid recursion, because one wake-up can cause another.

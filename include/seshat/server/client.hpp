@@ -127,8 +127,8 @@ struct Client final : ClientSocket {
 
   // Prepares the input buffer for a read, and returns whether to start the read. Returns false
   // while the client has too many requests in flight, so that TCP slows the client down. After QUIT
-  // or a protocol error, input is still read, but discarded. Otherwise, a client that sends
-  // everything before reading replies could hang.
+  // or a protocol error, input is still read, but discarded. If the node stopped reading, a client
+  // that sends all requests before it reads any reply could hang.
   [[nodiscard]] bool try_begin_read(bool saves_memory) {
     if (is_reading || is_closed || has_eof) return false;
     const bool discards = is_lingering || connection.is_closing();
@@ -164,7 +164,7 @@ struct Client final : ClientSocket {
     return !unconsumed_input().empty() || socket.available(ignored) != 0;
   }
   // Returns how long the client has been idle. A client that waits for a reply or for Pub/Sub
-  // messages is not idle. A client that has stopped reading its replies is idle.
+  // messages is not idle. A client that has stopped reading its replies counts as idle.
   [[nodiscard]] std::uint64_t idle_ms(std::uint64_t now_ms) {
     if (connection.has_unanswered_request() || connection.session().subscriber.has_subscriptions())
       return 0;
@@ -190,8 +190,8 @@ struct Client final : ClientSocket {
 
   bool is_reading = false;
   bool is_writing = false;
-  // Whether a TLS client's first read is in flight. That read performs the handshake, and so also
-  // uses the buffer `send_buffer`.
+  // Whether a TLS client's first read is in flight. That read performs the handshake, which also
+  // uses `send_buffer`.
   bool is_in_first_tls_read = false;
   bool is_in_serve_queue = false;  // the client will be served at the end of this loop iteration
   // Too many replies are unsent, so new requests must wait.
@@ -215,8 +215,8 @@ using ClientPtr = std::shared_ptr<Client>;
                                                     const RoutingTable& routing) {
   kv::Limits limits;
   limits.max_key_size_bytes = config.limits.max_key_size_bytes;
-  // A value must fit in a request, so use the smaller of the two limits. They can conflict after
-  // being changed separately, by a configuration reload and by CONFIG SET.
+  // A value must fit in a request, so cap the value limit at the request limit. The value limit can
+  // be the larger one if a reload has changed one limit and CONFIG SET the other.
   limits.max_value_size_bytes =
       std::min(config.limits.max_value_size_bytes, config.limits.max_request_size_bytes);
   limits.max_request_size_bytes = config.limits.max_request_size_bytes;

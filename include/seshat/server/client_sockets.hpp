@@ -389,8 +389,8 @@ inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size
   if (decrypted_bytes > 0) return complete_read(client, {}, decrypted_bytes);
   if (status == Status::kClosed) return complete_read(client, asio::error::eof);
   if (status == Status::kFailed) return complete_read(client, asio::error::invalid_argument);
-  // Decide by the TLS state from before this read. Even if the read has established the session, a
-  // TLS 1.2 server must still send its last handshake message.
+  // Continue the handshake even if this very read has established the session. With TLS 1.2, the
+  // server must then still send its last handshake message.
   was_established ? read(client) : continue_handshake(client);
 }
 

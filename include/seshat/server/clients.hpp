@@ -82,9 +82,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // Applies the limits in `config` that can change while the node runs.
   void apply_config(const Config& config);
-  // Applies a new shard map. Before the node has any map, it may give clients wrong information
-  // about databases and slots. So if the first map has several shards, all clients are
-  // disconnected.
+  // Applies a new shard map. If it is the node's first map and has several shards, disconnects all
+  // clients. Without a map, the node may have given them wrong information about databases and
+  // slots.
   void apply_shard_map(const Config& config, bool is_first) {
     limits_ = make_request_limits(config, store().routing_table());
     if (!is_first || store().routing_table().is_unsharded_cluster())
@@ -168,7 +168,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
   // Closes each connection after its next reply, or after kShutdownIdleTimeoutMs of inactivity.
   // Closing at once could leave a client unsure of a request's outcome. During shutdown, call this
-  // function on each tick once the node has no work left.
+  // function on each tick, starting when the node has no work left.
   void drain_connections() {
     is_draining_ = true;
     for (const ClientPtr& client : connected_clients()) {
@@ -229,8 +229,8 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   static constexpr std::uint64_t kShutdownIdleTimeoutMs = 200;
   static constexpr std::string_view kMaxClientsError = "ERR max number of clients reached";
   static constexpr std::size_t kMaxReplyBytes = 256U << 20;
-  // Requests wait until this node has loaded the cluster's ACL users, but at most this long after a
-  // leader is elected.
+  // How long requests may wait for this node to load the cluster's ACL users. The time starts again
+  // after an election.
   static constexpr std::uint64_t kAclUsersLoadTimeoutMs = 3000;
 
   // Accepting connections
@@ -346,7 +346,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   bool disconnects_on_unknown_outcome_ = false;
   const std::size_t max_lingering_clients_;
 
-  // When requests stop waiting for the cluster's ACL users to load. 0 before the wait begins.
+  // The time at which requests stop waiting for the cluster's ACL users. 0 before the wait begins.
   std::uint64_t acl_users_load_deadline_ms_ = 0;
 
   // Limits from the configuration that can change while the node runs
@@ -747,8 +747,8 @@ inline void Clients::begin_lingering_close(const ClientPtr& client) {
   start_next_read(client);
 }
 
-// Closes the socket. The client stays in clients_ until its requests finish, because they refer to
-// it.
+// Closes the socket. The Client object stays in clients_ until its requests in flight finish,
+// because they point to it.
 inline void Clients::close(const ClientPtr& client) {
   if (client->is_closed) return;
   client->is_closed = true;
@@ -835,9 +835,9 @@ inline void Clients::on_pause_changed() {
   });
 }
 
-// Resumes all paused clients. A request that still has to wait is paused again. The client that has
-// waited longest goes first. Otherwise, it could starve when the Raft log has room for only a few
-// requests.
+// Resumes all paused clients, starting with the one that has waited longest. In any other order,
+// that client could starve when the Raft log has room for only a few requests. A request that still
+// has to wait is paused again.
 inline void Clients::resume_paused_clients() {
   in_process_clients_.on_pause_changed();
   std::vector<ClientPtr> paused;

@@ -8,7 +8,7 @@
 // RequestExecutor routes each request to the Raft group that holds the request's keys. A request
 // that must wait (server/requests/admission.hpp) stays in the input and is parsed again later.
 //
-// Bounds:  the number of requests in flight and the size of their possible replies are limited. The
+// Bounds:  the number of requests in flight and the expected size of their replies are limited. The
 //          server stops reading from a client that reaches a limit. This class does not limit
 //          unsent output; the server does, using memory_bytes().
 // Threads: the event loop. This class never touches a socket; server/clients.hpp does the I/O.
@@ -80,8 +80,7 @@ class Connection {
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
     }
-    // A blocking command such as BLPOP can end the loop above before the parser asks for more
-    // input. In that case, set `needs_input_` here if all input was consumed.
+    // A blocking command such as BLPOP can end the loop above before it has set `needs_input_`.
     if (is_blocked() && used == input.size()) needs_input_ = true;
     return used;
   }
@@ -217,8 +216,8 @@ class Connection {
     is_closing_ = true;
   }
   // Stops accepting requests, because the node is shutting down. A client that has sent SHUTDOWN
-  // stays connected until the node exits, because a disconnect tells it that the shutdown is
-  // complete.
+  // stays connected until the node exits, because that client takes a disconnect to mean that the
+  // shutdown is complete.
   void mark_closing_for_shutdown() { is_closing_ = is_closing_ || !session_.has_sent_shutdown; }
   // Cleans up after the socket was closed. Further replies are discarded.
   void on_disconnected() {
@@ -311,8 +310,8 @@ class Connection {
       queued_request->timer.emplace(command, args, began_us);
       ++server_control_.stats.requests_in_flight;
       queued_request->timer->trace_handle = std::exchange(session_.current_trace, {});
-      // Update `now_us`. Although the command has not finished, it may have run here for a while
-      // before it moved to another thread.
+      // Update `now_us`, because a read or script may have run on the event loop for a while before
+      // it was handed to another thread.
       if (command.is_read() || command.has_flag(kScripting)) now_us = server_control_.now_us();
       return;
     }

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/control.hpp - the request, client and server as a local command sees them.
+// seshat/server/control.hpp - what a local command can access: its request, client and server.
+//
+// A local command, such as PING or INFO, is one that this node answers by itself, without Raft.
 //
 //   LocalCall ──> Session          what the node remembers about the client of one connection
 //             ──> ServerControl    what all clients share, and what a command can ask of the server
@@ -126,8 +128,8 @@ class ServerControl {
   std::string master_names = "mymaster";
   // Whether the node presents itself as a standalone Redis server by default; see client.mode.
   bool hides_cluster = false;
-  // Returns whether the node presents itself to this client as a standalone Redis server. Some
-  // tools need this, because they use only database 0 if they detect a cluster.
+  // Returns whether the node presents itself to this client as a standalone Redis server. Hiding
+  // the cluster helps tools that would otherwise use only database 0.
   [[nodiscard]] bool acts_as_standalone(const Session& session) const {
     return hides_cluster && !session.is_cluster_aware;
   }
@@ -232,8 +234,9 @@ class ServerControl {
   // ---- Publish/subscribe
   // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
-  // Keeps Pub/Sub messages in order: makes later messages wait for those that a script has
-  // published. The arguments identify the Raft log entry that ran the script.
+  // Records that a script has published Pub/Sub messages. Later messages wait until the script's
+  // messages are delivered, which keeps them in order. The arguments identify the Raft log entry
+  // that ran the script.
   virtual void record_script_publish(GroupId /*group*/, Index /*entry*/) {}
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/message_backlog.hpp). The server retries the command when that queue is empty.

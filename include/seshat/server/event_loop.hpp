@@ -8,10 +8,10 @@
 // flush() batches the output of an iteration: one log write for the requests of all clients, and
 // one send for each client. As a result, many requests share one fsync.
 //
-// Other threads have work for the loop when an fsync completes or a message arrives from another
-// node. Waking the loop's thread often takes longer than the work itself, so
-// run_or_delegate_iteration() runs an iteration on the calling thread. If another thread is in an
-// iteration, that thread does the work.
+// Other threads can run an iteration too, with run_or_delegate_iteration(). They do so when an
+// fsync completes or a message arrives from another node. Waking the loop's thread instead would
+// often take longer than the work itself. If an iteration is already running, the thread that runs
+// it takes over the work.
 //
 // Threads: the thread that calls run() is "the loop's thread". Unless marked otherwise, functions
 //          are called within an iteration and need no lock of their own.
@@ -175,8 +175,8 @@ class EventLoop {
   }
   // Ends a loop iteration: calls Owner::flush(), and adjusts the tick schedule of an idle node.
   void flush() {
-    // An idle node runs its tick early, to save a later wake-up by the timer. Something else has
-    // already woken the node, usually a heartbeat.
+    // If something has woken an idle node anyway, usually a heartbeat, run the next tick early.
+    // That saves a later wake-up by the timer.
     if (is_idle() &&
         iteration_began_at_ - last_tick_at_ >= std::chrono::milliseconds(tick_interval_ms_) / 4) {
       tick();
@@ -239,8 +239,8 @@ class LoopTimer {
           if (!error) loop_.wrap_in_iteration(std::move(callback))();
         });
   }
-  // Schedules `callback` after `delay`. The delay is capped. Otherwise a client could overflow the
-  // clock with a huge timeout for BLPOP or CLIENT PAUSE.
+  // Schedules `callback` after `delay`. The delay is capped, so that a huge timeout for BLPOP or
+  // CLIENT PAUSE can't overflow the clock.
   template <class Callback>
   void start(std::chrono::milliseconds delay, Callback callback) {
     constexpr std::chrono::milliseconds kMaxDelay = std::chrono::hours(24 * 365 * 100);

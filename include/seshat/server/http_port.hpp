@@ -33,8 +33,9 @@ struct BoundHttpEndpoint {
 };
 
 // Opens the HTTP endpoint at admin.http_addr. `options` supplies the certificate and the callbacks.
-// If the default port is taken, the node uses the next free port. But if the user chose the default
-// port explicitly, the node logs a warning and runs without HTTP.
+// If the default port is taken, the node uses the next free port, unless the user has configured an
+// HTTP address. In that case, or if no port is free, the node logs a warning and runs without HTTP.
+// Failing to open any other configured address is an error.
 [[nodiscard]] inline Result<BoundHttpEndpoint> open_http_port(const Config& config,
                                                               asio::io_context& context,
                                                               HttpEndpoint::Options options,

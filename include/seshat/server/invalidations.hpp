@@ -53,7 +53,7 @@ class InvalidationSender {
   InvalidationSender(TrackedKeys& tracked, Host& host) : tracked_keys_(tracked), host_(host) {}
 
   // Sends invalidation messages for the keys that log entries have changed since the last
-  // send_pending(). Call it after completing the requests that waited for those entries.
+  // send_pending(). Call it after the requests that waited for those entries have been answered.
   void send_pending(ReplicatedStore& store) {
     const std::vector<GroupId>& shards = store.routing_table().shards();
     if (!held_messages_.empty()) send_held_messages();
@@ -67,8 +67,8 @@ class InvalidationSender {
         store.key_change_tracker().stop_tracking_changed_keys(shard);
       return;
     }
-    // After a change of the shard map, invalidate all cached keys. A key may have moved to a shard
-    // that does not report its writes yet. First turn those reports on in every shard.
+    // After a change of the shard map, a cached key may be in a shard that does not report changed
+    // keys yet. So turn those reports on in every shard, and then invalidate all cached keys.
     const auto reports = [&](GroupId shard) {
       return store.key_change_tracker().start_tracking_changed_keys(shard);
     };
@@ -141,7 +141,8 @@ class InvalidationSender {
     return others;
   }
   // Sends an invalidation to `client` or to its REDIRECT target. A null `stale` invalidates all
-  // keys. With RESP2, only a target that has subscribed to a channel can receive the message.
+  // keys. A RESP2 connection gets the message only if it is a REDIRECT target and has a
+  // subscription.
   void send_or_hold_message(Connection& client, const StaleKeys* stale, EncodedMessages& texts) {
     const std::uint64_t redirect = client.session().tracking.redirect_client_id;
     Connection* const receiver = redirect == 0 ? &client : host_.connection_of(redirect);

@@ -8,10 +8,10 @@
 //
 // docs/events.md describes the events. They never contain keys or values.
 //
-// Frequent kinds of events are rate-limited, because a busy node has more than anyone can read.
-// Only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All nodes align
-// these windows to the wall clock, so they report the same log entries. Events about elections,
-// members and snapshots are never dropped.
+// Frequent kinds of events are rate-limited, because a busy node produces more than anyone can
+// read. Only the first kMaxEventsPerKind of each kind are written in a 250 ms window. All nodes
+// align these windows to the wall clock, so that their events cover the same log entries. Events
+// about elections, members and snapshots are never dropped.
 //
 // Cost:    without listeners, only a check for changed member addresses once a second.
 // Threads: the event loop.
@@ -134,9 +134,9 @@ class LiveEventPublisher final : private EventSink {
   }
 
  private:
-  // The minimum time between two periodic overviews. It is slightly below the intended second.
-  // Ticks can be a second apart, and a tick that came a little early would otherwise skip its
-  // overview.
+  // The minimum time between two calls of write_overview_events() by tick(). The goal is one call
+  // per second, and ticks can be a second apart. With a full second here, a tick that came a little
+  // early would skip its call.
   static constexpr std::uint64_t kOverviewIntervalMs = 900;
   static constexpr std::uint64_t kRateLimitWindowUs = 250'000;
   // The rate limit for frequent events: at most this many of each kind per kRateLimitWindowUs.
@@ -183,8 +183,8 @@ class LiveEventPublisher final : private EventSink {
     }
   }
   // Returns the error's code if it is a known one, such as "MOVED". Returns "ERR" for any other
-  // code. This keeps user data out of events. Such data can appear in an error text, and even in an
-  // error code that a script returns.
+  // code, to keep user data out of events. An error text may contain such data, and a script can
+  // even put it into the code.
   [[nodiscard]] static std::string_view sanitized_error_code(std::string_view error) {
     for (const std::string_view code : {"MOVED", "CLUSTERDOWN", "NOQUORUM", "LOADING"}) {
       if (error.starts_with(code)) return code;

@@ -105,9 +105,9 @@ class MessageBacklog {
   [[nodiscard]] std::size_t channel_subscriber_count(const PublishedMessage& message) const {
     return subscriptions_.subscriber_count(message.subscription_kind(), message.channel);
   }
-  // Sends the message to matching subscribers and returns their number. The limit on pattern
-  // matching (kMatchStepsPerIteration) applies to each call separately. Otherwise matching would
-  // often stop early, and PUBLISH would report too few receivers.
+  // Sends the message to matching subscribers and returns their number. Each call may use a full
+  // kMatchStepsPerIteration, however much earlier calls have used. With only the remainder,
+  // matching would often stop early, and PUBLISH would report too few receivers.
   [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
                                                 Subscriptions::MatchCursor& search) {
     std::size_t receivers = 0;

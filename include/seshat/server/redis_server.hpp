@@ -612,7 +612,8 @@ inline void RedisServer::accept_clients() {
 }
 
 // Logs that the node is ready, or what it still waits for. Clients can connect before the node is
-// ready. Their requests get an error with the reason, and tools can query the status.
+// ready, so that tools can query its status. Requests that can't be served yet get an error with
+// the reason.
 inline void RedisServer::report_readiness() {
   const std::string wait = node_->view().startup_wait_reason();
   const bool is_first_report = logged_not_ready_reason_.empty();

@@ -96,10 +96,10 @@ class CertificateWatcher {
     }
     return fnv1a(text.str());
   }
-  // Reloads the certificates if their files have changed. Waits until two checks in a row see the
-  // same contents. A renewal replaces the files one by one, so loading earlier could mix old and
-  // new files. Invalid files are retried, because a new certificate's validity period may not have
-  // begun yet.
+  // Reloads the certificates if their files have changed. First waits until two checks in a row see
+  // the same contents. A renewal replaces the files one by one, so loading earlier could mix old
+  // and new files. Files that fail to load are tried again at each check, because a new certificate
+  // may not be valid yet.
   void reload_if_changed() {
     Settings settings;
     {

@@ -8,8 +8,9 @@
 // node/raft_recorder.hpp describes the steps of a trace.
 //
 // Three kinds of requests are traced: sampled ones (trace.one_in), slow ones
-// (trace.slower_than_ms), and those that a client selects with SESHAT.TRACE. To catch slow
-// requests, all requests are recorded.
+// (trace.slower_than_ms), and those that a client selects with SESHAT.TRACE. Nobody knows in
+// advance which requests will be slow. So while trace.slower_than_ms is set, all requests are
+// recorded, and the fast ones are discarded afterwards.
 //
 // Cost:    one branch for each request while nothing is traced. Sampled and slow requests produce
 //          at most kMaxTracesPerSecond traces; the rest are dropped.

@@ -19,12 +19,15 @@
 //              │   │     for a leader, for keys that are locked    │
 //              │   │     or moving, or for an earlier request      │
 //              ├──>┴── kBlocked: BLPOP has found no element ───────┤ its timeout
-//              └─────> kReplaced: a move has split its keys ───────┘ its MultiShardRequest ends
+//              └─────> kReplaced: its keys now span shards ────────┘ its MultiShardRequest ends
 //
 // Requests in kQueued wait in their connection's retry queue, in request order. No new request
 // starts until the queued ones are answered. When nothing else is in flight, the oldest queued
-// request restarts alone. Once that request is answered, the others restart together. MSET is never
-// kReplaced; it only gets a new route.
+// request restarts alone. Once that request is answered, the others restart together.
+//
+// Resharding can spread the keys of a request over several shards. The request then becomes
+// kReplaced, and a MultiShardRequest runs in its place. MSET needs no replacement, because its
+// WriteRequest can write to several shards itself.
 //
 // If the client disconnects, queued requests are dropped. A running write may still commit.
 //
@@ -282,8 +285,9 @@ class Request : public Waiter, public QueuedReply {
 // reply. Reserving the maximum value size instead could limit a pipeline to one read at a time.
 //
 // The estimate follows the client's recent replies. A larger reply raises it at once, and a smaller
-// reply at most halves it. It never falls below 1/32 of the maximum value size. Values in flight
-// therefore take at most 32 * ReplyQueue::kMaxReservedBytes, which is half the usual output limit.
+// reply at most halves it. The estimate never falls below 1/32 of the maximum value size. So the
+// values in flight take at most 32 times ReplyQueue::kMaxReservedBytes, even if all of them have
+// the maximum size. That is half the usual output limit.
 class ValueSizeEstimate {
  public:
   explicit ValueSizeEstimate(std::size_t largest_bytes)
@@ -418,7 +422,7 @@ class InFlightRequests {
   // and returns false.
   [[nodiscard]] bool require_lua_on_all_nodes(OperationType type);
 
-  // ---- What later reads must see
+  // ---- Read-your-writes: the writes that this connection's later reads must see
   // Returns the ticket of this connection's last write to `group`, or an empty WriteTicket if there
   // is none.
   [[nodiscard]] WriteTicket last_write_ticket(GroupId group) const {
@@ -436,7 +440,7 @@ class InFlightRequests {
     if (last_write_ticket(group) == mark) last_write_tickets_.erase(group);
   }
 
-  // ---- The queue
+  // ---- The retry queue
 
   // Queues `request` for a retry. The request must not have had any effect yet. Returns false if
   // the request may not wait any longer.
@@ -547,8 +551,8 @@ class InFlightRequests {
  private:
   using Queue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
 
-  // How long a request may wait for a leader. Time during an election does not count. Each retry
-  // counts as kWaitChargedPerRetryMs of waiting, regardless of its real duration.
+  // How long a request may wait for a leader. Time during an election does not count. The wait is
+  // counted in retries: each one uses up kWaitChargedPerRetryMs, regardless of its real duration.
   static constexpr std::uint64_t kMaxLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kWaitChargedPerRetryMs = 12;
 
@@ -614,7 +618,7 @@ inline void Request::refuse(Refusal refusal) {
   Session& session = requests.session;
   writer().error(requests.refusal_text(route, refusal));
   refusal_reason = refusal;
-  // Disconnect to make the client try another node, because a stopping node can't forward requests.
+  // A stopping node can't forward requests, so the client has to reconnect to another node.
   const bool must_reconnect = refusal == Refusal::kNotLeader && host.control().is_shutting_down &&
                               requests.should_forward(route);
   const bool ends_connection =
@@ -663,8 +667,8 @@ inline void InFlightRequests::finish(Request& request) {
     value_size_estimate_.record_reply(request.reply.size(), request.reply_value_count_);
   }
   if (SubRequestReceiver* const part = request.reply_receiver) {
-    // Pass the sub-request's reply to its parent. The call of replies.complete() frees neither
-    // request: the queue frees requests in order, and the unfinished parent comes first.
+    // Pass the sub-request's reply to its parent. Both requests survive replies.complete(), because
+    // the queue frees requests in order, and the unfinished parent comes first.
     part->parent_request().discards_remaining_output =
         part->parent_request().discards_remaining_output || request.discards_remaining_output;
     std::string reply = std::exchange(request.reply, {});
@@ -805,8 +809,8 @@ inline bool InFlightRequests::has_running_request() {
 // writes A and B. The old leader refuses A, and the new leader executes B. Retrying A would now
 // apply the writes in the wrong order.
 //
-// Only writes that wait for a leader need this check. If a key was locked or has moved, the shard
-// refuses the later requests, too.
+// Only writes that wait for a leader can be overtaken. A shard that refuses a write because of a
+// locked or moved key also refuses the connection's later requests.
 inline void InFlightRequests::refuse_overtaken_writes() {
   if (blocking_request != nullptr && blocking_request->has_ever_blocked())
     record_executed_sequence(*blocking_request);

@@ -3,9 +3,10 @@
 //
 //   sockets ──> one epoll for all of them ──> wakes the event loop ──> take_ready_sockets()
 //
-// EpollSocketPoller uses epoll directly, which saves one system call per request. asio would try to
-// read from a socket before waiting for data. That read usually finds nothing, because most clients
-// wait for a reply before they send more. Systems without epoll use AsioSocketPoller.
+// EpollSocketPoller uses epoll directly instead of asio, which saves one system call per request:
+// asio tries to read from a socket before waiting for data. That read usually finds nothing,
+// because most clients wait for a reply before they send more. Systems without epoll use
+// AsioSocketPoller.
 //
 // Guarantees: take_ready_sockets() reports a watched socket when that socket is ready. It may also
 //             report sockets that are not ready.
@@ -69,8 +70,8 @@ class AsioSocketPoller {
   [[nodiscard]] asio::error_code watch_socket(WatchedSocket& socket, SocketInterest interest);
   // Stops watching a socket. Call this before the socket is closed.
   void unwatch_socket(WatchedSocket& /*socket*/) {}
-  // Returns whether the event loop may skip polling the io_context for ready sockets. Always false
-  // here, because AsioSocketPoller learns of ready sockets only through that poll.
+  // Returns whether socket events are known to be waiting. If so, the event loop skips polling the
+  // io_context. Always false here, because AsioSocketPoller needs that poll to find ready sockets.
   [[nodiscard]] bool has_ready_sockets() const { return false; }
   // Calls on_ready(WatchedSocket&, SocketReadiness) for each socket that is ready. `on_ready` must
   // not destroy any watched socket.

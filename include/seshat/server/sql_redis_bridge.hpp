@@ -3,8 +3,9 @@
 // It implements sql/redis_bridge.hpp.
 //
 // A Redis command from an SQL query runs through an in-process client, and is forwarded to the
-// leader of its shard. Commands from seshat.at_commit() wait as rows in an outbox table. A batch of
-// these rows becomes one log entry per shard (kv/outbox.hpp).
+// leader of its shard. The SQL function seshat.at_commit() instead stores its command as a row in
+// an outbox table, to be run after the SQL transaction commits. A batch of these rows becomes one
+// log entry per shard (kv/outbox.hpp).
 //
 // Threads: see sql/redis_bridge.hpp. The event loop makes all other calls.
 #ifndef SESHAT_SERVER_SQL_REDIS_BRIDGE_HPP
@@ -230,8 +231,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
   }
 
   // Returns whether the command in an outbox row needs a newer cluster version than this node knows
-  // of. If so, the caller can retry later. The cluster must already have that version, because an
-  // earlier SQL primary accepted the command.
+  // of. If so, this node is only lagging behind, and the caller can retry later. The cluster
+  // already has that version, or an earlier SQL primary would not have accepted the command.
   [[nodiscard]] bool needs_newer_cluster_version(const OutboxRow& row) const {
     const std::vector<std::string_view> args(row.command.words.begin(), row.command.words.end());
     const Command* command = kv::find(args);

@@ -67,8 +67,9 @@ struct MemoryUse {
   std::uint64_t limit_bytes = 0;
 };
 
-// Appends this process's lines of INFO memory. Memory that is not listed in MemoryUse is reported
-// as fragmentation. Asking malloc for the real figure would stop all threads for up to a second.
+// Appends this process's lines of INFO memory. Fragmentation is estimated as all memory that
+// MemoryUse does not account for. Asking malloc for the real figure would stop all threads for up
+// to a second.
 inline void append_memory_section(std::string& out, const MemoryUse& use) {
   const ProcessMemoryUsage now = process_memory_usage();
   const std::uint64_t data_bytes = std::min(use.data_bytes, now.used_bytes);

@@ -236,8 +236,8 @@ class Subscriptions {
   [[nodiscard]] const SubscribersByName& subscribers_by_name(SubscriptionKind kind) const {
     return subscribers_by_kind_[static_cast<std::size_t>(kind)];
   }
-  // Removes `client` from the subscribers of `name`. It is safe to pass a view of the stored name,
-  // although this call may free that string.
+  // Removes `client` from the subscribers of `name`. `name` may point into the map key that this
+  // call frees.
   void remove_subscriber(std::uint64_t client, SubscriptionKind kind, std::string_view name) {
     SubscribersByName& names = subscribers_by_kind_[static_cast<std::size_t>(kind)];
     const auto found = names.find(name);

@@ -7,9 +7,9 @@
 //   a log entry changes a:1 and a:2      invalidate_keys()   visit([a:1, a:2], [8])
 //
 // Tracking of a key starts before the key is read, and ends when an invalidation is sent. The
-// invalidation waits for the replies to reads in flight (server/reply_queue.hpp). Such a reply may
-// contain the old value. If it arrived last, the client would keep that value in its cache. Reads
-// within transactions are covered too, even if another node executes them.
+// invalidation waits for the replies to reads in flight (server/reply_queue.hpp). If a reply with
+// the old value arrived after the invalidation, the client would keep that value in its cache.
+// Reads within transactions are covered too, even if another node executes them.
 //
 // Memory:  the tracked keys use at most kDefaultMaxBytes. Beyond that, keys are evicted, and the
 //          clients that cache them get invalidations.

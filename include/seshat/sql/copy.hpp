@@ -32,7 +32,7 @@ struct LocalCopyMetadata {
 
 // What this node's copy of the SQL database can be used for.
 enum class CopyRole : std::uint8_t {
-  kUnknown,  // after a restart, the applied Raft log is still behind PostgreSQL's files
+  kUnknown,  // not known yet: the restarted node must first apply more of its Raft log
   kNone,     // the node has no usable database files, and must copy them from the primary
   // A former primary that was replaced; it needs pg_rewind or a fresh copy of the new primary's
   // files.
@@ -48,9 +48,9 @@ enum class CopyRole : std::uint8_t {
   const bool is_primary = copy.kind == LocalCopyMetadata::Kind::kPrimary;
   const bool is_same_database = copy.database == log.database.token;
   if (is_primary && !log.has_timeline(copy.timeline)) {
-    // This primary may begin its new timeline only if no WAL was added to the Raft log after `copy`
-    // was saved. Otherwise another server may already have used the same timeline number, and
-    // pg_rewind would confuse the two timelines.
+    // This primary has not begun its timeline yet. It may do so only if no WAL was added to the
+    // Raft log after `copy` was saved. If WAL was added, another server may already have used the
+    // same timeline number, and pg_rewind would confuse the two timelines.
     const bool may_begin = log.next == copy.next_piece && (is_same_database || !log.is_established);
     return may_begin ? CopyRole::kPrimary : CopyRole::kNone;
   }

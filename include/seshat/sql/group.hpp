@@ -62,9 +62,9 @@ class RaftGroup {
     // Called when view() has changed. On the leader, new WAL alone does not cause a call.
     virtual void on_view_changed() = 0;
     virtual void on_message(NodeId from, const EncodedMessage& message) = 0;
-    // Offers a message on a fast path that bypasses the event loop. The sender is not checked yet,
-    // and the message may overtake earlier ones. Returns false if the message must also be passed
-    // to on_message().
+    // Offers a message on a fast path that bypasses the event loop. The event loop has not
+    // validated the sending node yet, and the message may overtake earlier ones. Returns false if
+    // the message must also be passed to on_message().
     [[nodiscard]] virtual bool try_receive_early(NodeId from, const EncodedMessage& message) = 0;
     virtual void on_peer_disconnected(NodeId node) = 0;
 
@@ -83,12 +83,12 @@ class RaftGroup {
   virtual void propose(Term term, std::string entry, Done done) = 0;
   // Calls `done` when a majority of the voters has stored all log entries committed so far. Only
   // voters with a copy of the SQL database count. `done` may never run: it is dropped when `term`
-  // ends, and a later call may replace it.
+  // ends. If too many callbacks are waiting, a later call replaces the newest one.
   virtual void await_replica_majority(Term term, std::function<void()> done) = 0;
   // Tells await_replica_majority() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
-  // Reads a batch of WAL pieces from the Raft log, starting at piece number `first`. The batch is
-  // empty if the log lacks that piece. Blocks on the disk.
+  // Reads a batch of WAL pieces (chunks of WAL) from the Raft log, starting at piece number
+  // `first`. The batch is empty if the log lacks that piece. Blocks on the disk.
   [[nodiscard]] virtual Result<std::vector<WalPiece>> read_wal(std::uint64_t first) = 0;
 
   // Returns whether this node leads in `term` and holds a lease. The lease guarantees that no other
@@ -109,8 +109,8 @@ class RaftGroup {
   // Reports whether this node has a copy of the SQL database. A new node needs a copy to become a
   // voter. A node may leave the cluster only when a majority of the other nodes has a copy.
   virtual void set_has_copy(bool has_copy) = 0;
-  // Makes the Raft leader write to its disk, as a test. If the disk has stalled, the leader notices
-  // and transfers leadership.
+  // Makes the Raft leader write to its disk, to find out whether the disk still works. If the disk
+  // has stalled, the leader notices and transfers leadership.
   virtual void probe_disk() = 0;
   // Sends a message to another node. Messages of one kind keep their order, but may be lost.
   virtual void send(NodeId to, EncodedMessage message) = 0;

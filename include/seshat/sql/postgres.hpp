@@ -54,9 +54,9 @@ class Postgres {
     // Why the server or begin_database_copy() has failed. poll() reports a failure only once, in
     // the state kStopped.
     std::optional<Error> failure = {};
-    // Reports that begin_database_copy() has finished. The new data directory is synced, and has
-    // the WAL at least up to this position. poll() sets this field only one time, in the state
-    // kStopped. Every change in a cloned or rewound directory is also in the Raft log.
+    // Set when begin_database_copy() has finished: the new data directory is synced, and has the
+    // WAL at least up to this position. poll() reports this only once, in the state kStopped. A
+    // cloned or rewound directory contains no change that the Raft log lacks.
     std::optional<Lsn> copied_to_lsn = {};
   };
   // The progress of a standby's WAL replay.
@@ -120,7 +120,8 @@ class Postgres {
   // ---- while the server is the primary
   // Returns the primary's timeline and WAL positions.
   [[nodiscard]] virtual Result<PrimaryWalState> primary_wal_state() = 0;
-  // Streams the primary's WAL to `feed` until the feed breaks.
+  // Starts streaming the primary's WAL to `feed`. The streaming ends when the feed is marked as
+  // broken.
   virtual void stream_wal(std::shared_ptr<WalFeed> feed) = 0;
   virtual void set_read_only(bool is_read_only) = 0;
   // Starts or polls a checkpoint, which shortens a later shutdown. Returns true once it has ended.

@@ -29,7 +29,7 @@ struct RedisCommand {
 // The interface through which SQL queries and seshat.at_commit() access the Redis keys.
 class RedisBridge {
  public:
-  // A row of the table seshat.outbox.
+  // A row of the table seshat.outbox, in which seshat.at_commit() queues Redis commands.
   struct OutboxRow {
     std::uint64_t id = 0;
     RedisCommand command;
@@ -54,8 +54,8 @@ class RedisBridge {
   virtual void run_command(RedisCommand command, bool may_write,
                            std::function<void(std::string)> done) = 0;
   // Validates a Redis command that an SQL transaction wants to run at commit. Returns an error, or
-  // the outbox queue to put the command in. There is one queue for each of the cluster's original
-  // shards, and the command's keys select the queue.
+  // the id of the outbox queue that the command's keys select. There is one queue for each shard
+  // that the cluster began with; resharding does not change the queues.
   [[nodiscard]] virtual Result<raft::GroupId> validate_outbox_command(
       const RedisCommand& command) const = 0;
   // Returns whether `command` is a script and some node can't run scripts now.

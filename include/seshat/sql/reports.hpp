@@ -61,11 +61,10 @@ struct PostgresReport {
   Term primary_in = {};   // the Raft term in which the node runs the primary; 0: none
   RandomId timeline = 0;  // the current WAL timeline, as far as the node knows
   bool admits_clients = false;
-  // Announces that the node's PostgreSQL replica is ready to follow a new primary. The value is the
-  // node's Raft term, or 0 for "not ready".
+  // The Raft term in which the node has a usable PostgreSQL replica; 0: it has none.
   Term replica_in = {};
-  // A leader sets this field to offer its PostgreSQL replica for cloning. The value is the leader's
-  // Raft term, or 0 for "no offer".
+  // The Raft term in which the node, as leader, lets other nodes clone its PostgreSQL replica; 0:
+  // none. A leader offers this when too few nodes have a replica for it to promote its own.
   Term source_in = {};
   // Whether the node's data directory can start as the primary without a promotion.
   bool can_resume = false;
@@ -160,9 +159,10 @@ class PostgresReportTable {
     return synced[majority - 1];
   }
 
-  // Returns the number of the first WAL piece that the log must keep. A piece is always kept
-  // until a majority has synced it to PostgreSQL's files. For slower members, up to
-  // `max_kept_bytes` are kept. A member that lags more must clone the database again.
+  // Returns the number of the first WAL piece that the log must keep. A piece is always kept until
+  // a majority has synced it to PostgreSQL's files. Pieces that only slower members or the archive
+  // still need are kept too, up to `max_kept_bytes`. A member that lags more must clone the
+  // database again.
   [[nodiscard]] std::uint64_t first_piece_to_keep(const RaftGroupView& view,
                                                   std::uint64_t max_kept_bytes,
                                                   std::uint64_t now_ms) const {

@@ -15,11 +15,12 @@
 // Guarantees:
 // 1. A server is promoted only after it has replayed every complete WAL record in the Raft log.
 // 2. A primary serves only in the term in which it was started. Before it serves, all its existing
-//    WAL must be in the Raft log. So no client sees a row that another primary could lack.
+//    WAL must be in the Raft log. So no client sees a row that a failover could lose.
 // 3. A new role is stored on disk (LocalCopyMetadata) before the server acts in that role.
 // 4. A copy is kept until its replacement is complete. It is deleted earlier only if the disk has
 //    no room for both, and the other nodes with a copy form a majority.
-// 5. Commits are acknowledged, and old WAL is deleted from the log, only if a majority has a copy.
+// 5. Commits are acknowledged only while a majority of the voters has a copy of the database. The
+//    same condition applies to deleting old WAL from the Raft log.
 // 6. A server is promoted only if a majority of the voters has a replica. The old primary's copy
 //    does not count, because the promotion invalidates it. With too few replicas, the old primary
 //    leads again, or other nodes first clone the leader's copy.
@@ -150,14 +151,15 @@ class PostgresSupervisor {
   void step_as_follower();
   // Writes new WAL to pg_wal, and runs PostgreSQL as a standby.
   void run_replica();
-  // Promotes the local standby to primary, if it has replayed all WAL. Only the leader may call
-  // this function.
+  // Promotes the local standby to primary, if it has replayed all WAL and a majority of the voters
+  // has a replica. Only the leader may call this function.
   void promote_if_ready();
   void run_primary();
   // Starts to stream the WAL of the PostgreSQL primary into the Raft log.
   void start_wal_feed();
   // Does the primary's periodic work. Sets read-only mode if disk space is low, and trims old WAL
-  // from the Raft log. Marks a new database as established once a majority has a copy.
+  // from the Raft log. Once a majority has a copy of a new database, records that in the Raft log
+  // (WalMetadata::is_established).
   void run_primary_maintenance();
   // Measures the standby's replay lag. If WAL replay has stalled, marks the database files as
   // damaged.
@@ -270,7 +272,7 @@ class PostgresSupervisor {
   std::uint64_t proposed_first_piece_to_keep_ = 0;
   std::optional<LeadershipTransfer> leadership_transfer_;
   std::uint64_t leader_transfer_retry_at_ms_ = 0;
-  // When this leader began to wait for PostgreSQL.
+  // When this leader began to wait for its PostgreSQL server to serve as the primary.
   std::uint64_t awaiting_primary_since_ms_ = 0;
 
   // The last problem with the local PostgreSQL server, or empty if there is none.
@@ -528,8 +530,8 @@ inline void PostgresSupervisor::promote_if_ready() {
 }
 
 // Starts PostgreSQL as the primary, streams its WAL to the Raft log, and then admits clients.
-// Before the start, write_next_wal_batch() restores any missing WAL from the Raft log. WAL is
-// missing only if the disk was reverted to an older state.
+// Before PostgreSQL starts, any WAL that pg_wal lacks is copied from the Raft log. A primary's
+// pg_wal lacks WAL only if its disk was reverted to an older state.
 inline void PostgresSupervisor::run_primary() {
   const WalMetadata& log = group_view_.wal_metadata;
   if (can_start_postgres() && write_next_wal_batch()) {
@@ -599,7 +601,7 @@ inline void PostgresSupervisor::run_primary_maintenance() {
   if (now_ms_ < next_log_maintenance_at_ms_) return;
   SqlLogEntry entry;
   if (log.is_established) {
-    // Limit the WAL pieces that one log entry deletes, so that the entry is applied quickly.
+    // Limit how many WAL pieces one log entry deletes, so that the entry is applied quickly.
     constexpr std::uint64_t kMaxPiecesPerTrim = 20'000;
     entry.trim_before = std::min(
         {node_reports_.first_piece_to_keep(group_view_, options_.max_retained_wal_bytes, now_ms_),

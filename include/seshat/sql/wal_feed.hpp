@@ -34,7 +34,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   static constexpr std::size_t kMaxUncommittedBytes = 1 << 20;
 
   // Creates a feed that proposes WAL to `group` in `term`. `first` gives the number, timeline and
-  // WAL position of the first piece (WAL chunk) to propose. `first.bytes` is empty.
+  // WAL position of the first piece (WAL chunk) to propose; its `bytes` must be empty.
   WalFeed(RaftGroup& group, Term term, WalPiece first)
       : group_(group),
         term_(term),
@@ -49,7 +49,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   void set_acknowledge_callback(std::function<void(Lsn)> acknowledge) {
     const std::lock_guard lock(mutex_);
     acknowledge_callback_ = std::move(acknowledge);
-    // Commits may be waiting for WAL that is already in the Raft log.
+    // Acknowledge the WAL that is already in the Raft log: commits may still be waiting for that.
     acknowledge_when_replicated();
   }
 
@@ -81,7 +81,7 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     if (!is_broken_) acknowledge_callback_(acknowledged_end_lsn_);
   }
 
-  // Marks the feed as broken. When this returns, the `acknowledge` callback is no longer called.
+  // Marks the feed as broken. After this returns, the feed sends no more acknowledgements.
   void mark_broken() { on_proposal_done(false, 0); }
   [[nodiscard]] bool is_broken() const {
     const std::lock_guard lock(mutex_);
@@ -99,9 +99,9 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
     committed_end_lsn_ = end;
     acknowledge_when_replicated();
   }
-  // Acknowledges the committed WAL to PostgreSQL, once a majority of the nodes has a copy of the
-  // database. Until then the feed keeps proposing WAL, because other nodes need that WAL to finish
-  // cloning the database. Requires that `mutex_` is held.
+  // Acknowledges the committed WAL to PostgreSQL once a majority of the voters has both that WAL
+  // and a copy of the database. Only the acknowledgement waits. The feed keeps proposing WAL,
+  // because other nodes need it to finish cloning the database. Requires that `mutex_` is held.
   void acknowledge_when_replicated() {
     group_.await_replica_majority(term_, [self = shared_from_this(), end = committed_end_lsn_] {
       const std::lock_guard lock(self->mutex_);

@@ -11,8 +11,8 @@
 // pieces are acknowledged to PostgreSQL.
 //
 // A promoted server begins a new timeline. Two servers may choose the same timeline number, so each
-// timeline also has a random id. If the WAL ends with an incomplete record, the fork lies before
-// that record. This loses nothing, because no commit depends on an incomplete record.
+// timeline also has a random id. If the old timeline ends with an incomplete record, the new one
+// forks before that record. This loses nothing, because no commit depends on an incomplete record.
 //
 // A piece is kept until enough nodes have written it to PostgreSQL's WAL files
 // (sql/supervisor.hpp).

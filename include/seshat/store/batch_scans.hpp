@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/batch_scans.hpp - scans of a batch, for KEYS and SCAN in log entries.
+// seshat/store/batch_scans.hpp - range scans that see a write batch's uncommitted changes. They are
+// needed when a log entry, such as a script, runs KEYS or SCAN.
 //
 //   rows in RocksDB that the batch has not changed ─┬─> scan_with_changes_applied()
 //   rows that the batch has written, sorted ────────┘
 //
-// The scanner remembers empty key ranges that were slow to search, and later scans skip them. This
-// does not change any result. Without it, a script could step over the same deleted rows for hours.
-// The script's work limit would not stop that. The limit can't count deleted rows, because their
-// number differs between replicas.
+// The scanner remembers empty key ranges that were slow to search, and later scans skip them.
+// Skipping does not change any result. Without it, a script could step over the same deleted rows
+// for hours. The script's work limit would not stop the script, because the limit can't count
+// deleted rows: their number differs between replicas.
 //
 // Threads: only the thread that applies the batch.
 #ifndef SESHAT_STORE_BATCH_SCANS_HPP

@@ -2,8 +2,9 @@
 // seshat/store/cache_limits.hpp - shrinks the caches when the process needs their memory.
 //
 // For a few seconds, a large write needs several times its size in memory. Also, malloc holds on to
-// some freed memory. Neither use has a memory budget of its own (config/memory_budget.hpp). The row
-// cache shrinks first, then the block cache. Afterwards both grow back slowly.
+// some freed memory. The memory budget (config/memory_budget.hpp) reserves nothing for either
+// purpose, so the caches give up their memory instead. The row cache shrinks first, then the block
+// cache. Afterwards both grow back slowly.
 //
 // Threads: any. A call blocks while it frees memory.
 #ifndef SESHAT_STORE_CACHE_LIMITS_HPP
@@ -44,8 +45,8 @@ class CacheResizer {
   void adapt_to_memory_use() {
     if (options_.memory_size_bytes == 0) return;
     const std::lock_guard lock(mutex_);
-    // Let the reservation made by make_room_for_write() decay. As the writes allocate their memory,
-    // it shows up in `used_bytes` and should not be counted twice.
+    // Halve the memory that make_room_for_write() has reserved. Once the writes have allocated that
+    // memory, it is part of `used_bytes`, and should not be counted twice.
     expected_allocation_bytes_ /= 2;
     const std::uint64_t used_bytes = process_memory_usage().used_bytes;
     shrink_row_caches(bytes_to_free(used_bytes + expected_allocation_bytes_));

@@ -6,11 +6,11 @@
 // (store/log.hpp). Rows before the base are ignored, so they need no tombstones. Tombstones would
 // slow down reads and use space themselves. Once the base is durable, the rows are removed:
 //
-//   in a memtable  a flush drops them. A busy log is compacted before its memtable is full, so most
-//                  entries are never written to a table
+//   in a memtable  a flush drops them. Raft compacts a busy log before its memtable is full, so
+//                  most entries are never written to a table
 //   in tables      a RocksDB compaction drops them. A table with only such rows is deleted at once
 //                  (DeleteFilesInRange, which ignores level 0)
-//   in level 0     a compaction is forced when they exceed a quarter of a write buffer
+//   in level 0     a compaction is forced when such rows exceed a quarter of the memtable size
 //
 // Databases: row keys contain an internal number for their database. FLUSHDB and FLUSHALL assign a
 // new number, which makes the old rows unreachable (kv/keyspace.hpp). A number is dead if it was
@@ -25,8 +25,8 @@
 //             a RocksDB snapshot must call pause_row_cleanup(), because compaction filters drop
 //             even the rows that a snapshot needs.
 // Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks.
-// Limits:     Some deleted log entries may remain on disk: up to a quarter of a write buffer, and
-//             those in the newest tables.
+// Limits:     Some deleted log entries may remain on disk: up to a quarter of the memtable size,
+//             and those in the newest tables.
 #ifndef SESHAT_STORE_COMPACTION_HPP
 #define SESHAT_STORE_COMPACTION_HPP
 
@@ -101,7 +101,8 @@ class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
   const MakeFilter make_filter_;
 };
 
-// A compaction filter that drops all log rows whose keys are below `floor`, in a single skip.
+// A compaction filter that drops all log rows whose keys are below `floor`. It tells RocksDB to
+// skip to `floor`, instead of filtering the rows one by one.
 class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
  public:
   explicit ObsoleteLogRowsFilter(std::string floor) : first_kept_key_(std::move(floor)) {}
@@ -183,8 +184,8 @@ class EmptiedDatabaseTracker {
   struct DatabaseStorageNumbers {
     std::uint32_t next_number = 0;  // the number that the next FLUSHDB will assign
     std::vector<std::uint32_t> live_numbers = {};
-    // Redis databases 16 and up start with an internal number above `next_number`. When such a
-    // database is first emptied, its initial number is added to this list.
+    // The dead numbers that are not below `next_number`. Redis databases 16 and up start with such
+    // a high number. When one of them is first emptied, its initial number is added to this list.
     std::vector<std::uint32_t> dead_initial_numbers = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
@@ -217,8 +218,8 @@ class EmptiedDatabaseTracker {
         storage_numbers_.dead_initial_numbers.push_back(first);
     });
   }
-  // Stops compactions from removing the rows that a later FLUSHDB or FLUSHALL deletes. The pause
-  // lasts as long as the caller keeps the returned token.
+  // Makes compactions keep the rows of any database that is emptied from now on. The pause lasts as
+  // long as the caller keeps the returned token.
   [[nodiscard]] std::shared_ptr<const void> pause_row_cleanup() const {
     const std::lock_guard lock(mutex_);
     return cleanup_pause_token_;

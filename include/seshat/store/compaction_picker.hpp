@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/compaction_picker.hpp - chooses compactions that fit into the free disk space.
 //
-// RocksDB's own picker can't promise that. It merges all of level 0 with the overlapping tables of
-// the next level. Keys are hashed, so every table of the next level overlaps. If the SstFileManager
-// cancels this compaction for lack of space, RocksDB keeps retrying it. Level 0 fills up, and even
-// deletes stop.
+// RocksDB's own picker may choose a compaction that does not fit. It merges all of level 0 with the
+// overlapping tables of the next level. Seshat's keys are hashed, so every table of the next level
+// overlaps. If RocksDB's SstFileManager cancels this compaction for lack of space, RocksDB keeps
+// retrying it. Level 0 then fills up and RocksDB stops all writes, even the deletes that would free
+// space.
 //
 // This picker does leveled compaction in steps of limited size:
 //
@@ -72,8 +73,9 @@ class CompactionPicker {
   [[nodiscard]] std::uint64_t total_table_bytes() const { return family_metadata_.size; }
   [[nodiscard]] std::size_t level_0_table_count() const { return tables_in_level(0).size(); }
 
-  // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized.
-  // Level 0 is compacted last, so its size shows how far compactions have fallen behind.
+  // Returns a compaction that shrinks an oversized level, or nullopt if no level is oversized. The
+  // other levels take priority over level 0, so the size of level 0 shows how far compactions have
+  // fallen behind.
   [[nodiscard]] std::optional<CompactionStep> pick_next_step() const {
     for (int level = next_nonempty_level(0); level < bottom_level();
          level = next_nonempty_level(level)) {
@@ -207,8 +209,9 @@ class CompactionPicker {
   }
 
   const rocksdb::ColumnFamilyMetaData family_metadata_;
-  // The input size limits of one compaction. They are capped even on a large disk, because a
-  // running compaction delays the compactions of all other Raft groups.
+  // The input size limits of a compaction of level 0, and of any other compaction. They are capped
+  // even on a large disk, because a running compaction delays the compactions of all other Raft
+  // groups.
   const std::uint64_t max_level_0_input_bytes_;
   const std::uint64_t max_step_input_bytes_;
 };

@@ -7,7 +7,8 @@
 //   tombstones slow down scans ─────────────────────────┤
 //   `seshat compact` ───────────────────────────────────┘
 //
-// Groups take turns. RocksDB itself compacts only the logs and the system group.
+// The groups take turns running a step. RocksDB's automatic compaction is used only for the Raft
+// logs and the system group.
 //
 // Guarantees: No step begins unless it fits into the free space (store/disk_space.hpp). If
 //             compactions fall behind, applying is throttled (apply_throttle_delay). Log writes are
@@ -74,8 +75,8 @@ class StoreCompactor {
     const std::lock_guard lock(requests_mutex_);
     complete_oldest_requests(compact_all_requests_.size(), Error{kStoppingMessage});
   }
-  // Cancels the running compaction and joins the thread. Call stop() first. RocksDB can't flush
-  // afterwards.
+  // Cancels the running compaction and joins the thread. Call stop() first. This function cancels
+  // all of RocksDB's background work, so RocksDB can't flush memtables afterwards.
   void cancel_and_join() {
     if (!thread_.joinable()) return;
     rocksdb::CancelAllBackgroundWork(&db(), false);
@@ -142,15 +143,17 @@ class StoreCompactor {
   struct GroupCompactionState {
     std::optional<FullCompactionPlan> full_compaction_plan;
     Clock::time_point full_compaction_started_at;
-    // End of the cooldown after a full compaction. The cooldown is four times as long as that
+    // The end of the cooldown after a full compaction. During the cooldown, only a large amount of
+    // dead data starts another full compaction. The cooldown lasts four times as long as the
     // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytesEstimate dead_bytes_estimate;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool were_memtables_flushed = true;
-    // Earlier values of two RocksDB counters that measure wasted read work. A large increase over
-    // these values triggers a compaction.
+    // Earlier values of two RocksDB counters that measure wasted read work: Bloom filter misses,
+    // and deleted or overwritten rows that scans have skipped. A large increase over these values
+    // triggers a compaction.
     std::uint64_t baseline_filter_misses = 0;
     std::uint64_t baseline_skipped_rows = 0;
   };

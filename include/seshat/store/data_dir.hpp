@@ -6,12 +6,13 @@
 //   DIR/durable-mark    how far the database was synced (SyncedSequenceFile in store/wal.hpp)
 //   DIR/rocksdb/        the database, which has its own LOCK
 //   DIR/snapshots/      store/snapshot.hpp; created with the first snapshot
-//   DIR/rejected        why this data must not be used any more; usually absent
+//   DIR/rejected        usually absent; marks the data as unusable, and contains the reason
 //
 // A directory with unrelated files and no Seshat data is refused before anything is created. So a
 // mistyped data_dir can't put a database among someone else's files.
 //
-// Only the owner may enter the directory, because it contains all values and the password hashes.
+// Only the OS user who owns the directory may access it, because it contains all values and the
+// password hashes.
 //
 // Threads: one owner.
 #ifndef SESHAT_STORE_DATA_DIR_HPP

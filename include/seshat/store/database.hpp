@@ -5,7 +5,8 @@
 //   lock the directory ──> read the SyncedSequenceFile ──> check the WAL ──> open RocksDB
 //     ──> drop orphaned data column families ──> load the identity ──> clean up leftover files
 //
-// If open() returns an Error, the directory is unchanged.
+// The WAL (write-ahead log) is checked read-only. If that check finds lost data, open() returns an
+// Error and leaves the database's files unchanged.
 //
 // Threads: one owner calls open() and the destructor. In between, any thread may use RocksDB. Only
 //          one thread at a time may use create_groups() or synced_sequence_file().
@@ -102,7 +103,7 @@ class StoreDatabase {
   [[nodiscard]] const std::string& path() const {
     return data_dir_ ? data_dir_->path() : options_.data_dir;
   }
-  // Returns the ReadTier mode for lookups that must not wait for the disk.
+  // Returns which storage layers a lookup may read if it must not wait for the disk.
   [[nodiscard]] ReadTier nonblocking_read_tier() const {
     return real_disk_env_ != nullptr ? ReadTier::kFileCache : ReadTier::kMemory;
   }
@@ -166,8 +167,8 @@ class StoreDatabase {
   // generation). Blocks on the disk. Any thread may call it.
   [[nodiscard]] Result<rocksdb::ColumnFamilyHandle*> create_data_family(GroupId group);
   // Writes `batch` to RocksDB. Any thread may call this function. The write waits while a column
-  // family is being created or dropped. Otherwise there would be a data race, because RocksDB looks
-  // up column families without a lock in unordered_write mode.
+  // family is being created or dropped. Without that wait, there would be a data race: in
+  // unordered_write mode, RocksDB looks up column families without a lock.
   [[nodiscard]] rocksdb::Status write(const rocksdb::WriteOptions& options,
                                       rocksdb::WriteBatch& batch) {
     disk_space_->record_bytes_written(batch.GetDataSize());
@@ -211,7 +212,7 @@ class StoreDatabase {
     const std::unique_lock lock(column_families_mutex_);
     db_->DropColumnFamily(&family).PermitUncheckedError();
   }
-  // Returns true if no group has a log, a vote or applied entries. Call it before
+  // Returns true if no group has a log, a vote or applied entries. Call this function before
   // take_data_family().
   [[nodiscard]] bool has_no_group_data() const;
 
@@ -406,7 +407,7 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_failure) {
   background_event_listener_ =
       std::make_shared<BackgroundEventListener>(std::move(on_failure), *disk_space_);
   db_options_.listeners.push_back(background_event_listener_);
-  if (options_.read_only) db_options_.sst_file_manager.reset();  // so no file gets deleted
+  if (options_.read_only) db_options_.sst_file_manager.reset();  // prevents file deletions
   if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
   const std::vector<std::string> empty_wals =
       find_empty_wals(*options_.env, data_dir_->rocksdb_path());
@@ -442,8 +443,8 @@ inline Result<void> StoreDatabase::open_data_dir() {
                             : DataDir::open(*options_.env, options_.data_dir);
   if (!dir) return dir.error();
   data_dir_.emplace(std::move(*dir));
-  // The synced sequence file is created before the database. If only the database exists, the file
-  // was lost.
+  // The SyncedSequenceFile is always created before the database. So if the database exists without
+  // that file, the file was lost.
   if (data_dir_->has_database() &&
       options_.env->FileExists(data_dir_->synced_sequence_file_path()).IsNotFound()) {
     return Error{data_dir_->synced_sequence_file_path() + " is missing, so lost data in " +
@@ -501,9 +502,9 @@ StoreDatabase::list_family_descriptors() {
 }
 
 // Returns the entry of families_by_group_ for `id`, and creates it if needed. Each group has its
-// own compaction filters, because each group numbers its Redis databases separately
-// (store/compaction.hpp). With a shared filter, a FLUSHDB in one group could drop live rows of
-// another group.
+// own compaction filters. The filters recognize the rows of an emptied Redis database by an
+// internal database number (store/compaction.hpp), and each group assigns these numbers separately.
+// So with a shared filter, a FLUSHDB in one group could drop live rows of another group.
 inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_families(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = families_by_group_.at(id.value);
   if (entry) return *entry;

@@ -2,16 +2,17 @@
 // seshat/store/dead_bytes.hpp - estimates how many bytes in a group's table files are dead.
 //
 // A row is dead if it was deleted or overwritten, is a tombstone, or belongs to an emptied
-// database. Counting tombstones is not enough, because one may hide ten bytes or ten megabytes.
-// Instead, each table file stores samples of its rows, taken at evenly spaced offsets:
+// database. Counting tombstones is not enough, because the row that a tombstone deletes may have
+// ten bytes or ten megabytes. Instead, each table file stores samples of its rows, taken at evenly
+// spaced offsets:
 //
 //   table      │ a │ b       │c│d│ e               │ f │
 //   samples      ^      ^     ^      ^      ^        ^      a, b, c, e, e, f
 //
 // A sample is a key and a hash of its value. The sample is dead if a lookup no longer returns that
-// value. The estimate needs no counter, so it stays valid after a crash or a snapshot. Its standard
-// error is about 5 % of the tables' size, or more if the rows of one block compress very
-// differently.
+// value. The estimate uses only the table files, so it stays valid after a crash or a snapshot
+// installation. Its standard error is about 5 % of the tables' size, or more if the rows of one
+// block compress very differently.
 //
 // Threads: any. estimate_dead_bytes() blocks on the disk.
 #ifndef SESHAT_STORE_DEAD_BYTES_HPP
@@ -50,8 +51,8 @@ inline constexpr const char* kRowSamplesProperty = "seshat.samples";
 }
 
 // Samples the rows of an SST file at evenly spaced byte offsets, and doubles the spacing when there
-// are too many samples. RocksDB reveals offsets only for blocks, so one random row represents each
-// block. Larger rows are more likely to be chosen.
+// are too many samples. RocksDB reports the offsets of data blocks, but not of single rows. So one
+// randomly chosen row represents each block. Larger rows are more likely to be chosen.
 class RowSampler final : public rocksdb::TablePropertiesCollector {
  public:
   const char* Name() const override { return "seshat.RowSampler"; }

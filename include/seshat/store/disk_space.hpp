@@ -5,10 +5,10 @@
 //                                                        └ a third for compactions; the rest for
 //                                                          writes in flight, deletes and restarts
 //
-// A compaction needs space, because it writes its new tables before it deletes the old ones. It
-// first uses its third of the reserve. That space still counts as free, so that client writes are
-// not refused. Any further space is borrowed from the clients' share, and counts as used as soon as
-// the compaction starts.
+// A compaction needs space, because it writes its new tables before it deletes the old ones. The
+// compaction first uses its third of the reserve. That third still counts as free, so that the
+// compaction does not cause client writes to be refused. If the compaction needs more, it borrows
+// from the clients' share. Borrowed space counts as used as soon as the compaction starts.
 //
 // Threads: any. One compaction runs at a time. measure_free_space() makes a system call.
 #ifndef SESHAT_STORE_DISK_SPACE_HPP

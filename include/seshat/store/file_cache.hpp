@@ -5,8 +5,9 @@
 //   const NonblockingReadScope scope;
 //   db.Get(...)  ──> preadv2(RWF_NOWAIT) ──> the block, or Status::Incomplete
 //
-// Such a read takes a few microseconds. Handing the read to another thread would take longer.
-// RocksDB itself offers only two modes: read from its block cache alone, or wait for the disk.
+// A read from the file cache takes a few microseconds. Handing the read to another thread would
+// take longer. RocksDB itself offers only two modes: read from its block cache alone, or wait for
+// the disk.
 //
 // Limits:  needs Linux 4.14 and a file system such as ext4, XFS or Btrfs. Elsewhere, every read in
 //          such a scope is Incomplete. On a miss, newer kernels start a background read.

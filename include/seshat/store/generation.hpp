@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/generation.hpp - which column family contains the current state of a group.
 //
-//   default      the row generation:1 = data_kv.2 names the current generation of group 1;
+// A generation is one version of a group's data, stored in a column family of its own. For example,
+// group 1 may use these column families:
+//
+//   default      has the row "generation:1" = "data_kv.2", which names the current generation;
 //                without that row, the first generation is current
 //   data_kv      the first generation, already dropped
 //   data_kv.2    current
 //   data_kv.3    being filled from a snapshot, or left by a crash and dropped at the next start
 //
-// A snapshot is loaded into a new generation, and a single write to that row makes it current.
-// After a crash, either the old or the new state is complete and current.
+// A snapshot is loaded into a new generation, and a single write to the row in `default` makes that
+// generation current. After a crash, either the old or the new state is complete and current.
 //
 // Threads: any thread may read a DataGeneration or a CurrentGenerationView, even during
 //          switch_to_generation(). A dropped generation stays readable while a shared_ptr to it
@@ -119,8 +122,8 @@ class CurrentGenerationView final : public OrderedMap {
 // Returns a point-in-time view of the data in `generation`. The view omits changes that are still
 // in the write-behind buffer. RocksDB keeps overwritten rows while the view exists. Destroying the
 // view may delete files, so do that on a thread that may block. `hold` is a token from
-// EmptiedDatabaseTracker::pause_row_cleanup(). It keeps a later FLUSHDB from removing rows from the
-// view.
+// EmptiedDatabaseTracker::pause_row_cleanup(). The token keeps compactions from removing the view's
+// rows after a later FLUSHDB.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> hold) {

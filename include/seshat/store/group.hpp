@@ -7,7 +7,7 @@
 //            flushed_applied_index   the writer thread and the storage thread
 //            durable_applied_index   the thread that syncs
 //          Any thread may use is_log_reclaim_queued and apply_thread.post(). Unless a comment says
-//          otherwise, only the owner uses the rest, before the threads start.
+//          otherwise, only the store's owner uses the rest, and only before the threads start.
 #ifndef SESHAT_STORE_GROUP_HPP
 #define SESHAT_STORE_GROUP_HPP
 
@@ -78,14 +78,14 @@ class StoreGroup {
   // the state machine fails. The caller then uses apply_with_disk_reads(), which reports errors.
   [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
-  // Applies committed entries on the applier thread, reading from disk as needed. Applies only a
-  // prefix of `entries` if their output would be too large. After an error, the store can't
-  // continue. `write_out` must flush the buffered changes to RocksDB, so that range scans see them.
+  // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
+  // of `entries` if their output would be too large. After an error, the store can't continue.
+  // `write_out` must flush the buffered changes to RocksDB, so that range scans see them.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
       std::function<bool()> write_out);
 
-  // Removes deleted log entries from the disk. It blocks. Any thread may call it.
+  // Frees the disk space of deleted log entries. Blocks on the disk. Any thread may call it.
   void reclaim_log_space() {
     log.reclaim_disk_space(database_.options().write_buffer_size_bytes / 4 /
                            database_.shard_count());
@@ -165,7 +165,7 @@ class StoreGroup {
                                                   on_corruption_);
   }
   // Returns the size limit of the group's row cache. A group without Redis keys gets a small cache.
-  // So does the SQL group, because its rows are read only once.
+  // The SQL group also gets a small cache, because its rows are read only once.
   [[nodiscard]] std::size_t row_cache_limit_bytes() const {
     constexpr std::size_t kSmallRowCacheBytes = 1 << 20;
     const std::size_t share_bytes =
@@ -184,8 +184,9 @@ class StoreGroup {
   // Makes the changes in `batch` visible to readers, and records `last` as the applied index.
   void publish_applied_batch(StoreBatch& batch, Index last) {
     batch.commit(last);
-    // Set `applied_index` before on_batch_visible(). A scan waits until RocksDB has all changes up
-    // to `applied_index`, so with the old value it could miss this batch's rows.
+    // Set `applied_index` before on_batch_visible(). A scan first waits until RocksDB has all
+    // changes up to `applied_index`. If the scan saw the old index, it could miss this batch's
+    // rows.
     applied_index = last.value;
     machine->on_batch_visible();
   }
@@ -287,9 +288,9 @@ inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
   return outcomes;
 }
 
-// Prefetches the rows that `entries` will read, in parallel on `readers`. Otherwise the entries
-// would wait for the disk one after the other. Prefetching only fills the caches, so it can't
-// change a result. Half of the readers stay free for clients.
+// Prefetches the rows that `entries` will read, in parallel on the thread pool `readers`. Without
+// prefetching, each entry would wait for the disk in turn. Prefetching only fills the caches, so it
+// can't change a result. Half of the pool's threads stay free for client reads.
 inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
     const std::vector<raft::Entry>& entries, ThreadPool& readers) const {
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/housekeeping.hpp - tidies up a store once a second: it notes emptied databases, and
-// frees memory and disk space after the last write.
+// seshat/store/housekeeping.hpp - the cleanup that a store runs once a second. It records which
+// Redis databases were emptied, and frees memory and disk space when the store becomes idle.
 //
 // Threads: only one thread may call reclaim_space_if_idle(), which passes its slow work to `post`.
 //          Any thread may call the other functions.
@@ -53,8 +53,8 @@ class StoreHousekeeping {
     }
   }
 
-  // Flushes all memtables, which frees their memory and the WAL. Then removes deleted log entries
-  // from the disk. It blocks. Any thread may call it.
+  // Flushes all memtables, which frees their memory and the WAL's disk space. Then frees the disk
+  // space of deleted log entries. Blocks on the disk. Any thread may call this function.
   void flush_and_reclaim_space() {
     std::vector<std::shared_ptr<const DataGeneration>> generations;  // keeps column families alive
     database_.try_flush_memtables(all_column_families(database_, groups_, generations));

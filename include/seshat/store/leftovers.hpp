@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/leftovers.hpp - cleans up the files that would pile up with each restart.
 //
-// At each start, RocksDB begins a new write-ahead log (WAL). The contents of the old WAL are
-// written to tables, one for each column family. This leaves two kinds of files behind:
+// At each start, RocksDB begins a new write-ahead log (WAL). It writes the contents of the old WAL
+// to tables, one for each column family. So restarts leave two kinds of files behind:
 //
 //   small tables   The keys of a Raft log only grow, so its tables never overlap. RocksDB moves
 //                  such tables to the last level without merging them.
-//   empty WALs     RocksDB deletes old WALs after a flush. A node that has written nothing has
-//                  nothing to flush.
+//   empty WALs     RocksDB deletes old WALs only after a flush. A node that has written nothing
+//                  never flushes, so its old WALs stay.
 //
 // Threads: the one that opens the database. Both functions block on the disk.
 #ifndef SESHAT_STORE_LEFTOVERS_HPP
@@ -41,8 +41,9 @@ namespace seshat {
   return empty;
 }
 
-// Merges small tables that are next to each other in a level. Large tables are not rewritten, so
-// this is quick. Tables that RocksDB is compacting right now are left until the next node start.
+// Merges small tables that are next to each other in a level. The merge is quick, because large
+// tables are not rewritten. Tables that RocksDB is compacting right now are left until the next
+// node start.
 inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family) {
   constexpr std::uint64_t kSmallTableBytes = 1 << 20;
   constexpr std::size_t kMinTablesToMerge = 4;

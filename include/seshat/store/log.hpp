@@ -11,9 +11,10 @@
 //
 //   │ deleted │ base │ first_index() ... last_index() │
 //
-// Entries up to the base are ignored even if they still exist. So compacting the log writes one
-// small record, and store/compaction.hpp frees the space later. The base includes its term, because
-// Raft needs a last term even if the log is empty after a snapshot.
+// The base is the last entry that log compaction has deleted. Entries up to the base are ignored
+// even if they are still on disk. So compacting the log only writes a new base record, and
+// store/compaction.hpp frees the space later. The record includes the base's term, because Raft
+// needs the term of the last entry even if the log is empty after a snapshot.
 //
 // Threads: one thread writes, with append(), compact_through() and reset_to_snapshot(). Any thread
 //          may read. Applied entries never change, so they can be read even during a write.
@@ -54,8 +55,8 @@ namespace seshat::store_detail {
 //   log:00000000000000000049   49 50
 //
 // Entries that are written together share a row of up to 64 KB. The row's key holds the index of
-// its first entry. Sharing is faster, because each row costs RocksDB about as much as writing a
-// kilobyte, and most entries are shorter.
+// its first entry. Sharing is faster, because RocksDB's fixed cost for a row is about the cost of
+// writing a kilobyte. Most entries are smaller than that.
 //
 // A row is valid only up to the start of the next row. To replace the entries from 45 on, the log
 // adds a row 45 and leaves row 42 unchanged. A concurrent reader still finds entries 42 to 44.
@@ -393,8 +394,8 @@ class StoreLog {
   }
   // Frees the disk space of the entries that log compaction has deleted. Blocks on the disk.
   void reclaim_disk_space(std::uint64_t min_compaction_bytes) {
-    // Drop only the rows before the one that holds the last compacted log entry. That row may also
-    // hold later entries, which the log can need after a crash.
+    // Keep the row that holds the last compacted entry, and drop only the rows before it. That row
+    // may also hold later entries, which the log can need after a crash.
     advance_low_watermark(Index{durable_compacted_index_});
     store_detail::reclaim_log_space(db_, log_family_, low_watermark_->first_needed_key(),
                                     min_compaction_bytes);
@@ -460,8 +461,8 @@ class StoreLog {
   [[nodiscard]] rocksdb::Status append(std::span<const raft::Entry> entries,
                                        rocksdb::WriteBatch& batch);
   // Adds a write to `batch` that stores `base`, the index and term of the last compacted log entry.
-  // Older releases can't read a log that starts in the middle of a row, so `base` is stored in a
-  // format version that they reject.
+  // Older releases can't read a log that starts in the middle of a row. To keep them from trying,
+  // `base` is stored in a format version that they reject.
   [[nodiscard]] rocksdb::Status stage_last_compacted_entry(IndexAndTerm base,
                                                            rocksdb::WriteBatch& batch) {
     std::string bytes;
@@ -516,7 +517,7 @@ inline Result<void> StoreLog::load() {
       return first.error();
   }
   estimate_initial_size();
-  advance_low_watermark(last_compacted_entry_.index + 1);  // compaction is durable
+  advance_low_watermark(last_compacted_entry_.index + 1);  // the stored base is durable
   return {};
 }
 
@@ -599,8 +600,8 @@ inline Result<bool> StoreLog::compact_through(Index to, rocksdb::WriteBatch& bat
   return true;
 }
 
-// Allows the removal of all rows before the row that contains entry `index`. Finding that row reads
-// it from disk, which is slow if the row is large.
+// Allows the removal of all rows before the row that contains entry `index`. This function reads
+// that row from disk, so it is slow if the row is large.
 inline void StoreLog::advance_low_watermark(Index index) {
   const auto at = store_detail::log_row_iterator(db_, log_family_);
   at->SeekForPrev(store_detail::log_key(index).slice());

@@ -110,7 +110,7 @@ class ColumnFamilyMap final : public OrderedMap {
 
   [[nodiscard]] bool is_nonblocking() const { return read_tier_ != ReadTier::kDisk; }
 
-  // Visits the rows in [from, to). It uses a single iterator, so the scan sees one point in time
+  // Visits the rows in [from, to). The scan uses a single iterator, so it sees one point in time
   // even if `visit` skips ahead.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
@@ -191,7 +191,8 @@ class CachedColumnFamilyMap final : public OrderedMap {
     return rocksdb_map_.is_nonblocking() ? get_many_in_memory(keys, visit)
                                          : get_many_from_disk(keys, visit);
   }
-  // Visits the rows in [from, to) in RocksDB, ignoring buffered changes; see DiskReadKind::kScan.
+  // Visits the rows in [from, to) in RocksDB. The scan does not see the write-behind buffer, so the
+  // store flushes that buffer first (DiskReadKind::kScan).
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const VisitOrSkip& visit) const override {
     return rocksdb_map_.scan_with_skips(from, to, visit);
@@ -203,8 +204,8 @@ class CachedColumnFamilyMap final : public OrderedMap {
   }
 
  private:
-  // get_many_in_memory() gives up at these limits. A thread that is allowed to block then does the
-  // read.
+  // At either of these limits, get_many_in_memory() gives up and returns kNotInMemory. The caller
+  // then repeats the read on a thread that may block.
   static constexpr std::size_t kMaxInMemoryReadBytes = 1 << 20;
   static constexpr int kMaxReadAttempts = 3;
 
@@ -298,13 +299,13 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
   return Lookup::kFound;
 }
 
-// The changes of applied entries, which become visible together in commit(). Reads through the
-// batch see its own changes.
+// Collects the changes that log entries make while they are applied. commit() makes all changes
+// visible at once. Reads through the batch see its own changes.
 class StoreBatch final : public Batch {
  public:
   // Starts a write batch on top of `base_state`. The batch collects writes in the empty table
-  // `changes`. Committing adds them to `buffer`, the write-behind buffer of `base_state`. After the
-  // batch has read `max_read_bytes`, its lookups fail with Lookup::kNotInMemory.
+  // `changes`. commit() moves the writes to `buffer`, the write-behind buffer of `base_state`.
+  // After the batch has read `max_read_bytes`, its lookups fail with Lookup::kNotInMemory.
   StoreBatch(WriteBehindBuffer& buffer, const CachedColumnFamilyMap& base_state, RowTable& changes,
              std::uint64_t max_read_bytes = std::numeric_limits<std::uint64_t>::max())
       : write_behind_buffer_(buffer),

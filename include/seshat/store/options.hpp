@@ -55,7 +55,8 @@ struct StoreOptions {
   std::vector<GroupId> groups;  // groups to open at startup; see Storage::open_groups
   NodeOrigin origin;            // how the node entered its cluster; used only if `data_dir` is new
   std::uint32_t shards = 0;     // initial number of shards; used only if `data_dir` is new
-  // The memory limit of the whole process, above which the caches shrink. 0: no limit.
+  // The memory limit of the whole process; 0 means no limit. The caches shrink when the process
+  // exceeds this limit.
   std::size_t memory_size_bytes = 0;
   std::size_t row_cache_size_bytes = 16u << 20;  // total size of the row caches of all shards
   std::size_t block_cache_size_bytes = 256u << 20;
@@ -77,8 +78,9 @@ struct StoreOptions {
   // memory is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
 
-  // A store up to this size is cheap to compact, so it compacts RocksDB's level 0 before that level
-  // is full. A larger store does so only if level 0 slows down reads.
+  // Up to this data size, compactions are cheap, so the store compacts RocksDB's level 0 before
+  // that level is full. Above this size, the store compacts level 0 early only if it slows down
+  // reads.
   std::uint64_t small_data_size_bytes = 256u << 20;
 
   // How many short reads may wait for the disk at the same time.
@@ -155,9 +157,10 @@ template <class Open>
   return has_lz4 ? rocksdb::kLZ4Compression : rocksdb::kNoCompression;
 }
 
-// The free disk space that is required to enable fallocate. RocksDB preallocates slightly more than
-// a write buffer for each new WAL, which could fill a nearly full disk. The free space is checked
-// once at startup; min_free_disk_mb covers disks that fill up later.
+// With less free disk space than this, RocksDB's preallocation of files (fallocate) is disabled.
+// RocksDB preallocates slightly more than a write buffer for each new WAL, which could fill a
+// nearly full disk. The free space is checked once at startup; min_free_disk_mb covers disks that
+// fill up later.
 inline constexpr std::uint64_t kFallocateMinFreeDiskBytes = 512u << 20;
 
 inline constexpr std::int64_t kFileDeletionBytesPerSecond = 100 << 20;
@@ -207,8 +210,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
                           options.node_id.value % 3 * (options.write_buffer_size_bytes / 16);
   db.max_background_jobs = 3;  // a flush, a compaction, and one more if compactions fall behind
   // Let Raft log writes proceed while WriteBehindFlusher writes a large batch. The cost is that a
-  // RocksDB snapshot may contain only part of that batch. A checkpoint never does, because it waits
-  // for running writes.
+  // RocksDB snapshot may contain only part of that batch. A RocksDB checkpoint never contains a
+  // partial batch, because it waits for running writes.
   db.unordered_write = true;
   db.max_manifest_file_size = 16 << 20;  // by default, the manifest would grow to 1 GB
   db.compaction_readahead_size = 256 << 10;
@@ -271,14 +274,15 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
     // A Bloom filter speeds up lookups of absent keys: a SET checks whether its key exists.
     table.filter_policy.reset(rocksdb::NewBloomFilterPolicy(10));
     table.whole_key_filtering = true;
-    // Partition indexes and filters, so that a small block cache can keep the partitions in use.
-    // Unpartitioned, they take several MB for each table, more than one cache shard can hold.
+    // Partition indexes and filters, so that a small block cache can keep the partitions in use. An
+    // unpartitioned index or filter takes several MB, which is more than one shard of RocksDB's
+    // block cache can hold.
     table.index_type = rocksdb::BlockBasedTableOptions::kTwoLevelIndexSearch;
     table.partition_filters = true;
     // Use prefix compression in the index, so that more of the index fits into the block cache.
     table.index_block_restart_interval = 8;
-    // Keep the memtable's Bloom filter small: about 8 bits per 100-byte row. Writes wait while the
-    // filter of each new memtable is zeroed.
+    // Keep the memtable's Bloom filter small, because writes wait while RocksDB zeroes the filter
+    // of each new memtable. This ratio gives about 8 bits per 100-byte row.
     cf.memtable_prefix_bloom_size_ratio = 0.01;
     cf.memtable_whole_key_filtering = true;
   }
@@ -335,9 +339,10 @@ class OptionsFileBlocker final : public rocksdb::FileSystemWrapper {
 };
 
 // Replaces `options.env` by an Env that keeps RocksDB from writing its OPTIONS file. Returns the
-// new Env, which must outlive the database. Seshat never reads the file. RocksDB would rewrite it
-// whenever a column family is created or dropped, and block all writes during that time. Does
-// nothing with RocksDB 10 and later, which need the file.
+// new Env, which must outlive the database. Seshat never reads the OPTIONS file, and writing it is
+// costly: RocksDB blocks all writes to rewrite the file whenever a column family is created or
+// dropped. With RocksDB 10 and later, which need the file, this function does nothing and returns
+// null.
 [[nodiscard]] inline std::unique_ptr<rocksdb::Env> install_options_file_blocker(
     [[maybe_unused]] rocksdb::DBOptions& options) {
   std::unique_ptr<rocksdb::Env> env;

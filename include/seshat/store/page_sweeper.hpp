@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/page_sweeper.hpp - removes the pages of deleted collections from the disk.
 //
-// Deleting a large collection only writes a deletion marker: a garbage row that names the
-// collection (collections/page_rows.hpp). The pages are removed after WriteBehindFlusher has
-// written the marker to RocksDB. The same write records the applied index, so no entry that needs
-// the pages will be replayed after a crash.
+// Deleting a large collection only writes a deletion marker: a row that names the collection.
+// (collections/page_rows.hpp calls this row a garbage marker.) The sweeper removes the pages after
+// WriteBehindFlusher has written the marker to RocksDB. That write also records the applied index.
+// So after a crash, no log entry that needs the pages is applied again.
 //
 // The sweeper remembers its position, so it does not scan over its own tombstones. It searches
-// RocksDB for markers only after a restart or a snapshot, or if there were too many to remember.
+// RocksDB for markers only after a restart or a snapshot installation, or if there were too many
+// markers to remember.
 //
 // Threads: one. sweep_one_batch() blocks on the disk.
 #ifndef SESHAT_STORE_PAGE_SWEEPER_HPP
@@ -57,7 +58,7 @@ class PageSweeper {
     return !sweep_position_by_marker_.empty() || !marker_scan_resume_key_.empty();
   }
 
-  // Removes one batch of pages of deleted collections. It reads RocksDB directly and ignores the
+  // Removes one batch of pages of deleted collections. Reads RocksDB directly, and ignores the
   // newer rows in the write-behind buffer.
   [[nodiscard]] rocksdb::Status sweep_one_batch(StoreDatabase& database,
                                                 const DataGeneration& generation) {

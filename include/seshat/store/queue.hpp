@@ -3,8 +3,8 @@
 //
 //   add() ──> [ log writes, log compactions, snapshots ] ──> wait_and_take_batch()
 //
-// Work that is added while the storage thread writes and syncs forms the next WorkBatch, so one
-// fsync carries many writes (group commit).
+// Work that is added while the storage thread writes and syncs forms the next WorkBatch, so many
+// writes share one fsync (group commit).
 //
 // Order:   log writes are taken in the order in which they were added.
 // Threads: the storage thread calls wait_and_take_batch() and is_idle(). Any thread may call add(),
@@ -86,7 +86,7 @@ class StorageWorkQueue {
     log_writes_.push_back(std::move(write));
     wake_if_writes_ready(lock);
   }
-  // Sets whether log writes are held back: queued without waking the storage thread.
+  // While `holds` is true, new log writes are queued without waking the storage thread.
   void set_writes_deferred(bool holds) {
     std::unique_lock lock(mutex_);
     are_writes_deferred_ = holds;
@@ -128,7 +128,8 @@ class StorageWorkQueue {
     take_log_writes(round);
     round.identity_to_write = std::exchange(pending_identity_, std::nullopt);
     round.log_compactions.swap(log_compactions_);
-    // A snapshot installation stays in the queue as long as its Raft group has queued log writes.
+    // A snapshot must not overtake earlier log writes. So its installation stays in the queue as
+    // long as its Raft group has queued log writes.
     const auto is_earlier = [this](const LogWrite& write) {
       return write.group == snapshot_installs_.front().group;
     };

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/recovery.hpp - implements the functions of store/stopped_node.hpp.
 //
-// It reads all groups, and writes a RecoveryPlan (cluster/survivor.hpp) in one synced batch.
+// A recovery reads all Raft groups of the node and computes a RecoveryPlan (cluster/survivor.hpp).
+// It then writes the planned changes in one synced batch.
 //
 // Threads: none inside; every call may block on the disk.
 #ifndef SESHAT_STORE_RECOVERY_HPP
@@ -133,9 +134,9 @@ class OfflineRecovery {
   NodeIdentity& identity_ = surviving_node_.identity;
   std::optional<ClusterMembership> membership_;
   std::optional<ShardMap> shard_map_;
-  // The node's subdirectory `sql`, which holds a metadata file and PostgreSQL's data directory.
-  // The next two members name them. Other names are used if the node stopped in the middle of
-  // replacing its database.
+  // The node's subdirectory `sql`, which holds a metadata file and PostgreSQL's data directory. The
+  // next two members hold the names of that file and that directory. The names differ from the
+  // defaults if the node stopped in the middle of replacing its SQL database.
   std::optional<postgres::Directory> sql_directory_;
   std::string sql_metadata_file_name_ = "copy";
   std::string sql_data_dir_name_ = "data";
@@ -232,8 +233,9 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
       node.group_log_ends.push_back(
           {info.id, info.kind, data.last_term(), data.last_index(), written_ms});
     node.last_term = std::max(node.last_term, data.last_term());
-    // The indexes in `node` are sums over its Raft groups, used to find the most up-to-date
-    // survivor. The SQL group contributes its last log index to each sum.
+    // Each index in `node` is a sum over the node's Raft groups. The operator compares these sums
+    // to find the most up-to-date surviving node. The SQL group contributes its last log index to
+    // each sum.
     if (info.kind != GroupKind::kData) {
       for (Index* sum : {&node.last_index, &node.applied_index, &node.commit_index})
         sum->value += data.last_index().value;
@@ -256,9 +258,10 @@ inline StoppedNodeSummary OfflineRecovery::describe_node() const {
   return node;
 }
 
-// Returns whether this node is the only survivor of a group with these `members`. That requires
-// that this node is a voter, that another voter exists, and that all other members were asked to
-// leave. Learners must be gone too, because they may have applied entries that this node lacks.
+// Returns whether this node is the only survivor of a group with these `members`. Three conditions
+// must hold: this node is a voter, the group has another voter, and all other members were asked to
+// leave the cluster. The last condition includes learners, because they may have applied entries
+// that this node lacks.
 inline bool OfflineRecovery::is_only_surviving_member(const raft::Configuration& members) const {
   if (!membership_ || !members.is_voter(identity_.id)) return false;
   const auto is_lost = [this](NodeId node) {

@@ -6,8 +6,9 @@
 //   new or used rows ──> [ young ] ── when full ──> [ old ] ── when replaced ──> dropped
 //
 // RocksDB's get() takes several microseconds even if the block is in memory; this cache takes one
-// hash lookup. Readers and the writer of RocksDB add rows. A row that was read before a concurrent
-// write is not added, because it may be out of date:
+// hash lookup. Rows are added when they are read from RocksDB, and when they are written to it. A
+// row that was read may be out of date if a write happened during the read. Such a row is not
+// added:
 //
 //   reader:  write_version() ──> read from RocksDB ──> put_unless_stale(version)
 //   writer:  on_rows_written() increments the version, and then updates the cached rows
@@ -223,8 +224,9 @@ class RowCache {
 
   // Sets the memory limit, and evicts rows if the limit has dropped.
   void set_limit_bytes(std::size_t limit_bytes) {
-    // Allow only one resize at a time. While the limit is 0, writes do not update the cached rows.
-    // If another call raised the limit before all rows were evicted, readers could get stale rows.
+    // Allow only one resize at a time. While the limit is 0, writes do not update the cached rows,
+    // so these rows go stale. If a second call raised the limit before the first call had evicted
+    // them all, readers could get stale rows.
     const std::lock_guard lock(resize_mutex_);
     if (partition_limit_bytes_.exchange(limit_bytes / kPartitionCount) >
         limit_bytes / kPartitionCount)

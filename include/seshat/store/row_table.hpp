@@ -9,7 +9,7 @@
 // Threads: none inside. Concurrent reads are allowed while nothing changes.
 // Limits:  4,294,967,294 rows; keys below 4 GB.
 // Order:   rows are visited in the order in which they were added, whatever their hashes are.
-// Copy:    with base/keyed_hash.hpp.
+// Copy:    this file and base/keyed_hash.hpp.
 #ifndef SESHAT_STORE_ROW_TABLE_HPP
 #define SESHAT_STORE_ROW_TABLE_HPP
 

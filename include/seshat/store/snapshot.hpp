@@ -2,11 +2,11 @@
 // seshat/store/snapshot.hpp - builds, stores, reads and receives the snapshots of a node.
 //
 //   snapshots/building-3/                      being built; after a crash, deleted at startup
-//   snapshots/1-00000000000000012345/          group 1, up to its entry 12345; ends with -2 while
-//                                              an older one of that name is still being read
-//       checkpoint/                            a RocksDB checkpoint: hard links, so it is quick
-//                                              and takes little space at first
-//       family                                 the column family in it that contains the state
+//   snapshots/1-00000000000000012345/          group 1, up to its entry 12345; gets the suffix -2
+//                                              if an older snapshot of that name is still in use
+//       checkpoint/                            a RocksDB checkpoint; made of hard links, so it is
+//                                              quick to create and takes little space at first
+//       family                                 the name of the column family with the group's state
 //       metadata                               SnapshotMetadata
 //   snapshots/removing-...                     being deleted
 //   snapshots/incoming-7/                      an IncomingSnapshot
@@ -18,7 +18,8 @@
 //
 // Threads: any, but only one thread may call build_snapshot(). newest_snapshot_metadata() never
 //          blocks. Other calls, including destroying a reader, may block on the disk.
-// Limits:  a checkpoint also links the table files of the Raft logs, so their space is not freed.
+// Limits:  a checkpoint also has hard links to the table files of the Raft logs. The space of those
+//          files is not freed until the snapshot is deleted.
 #ifndef SESHAT_STORE_SNAPSHOT_HPP
 #define SESHAT_STORE_SNAPSHOT_HPP
 
@@ -331,8 +332,8 @@ class SnapshotDirectory {
 // Threads: only one call may run at a time.
 class IncomingSnapshot final : public SnapshotWriter {
  public:
-  // A function that returns an error if the disk has no room for more rows. It is called before
-  // each write, with the size of the rows so far and their size on disk.
+  // A function that returns an error if the disk has no room for more rows. write() calls it first,
+  // with the size of the rows received so far and the disk space that those rows take.
   using DiskSpaceCheck =
       std::function<Result<void>(std::uint64_t row_bytes, std::uint64_t disk_bytes)>;
 
@@ -641,8 +642,8 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::un
 // ---- Receiving a snapshot -----------------------------------------------------------------------
 
 // Returns a writer for an incoming snapshot. The writer fails before the disk is full, so that the
-// node keeps running. Such a failure yields an estimate of the disk space that the snapshot needs.
-// Later transfers are refused until that much space is free.
+// node keeps running. On such a failure, the writer estimates from the rows so far how much disk
+// space the whole snapshot needs. Later transfers are refused until that much space is free.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& family,
     DiskSpace& space) {
@@ -699,9 +700,9 @@ inline Result<void> IncomingSnapshot::finish() {
   return {};
 }
 
-// Moves the table files into `family`. The family must be empty, so that RocksDB does not use up a
-// sequence number for them. That number would be missing from the WAL, and the check at startup
-// (store/wal.hpp) would report lost data.
+// Moves the table files into `family`. The family must be empty. Otherwise RocksDB would assign a
+// new sequence number to the files. That number would be missing from the WAL, and the check at
+// startup (store/wal.hpp) would report lost data.
 inline rocksdb::Status IncomingSnapshot::ingest(rocksdb::DB& db,
                                                 rocksdb::ColumnFamilyHandle& family) {
   rocksdb::IngestExternalFileOptions options;

@@ -6,11 +6,12 @@
 //   recover_stopped_node(dir) ──> one atomic write: a new cluster id, and this node as sole member
 //
 // Recovery is for a cluster that has permanently lost a majority of its nodes. The node keeps its
-// whole log. Even an entry that looks uncommitted here may have been acknowledged to a client. The
-// other nodes of the old cluster are refused, because they have the old cluster id.
+// whole log, because even an entry that looks uncommitted here may have been acknowledged to a
+// client. The recovered node refuses the other nodes of the old cluster, because they still have
+// the old cluster id.
 //
 // Threads: any; both functions block on the disk, and lock the directory while they run.
-// Needs:   not RocksDB. The bodies are in store/recovery.hpp, which needs RocksDB, and in
+// Needs:   no RocksDB headers. The bodies are in store/recovery.hpp, which needs RocksDB, and in
 //          node/recovery.hpp.
 #ifndef SESHAT_STORE_STOPPED_NODE_HPP
 #define SESHAT_STORE_STOPPED_NODE_HPP
@@ -43,8 +44,8 @@ struct StoppedNodeSummary {
   // Whether any shard still has a replica on a node that was asked to leave.
   bool has_lost_nodes = false;
 
-  // Positions in the data group's log. With many shards, each index is the sum over all shards, and
-  // the term is the highest one.
+  // Positions in the Raft log of the node's data shard. With several shards, each index is the sum
+  // over all shards, and the term is the highest one.
   Index applied_index;  // last entry whose effects are in the data on disk
   Index commit_index;   // last entry that is known to be committed
   Index last_index;     // last entry in the log

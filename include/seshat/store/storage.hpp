@@ -6,7 +6,7 @@
 //
 // Threads: the owner (the event loop) makes every call. Any thread may call stats(),
 //          disk_low() and cached(). Results are reported to StoreEvents.
-// Needs:   not RocksDB.
+// Needs:   no RocksDB headers.
 #ifndef SESHAT_STORE_STORAGE_HPP
 #define SESHAT_STORE_STORAGE_HPP
 
@@ -28,8 +28,8 @@
 namespace seshat {
 
 // The events that a Storage reports to its owner. The storage's threads call these functions one at
-// a time. Only on_batch_end() may overlap with other calls. An implementation should only pass the
-// event to another thread.
+// a time, except that on_batch_end() may overlap with other calls. An implementation should do no
+// more than pass each event to another thread.
 class StoreEvents {
  public:
   virtual ~StoreEvents() = default;
@@ -66,8 +66,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Records durably whether this node founds or joins a cluster. Call it before start().
   [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
   // Records the cluster's founding members and initial number of shards in identity(). Call this
-  // and the next three setters after start(). They write in the background: a change reaches the
-  // disk with the next Raft log write, or earlier.
+  // function and the next three setters only after start(). All four write in the background: a
+  // change reaches the disk with the next Raft log write, or earlier.
   virtual void set_founded(NodeOrigin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.
@@ -85,8 +85,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Opens or creates the `groups` that are not open yet. Blocks on the disk. Any thread may call
   // this function, even after start().
   [[nodiscard]] virtual Result<void> open_groups(const std::vector<GroupInfo>& groups) = 0;
-  // Restores `machine` from disk, and returns the state for raft::Raft. From now on, `machine`
-  // applies the group's entries. Call restore() once for each open group.
+  // Restores `machine` from disk, and returns the term, vote and log with which raft::Raft starts.
+  // From now on, `machine` applies the group's entries. Call restore() once for each open group.
   [[nodiscard]] virtual Result<raft::Restored> restore(GroupId group, StateMachine& machine) = 0;
   virtual void start(StoreEvents& events) = 0;
   // Completes all queued work and reports its results. No callback runs after stop() has returned.
@@ -116,9 +116,9 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual std::uint64_t size_bytes(GroupId /*group*/) const { return 0; }
 };
 
-// Opens the data directory that `config` names, or returns the Error of Store::open(). This
-// function is a template so that another translation unit can compile its body, which is in
-// store.hpp.
+// Opens the data directory that `config` names, or returns the Error of Store::open(). The body is
+// in store.hpp. This function is a template so that the body can be compiled in another translation
+// unit.
 template <class = void>
 [[nodiscard]] Result<std::unique_ptr<Storage>> open_storage(const Config& config);
 

@@ -8,16 +8,17 @@
 //   up to 1000      │                   │            │            │ -> complete up to 1100
 //
 // Before the database is opened, check_wal_for_gaps() finds the sequence number up to which the WAL
-// is complete. If SyncedSequenceFile has a higher number, synced data was lost. The caller then
-// refuses to open the database, and the files stay unchanged.
+// is complete. SyncedSequenceFile, below, records up to which number the WAL was synced. If that
+// number is higher, synced data was lost. The caller then refuses to open the database, and the
+// files stay unchanged.
 //
 // RocksDB alone would not report such a loss. Its recovery silently discards everything after a
 // damaged record, whether or not that data was synced. It also skips a block of zeros without
 // noticing that records are missing.
 //
-// Cost:    reads the log once more at the start (at most max_total_wal_size).
+// Cost:    the check reads the WAL one extra time at startup (at most max_total_wal_size).
 // Limit:   damaged tables are detected later by RocksDB's checksums, when they are read.
-// Threads: one owner. SyncedSequenceFile, below, records what was synced.
+// Threads: one owner.
 #ifndef SESHAT_STORE_WAL_HPP
 #define SESHAT_STORE_WAL_HPP
 
@@ -200,8 +201,8 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
         FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
   // Limits preallocation to kMaxPreallocationBytes. By default, RocksDB reserves 70 MB for each WAL
-  // file, and releases the unused part when it closes the file. A full disk would then briefly seem
-  // to have room again.
+  // file, and releases the unused part when it closes the file. Releasing that much would make a
+  // full disk briefly seem to have room again.
   void SetPreallocationBlockSize(std::size_t size_bytes) override {
     FSWritableFileOwnerWrapper::SetPreallocationBlockSize(
         std::min(size_bytes, kMaxPreallocationBytes));
@@ -217,7 +218,7 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
 
  private:
   // Extends the file with zeros before an append of `size_bytes`, so that the next appends need not
-  // grow it. Writes no zeros for bulk appends, or if the disk is full.
+  // grow it. Writes no zeros while appends are large, or if the disk is full.
   Status zero_fill_ahead(std::size_t size_bytes, const Options& options, Debug* debug) {
     std::uint64_t from = std::max(appended_bytes_, zero_fill_end_offset_);
     appended_bytes_ += size_bytes;
@@ -241,8 +242,8 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
     }
     return Status::OK();
   }
-  // Records whether a write has failed, and returns its status `written`. After a failure, Close()
-  // does not truncate the file.
+  // Returns `written`, the status of a write, unchanged. If the write has failed, also keeps
+  // Close() from truncating the file.
   Status disable_truncation_if_failed(Status written) {
     if (!written.ok()) zero_fill_end_offset_ = 0;
     return written;
@@ -300,7 +301,7 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 //
 //   offset  size
 //        0     8   "SESHMARK"
-//        8     4   version: 1; with many shards, 2
+//        8     4   version: 1, or 2 after upgrade_to_sharded_format()
 //       12     8   sequence: the mark
 //       20     8   FNV-1a, 64 bits, of the 20 bytes before
 //
@@ -311,8 +312,9 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
 // durable and switches to the other slot. So a power failure can only damage the newer slot. The
 // mark is written after the log was synced, so it may be too low but never too high.
 //
-// Limit:    the mark may not cover the last second before a power failure (since the last sync()),
-//           or the last 20 ms before a kill (since the last advance_to()).
+// Limit:    the mark lags behind, so a loss of the newest synced data can go unnoticed. The lag is
+//           up to a second after a power failure (the time since the last sync()), and up to 20 ms
+//           after the process is killed (the time since the last advance_to()).
 // Threads:  one owner. All functions except sequence() may block on the disk.
 class SyncedSequenceFile {
  public:
@@ -331,8 +333,8 @@ class SyncedSequenceFile {
   // Returns the mark: the last RocksDB sequence number that is known to be durable.
   [[nodiscard]] std::uint64_t sequence() const { return sequence_; }
 
-  // Records that all changes up to `sequence` are durable. The record survives a process kill
-  // immediately, but survives a power failure only after the next sync(). Lower values are ignored.
+  // Records that all changes up to `sequence` are durable. The new mark survives if the process is
+  // killed. It survives a power failure only after the next sync(). Lower values are ignored.
   [[nodiscard]] Result<void> advance_to(std::uint64_t sequence) {
     if (sequence <= sequence_) return {};
     return write_record(sequence);
@@ -425,7 +427,8 @@ class SyncedSequenceFile {
         !slots[0].is_valid || (slots[1].is_valid && slots[1].sequence > slots[0].sequence);
     sequence_ = slots[uses_second_slot ? 1 : 0].sequence;
     next_record_index_ = uses_second_slot ? 0 : 1;
-    // Sync the file: it may be only in the page cache if the last process was killed before sync().
+    // Sync the file. If the previous process was killed before its sync(), the newest slot may
+    // exist only in the page cache.
     if (const rocksdb::Status status = file_->Sync(); !status.ok())
       return make_io_error("sync", status);
     return {};

@@ -107,7 +107,8 @@ class WriteBehindBuffer {
   }
   // Drops the changes that freeze_active_rows() returned. Call this function, on any thread, once
   // those changes are readable in RocksDB. Their memory is reused for later changes, which saves an
-  // allocation for each key. The memory is freed when the write rate drops.
+  // allocation for each key. The memory is freed instead if no new changes have arrived, or if the
+  // batch was much smaller than earlier ones.
   void release_frozen_rows() {
     RowTable done, spare;  // declared before the lock, so that they are freed after unlocking
     {

@@ -5,8 +5,9 @@
 //   their changes    in RocksDB                        in the buffer
 //
 // The buffer is written as one batch after about flush_interval_ms, or when it reaches the flush
-// threshold. The batch includes its applied index. So after a crash, the state is consistent, and
-// later entries are applied again. A writer thread writes the batches in parallel with log writes.
+// threshold. The batch also records the index of the last entry whose changes it contains. So after
+// a crash, the data in RocksDB matches that index, and the later entries are applied again. A
+// writer thread writes the batches in parallel with log writes.
 //
 // Threads: the owner:           start(), stop()
 //          the applying thread: on_entries_applied()
@@ -104,9 +105,9 @@ class WriteBehindFlusher {
     return group.data.current_generation()->write_behind_buffer().active_rows_bytes() >=
            kMaxBufferGrowthFactor * flush_threshold_bytes_;
   }
-  // Waits until the write-behind buffer of `group` has room. Call on_entries_applied() first, which
-  // schedules the emptying of the buffer. If RocksDB's memtables are about to overflow, this
-  // function also flushes them.
+  // Waits until the write-behind buffer of `group` has room. Call on_entries_applied() first,
+  // because that call schedules the write that empties the buffer. If the group's last batch would
+  // overfill RocksDB's memtables, this function also flushes the group's memtable.
   void wait_for_buffer_space(StoreDatabase& database, StoreGroup& group) {
     if (database.would_overfill_memtables(group.last_batch_changed_bytes) &&
         flush_and_wait(group)) {
@@ -127,7 +128,7 @@ class WriteBehindFlusher {
   // cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group);
   // Waits until all applied changes of `group` are in RocksDB, and then calls `callback`. Flushing
-  // is paused while `callback` runs, so it can take a RocksDB snapshot that contains no
+  // is paused while `callback` runs, so the callback can take a RocksDB snapshot that contains no
   // half-written flush. Returns false if cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group, const std::function<void()>& callback);
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. The wait
@@ -152,10 +153,10 @@ class WriteBehindFlusher {
   // Writes all applied changes of `group` to RocksDB on the calling thread.
   [[nodiscard]] rocksdb::Status flush_on_this_thread(StoreDatabase& database, StoreGroup& group);
 
-  // Returns the time left until buffered changes must be written; negative if they are overdue.
-  // `waited` is their age, and `wall` is the wall-clock time. Each node writes once per `interval`.
-  // The writes are staggered by node id. So while one node is busy writing, the other nodes can
-  // still form a majority.
+  // Returns the time left until buffered changes must be written, or a negative time if they are
+  // overdue. `waited` is the age of the oldest change, and `wall` is the wall-clock time. Each node
+  // writes once per `interval`, at an offset that depends on its id. So while one node is busy
+  // writing, the other nodes can still form a majority.
   [[nodiscard]] static std::chrono::nanoseconds time_until_flush(std::chrono::nanoseconds waited,
                                                                  std::chrono::nanoseconds interval,
                                                                  std::chrono::nanoseconds wall,
@@ -192,7 +193,7 @@ class WriteBehindFlusher {
     if (key.size() >= 8) return read_big_endian(key.substr(0, 8));
     return key.empty() ? 0 : read_big_endian(key) << (64 - 8 * key.size());
   }
-  // Writes `frozen` to RocksDB and then removes it from the buffer.
+  // Writes the `frozen` changes to RocksDB, and then removes them from the buffer.
   [[nodiscard]] static rocksdb::Status write_frozen_changes(
       StoreDatabase& database, const DataGeneration& generation,
       const WriteBehindBuffer::FrozenChanges& frozen);

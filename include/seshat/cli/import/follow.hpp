@@ -329,8 +329,8 @@ class ContinuousImport {
       return found->front().info_field("cluster_enabled") == "1"
                  ? schedule_delayed_full_copy()
                  : CommandOutcome{kInProgress, "the URL names other databases"};
-    // The import is in sync if it has reached the masters' offsets from the previous call. That
-    // call must have been recent.
+    // The import is in sync if it has reached the offsets that the masters had at the previous call
+    // of this function, and that call was less than kMaxRetryDelay ago.
     const Deadline now = SteadyClock::now();
     bool is_in_sync = now - std::exchange(last_master_check_at_, now) < kMaxRetryDelay &&
                       !master_offsets_.empty();
@@ -592,9 +592,9 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     has_skipped_data = has_skipped_data || shard.progress.has_skipped_data;
   }
   if (has_skipped_data) text += ", but --skip-unsupported has left some out";
-  // Delete the shards' import progress records. This may conflict with an update by `seshat import
-  // --follow`, so retry. Such updates continue while the masters are paused, because masters still
-  // replicate PINGs.
+  // Delete the shards' import progress records, and retry if that conflicts with an update by
+  // `seshat import --follow`. Such updates happen even while the masters are paused, because the
+  // masters' PINGs still advance the replication offsets.
   for (Result<void> ended; !(ended = target.write_progress_records(ImportProgress{}));) {
     if (!target.take_progress_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};

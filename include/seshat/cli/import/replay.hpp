@@ -112,7 +112,8 @@ inline void rewrite_as_supported_command(const std::string& name, Words& words) 
   const Words trimming = {"maxlen", "minid", "limit", "idmpauto"};
   remove_option(words, 2, "idmp", 2, trimming);
   remove_option(words, 2, "idmpauto", 1, trimming);
-  // Drop LIMIT. It is redundant, because a master replicates the exact trimming threshold.
+  // Drop LIMIT. It is redundant: before a master replicates an approximate trim, it rewrites the
+  // threshold to match exactly what was removed.
   remove_option(words, 2, "limit", 1, trimming);
 }
 

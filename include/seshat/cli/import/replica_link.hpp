@@ -4,8 +4,9 @@
 //   PSYNC ? -1         ──> +FULLRESYNC id offset, an RDB file, and the writes after it
 //   PSYNC id offset+1  ──> +CONTINUE id, and the writes after that offset
 //
-// An offset is a byte position in the replication stream. A receiver thread reads the stream as
-// fast as it arrives, and spools it to temporary files. The master would disconnect a slow reader.
+// An offset is a byte position in the replication stream. The master would disconnect a slow
+// reader, so a receiver thread reads the stream as fast as it arrives, and spools it to temporary
+// files.
 //
 // Memory:  1 MB, plus twice the largest command. The RDB file and unapplied writes are on disk.
 // Threads: one owner makes all calls; the link starts its own receiver thread.
@@ -63,8 +64,8 @@ class ReplicaLink {
     const std::lock_guard lock(mutex_);
     return status_;
   }
-  // Returns the received RDB file. It is incomplete until status() shows that the master has moved
-  // on to streaming its writes. Do not use it before then.
+  // Returns the received RDB file. Do not use it until Status::start_position is set: before that,
+  // the file is still being written.
   [[nodiscard]] backup::TempFileBuffer& rdb_file() { return rdb_file_; }
 
   // Returns the next replicated command and advances `offset` past it. The result is empty if no

@@ -46,7 +46,8 @@ struct MasterConnection {
   HostPort address;
   std::unique_ptr<Client> client;
   std::string info_reply = {};  // the server's reply to INFO
-  // Identifies the imported slots and databases.
+  // Identifies which slots and databases are imported from this server. A different value at a
+  // later time means that slots have moved, or that the URL names another database.
   std::string keyspace_fingerprint = {};
   // The first hash slot that this server owns in a Redis Cluster.
   std::int64_t first_slot = 0;
@@ -99,8 +100,8 @@ struct ReplicationPosition {
   }
   // Returns whether it is safe to replace the imported keys with a new copy from `master`. It is
   // safe after a failover. It is unsafe if the master is an unrelated server or has restarted from
-  // an older RDB file, because a new copy would then lose data. Unlike a failover, a restart
-  // empties the master's replication backlog.
+  // an older RDB file, because a new copy would then lose data. The master's replication backlog
+  // tells the two cases apart: a restart empties it, but a failover does not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
     const std::uint64_t end = master.info_field_as_number("second_repl_offset");
     const bool is_older = replication_id == master.info_field("master_replid2") && offset >= end &&

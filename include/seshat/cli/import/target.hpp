@@ -48,8 +48,8 @@ struct ImportProgress {
   std::vector<ReplicationPosition> positions;  // the replication position for each source master
   bool has_skipped_data = false;  // whether --skip-unsupported has skipped keys or writes
 
-  // Serializes this progress record. The text includes the id `batch`, so it differs with every
-  // update.
+  // Serializes this progress record. `batch` is a unique id that goes into the text, so that every
+  // update stores a different text.
   [[nodiscard]] std::string serialize(const std::string& batch) const {
     std::ostringstream out;
     out << (is_copy_complete ? "following " : "copying ") << batch
@@ -158,8 +158,8 @@ class ImportTarget {
   }
 
   // Ends the import with an error if slots or databases have moved between shards since open().
-  // Call this after the first write_progress_records(), which makes the cluster refuse further
-  // moves.
+  // Call this after the first write_progress_records(): once the shards have progress records, the
+  // cluster refuses further moves.
   [[nodiscard]] Result<void> abort_if_shard_map_changed() {
     const Result<resp::Value> shards = cluster_writer_.call({"SESHAT.SHARDS"});
     if (!shards) return shards.error();

@@ -172,8 +172,8 @@ class KeyspaceComparison {
   }
 
   Side current_side_ = kSource;
-  // The source database, if only one is imported. The target's keys are given this number too, so
-  // that they match even if they were imported into a different database.
+  // The source database, if only one is imported. The comparison labels the target's keys with this
+  // number too. So the two sides match even if the keys were imported into a different database.
   std::optional<std::uint16_t> source_database_;
   std::optional<KeyDigest> current_digest_;  // digest of the key that is being read
   // The digests, partitioned by key hash. Each bucket has a temporary file and a write buffer.

@@ -314,7 +314,8 @@ void combine_bytewise(std::string& result, std::string_view data, Combine with) 
     bytes[i] = static_cast<char>(with(bytes[i], '\0'));
 }
 
-// The operations of BITOP. The last three combine the first source with the OR of all others.
+// The operations of BITOP. DIFF, DIFF1 and ANDOR combine the first source with the OR of all other
+// sources.
 enum class BitOperation : std::uint8_t { kAnd, kOr, kXor, kNot, kOne, kDiff, kDiff1, kAndOr };
 inline std::optional<BitOperation> parse_bit_operation(std::string_view name) {
   constexpr std::array kOperationNames = {"and", "or",   "xor",   "not",

@@ -169,13 +169,15 @@ class CollectionReader {
   template <ValueType kType>
   Contents<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
   // Opens a hash whose fields can expire. A write may change the hash after the key was read but
-  // before the clock is read. To detect such a write, this function adds an extra item to
-  // `opened_keys_`, which forces finish_and_validate() to read the key again.
+  // before the clock is read. finish_and_validate() would miss that write, because it does not
+  // recheck a read of a single row. This function therefore adds a second item to `opened_keys_`,
+  // which forces the recheck.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiring_fields(std::string_view key,
                                                                      const StoredValue& value) {
     const ExpiryCheckTimes times = call_.times();
-    // Fields expire by the state machine's time or the hash's timestamp, whichever is later. During
-    // an import, both clocks in `times` are 0, and nothing expires.
+    // Compare the fields' expiry times with the state machine's clock, or with the time of the
+    // hash's last write if that is later. During an import, both clocks in `times` are 0, and
+    // nothing expires.
     const std::uint64_t now_ms = times.leader_time_ms == 0 && times.applied_time_ms == 0
                                      ? 0
                                      : std::max(times.applied_time_ms, value.created_at_ms);
@@ -436,8 +438,9 @@ inline Lookup CollectionReader::finish_and_validate() {
     call_.scratch.read_bytes += opened.collection->bytes_read();
     if (read_status_ == Lookup::kFound) read_status_ = opened.collection->read_status();
   }
-  // Check that no key changed during the read. Reading a single row is atomic and needs no check.
-  // Do this even if the read failed, because a concurrent write may have caused the failure.
+  // Check that no key changed during the read. The check also runs after kFailed, because a
+  // concurrent write can make a collection look damaged. A read of a single row is atomic, and
+  // needs no check.
   if (read_status_ != Lookup::kFound && read_status_ != Lookup::kFailed) return read_status_;
   if (!has_pages && opened_keys_.size() < 2) return read_status_;
   const std::uint64_t hits = call_.scratch.hits;

@@ -104,8 +104,8 @@ struct CompiledLibrary {
 #ifdef SESHAT_WITH_LUA
 
 // Runs a library's code to find the functions that it registers. On failure, writes an error reply
-// and returns nullopt. The result is also nullopt if Lua can't run on this node now. If
-// call.is_validation_only() is true, only the first line is checked, and there is no result.
+// and returns nullopt. The result is also nullopt if Lua can't run on this node now. During
+// validation, the function checks only the library's first line, and returns nullopt.
 inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::string_view code) {
   script::Interpreter& lua = script_commands::thread_local_interpreter();
   if (!lua.init_error().empty()) {
@@ -147,8 +147,9 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 // ---- Changes ------------------------------------------------------------------------------------
 
 // Adds libraries to `store`, and saves the store. On failure, writes an error reply, saves nothing
-// and returns false. `quote` is the quotation mark for library names in errors. Cluster clients
-// send a library to every master, so a sharded cluster accepts the same code twice.
+// and returns false. `quote` is the quotation mark for library names in errors. In a sharded
+// cluster, adding identical code again is not an error, because Redis Cluster clients send each
+// library to every master.
 inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
                                        std::vector<CompiledLibrary> added, bool replaces,
                                        std::string_view quote) {

@@ -303,7 +303,7 @@ inline void sort_and_limit_matches(std::vector<GeoMatch>& found, const GeoQuery&
 // periodically to save memory.
 inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSet& set,
                                                   const GeoQuery& query) {
-  // Maximum number of members to check on a thread that must not be delayed. Checking one member
+  // A search that must check more members than this moves off the event loop. Checking one member
   // takes 1 to 2 microseconds.
   constexpr std::uint64_t kMaxCandidatesOnEventLoop = 2000;
   // The work charged to the command's budget for each member that the search examines.

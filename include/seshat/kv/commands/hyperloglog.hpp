@@ -324,9 +324,9 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
   }
 }
 
-// Adds `elements` to the HyperLogLog. Searching the sparse encoding for a register is slow. If
-// there are many elements, a decoded copy of the registers is therefore used to skip the elements
-// that would change nothing.
+// Adds `elements` to the HyperLogLog. Finding a register in the sparse encoding is slow. So if
+// there are many elements, this function first decodes all registers into an array. It uses the
+// array to skip the elements that would change nothing.
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
   // With at least this many elements, it is faster to decode all registers into an array first.
   constexpr std::size_t kMinElementsForRegisterCopy = 100;

@@ -2,14 +2,15 @@
 // seshat/kv/commands/import.hpp - SESHAT.IMPORT: applies the writes of another server exactly once.
 //
 // `seshat import --follow` records its progress in each shard, as a string called the mark. Each
-// batch of commands is one log entry, and names the expected mark and the next one. The shard runs
-// the batch only if the stored mark equals the expected mark. So it is safe to send a batch twice,
-// and a delayed batch from a killed import does no harm.
+// batch of commands is one log entry. The entry contains the mark that it expects to find, and the
+// mark to store afterwards. The shard runs the batch only if the stored mark equals the expected
+// mark. So it is safe to send a batch twice, and a delayed batch from a killed import does no harm.
 //
 // Expired keys and fields are not removed during an import. The import lags behind its source, so a
-// command that has not arrived yet may extend their time to live. As on a Redis replica, they are
-// hidden from clients, but imported commands still see them. Other clients can't write during an
-// import. With APPLYDB, these rules apply to one database; the others work as usual.
+// command that has not arrived yet may extend their time to live. As on a Redis replica, expired
+// keys and fields are hidden from clients, but imported commands still see them. Other clients
+// can't write during an import. With APPLYDB, these rules apply to one database; the others work as
+// usual.
 //
 // Threads: MARK may run on any thread. APPLY runs on the thread that applies entries.
 #ifndef SESHAT_KV_COMMANDS_IMPORT_HPP

@@ -236,8 +236,9 @@ inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
   return answer_if_key_exists(call, reply, [&] { reply.integer(1); });
 }
 
-// Implements OBJECT FREQ, which fails for every existing key. The error message begins like the one
-// that Redis sends without an LFU policy. `redis-cli --hotkeys` shows the message to the user.
+// Implements OBJECT FREQ, which fails for every existing key. The error message begins with the
+// text that Redis sends when no LFU eviction policy is set. `redis-cli --hotkeys` shows the message
+// to the user.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   return answer_if_key_exists(call, reply, [&] {
     reply.error(

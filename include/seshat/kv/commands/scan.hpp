@@ -3,8 +3,9 @@
 //
 // Replies and errors are those of Redis 7.4.
 //
-// A scan in a log entry counts only live rows. Replicas compact deleted rows at different times, so
-// counting those would give each replica a different reply or a different amount of work.
+// A scan that runs in a log entry does not count the tombstones of deleted rows, either for COUNT
+// or for its work limit. Replicas compact tombstones away at different times, so counting them
+// would give each replica a different result.
 //
 // Threads: scans may wait for the disk, so they run in the thread pool or on an apply thread.
 #ifndef SESHAT_KV_COMMANDS_SCAN_HPP
@@ -222,9 +223,9 @@ class ScanWorkMeter {
 
 // Calls visit(position, key, exists) for the keys of the selected database, until `visit` returns
 // false. Only keys whose position (slot and hash) is in [from, to) are visited. `exists` is false
-// if the key has expired or does not match `type`. Skipping deleted rows can take long, so `visit`
-// may also be called without a key, just to let the caller stop. Returns kFailed if a row is
-// damaged.
+// if the key has expired or does not match `type`. Skipping many deleted rows can take long. During
+// such a stretch, `visit` may be called with an empty key and `exists` false, so that the caller
+// can stop the scan. Returns kFailed if a row is damaged.
 template <class Visit>
 Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint64_t to,
                              Visit visit, std::optional<ValueType> type = {}) {
@@ -277,7 +278,8 @@ inline void reply_keys(const std::vector<std::string>& keys, resp::Writer& reply
 }
 
 // Matches keys against the glob pattern of KEYS or SCAN. To stop extremely slow patterns, the
-// filter limits the number of matching steps. The limit grows with each key.
+// filter limits the total number of matching steps. Each key raises the limit, so an ordinary
+// pattern never reaches it.
 class KeyPatternFilter {
  public:
   explicit KeyPatternFilter(std::string_view pattern) : pattern_(pattern) {}
@@ -382,8 +384,8 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
       options.type);
 }
 
-// Fills `page` with one part of a bucket that is too large for one SCAN
-// reply. Each call reads the whole bucket and keeps only the keys of the cursor's part.
+// Fills `page` with one part of a bucket that is too large for one SCAN reply. Each call reads the
+// whole bucket and keeps only the keys of the cursor's part.
 inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
   const DecodedCursor place = decode_cursor(page.cursor);
   const std::uint64_t bucket = place.bucket_index();

@@ -193,7 +193,8 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, 
     return false;
   });
   std::string member(bound.member);
-  // Only members below `member` are counted. Append a zero byte to count the bound itself too.
+  // count_scores_below() counts only the members that sort before `member`. To count the bound
+  // itself too, append a zero byte, which gives the next possible string.
   if (bound.is_exclusive != is_end) member += '\0';
   return set.count_scores_below(score, member);
 }

@@ -127,8 +127,8 @@ struct InputSet {
     if (sorted_set != nullptr) return sorted_set->score(member);
     return set != nullptr && set->find(member).found ? std::optional(1.0) : std::nullopt;
   }
-  // Calls visit(member, score) for each member. A large set is visited in hash order. All large
-  // sets are stored in that order, which speeds up lookups in the other inputs.
+  // Calls visit(member, score) for each member. A large set is visited in hash order. The other
+  // large inputs are stored in the same order, so looking up the members in them is fast.
   template <class Visit>
   void visit_members(Visit visit) const {
     if (sorted_set != nullptr) sorted_set->visit_unordered(visit);
@@ -150,9 +150,8 @@ inline double aggregate_scores(AggregateFunction operation, double total, double
   return std::isnan(sum) ? 0 : sum;  // infinity - infinity counts as 0
 }
 
-// Opens the input sets and returns them, smallest first. The order matters for the rounding of
-// summed scores. ZDIFF keeps the argument order instead. Skips a repeated key if it cannot change
-// the result.
+// Opens the input sets. Returns them in argument order for ZDIFF, and otherwise smallest first. The
+// order affects the rounding of summed scores. Skips a repeated key if it cannot change the result.
 inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOperationQuery& query) {
   std::vector<InputSet> sources;
   const bool is_difference = query.operation == SetOperation::kDifference;

@@ -203,7 +203,8 @@ class TrimOptionsParser {
 
   [[nodiscard]] const TrimOptions& parsed_options() const { return options_; }
   [[nodiscard]] bool failed() const { return failed_; }
-  // Writes an error reply and sets failed(). Always returns true.
+  // Writes an error reply and sets failed(). Returns true, which parse_option() passes on to say
+  // that it has recognized the option.
   bool fail(std::string_view error) {
     reply_.error(error);
     failed_ = true;
@@ -534,7 +535,8 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 }
 
 // Returns the arguments for retrying a blocked XREAD. Replaces the request's ids with the resolved
-// `ids`, so that "$" keeps its original meaning.
+// `ids`. Otherwise the retry would resolve "$" again, and miss the entries that were added while
+// the client waited.
 inline std::vector<std::string> xread_retry_args(Args args, const std::vector<StreamId>& ids) {
   std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
   for (const StreamId& id : ids) next.push_back(format_stream_id(id));

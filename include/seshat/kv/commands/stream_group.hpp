@@ -266,9 +266,9 @@ inline std::optional<ConsumerGroup> open_group_for_read(
   return group;
 }
 
-// Parses an id argument of XREADGROUP. Pending entries after that id are to be redelivered. Returns
-// nullopt for ">", which requests new entries instead. As in Redis, the highest possible id means
-// the same as ">".
+// Parses an id argument of XREADGROUP, and returns the id after which to redeliver pending entries.
+// Returns nullopt for ">", which requests new entries instead. As in Redis, the highest possible id
+// means the same as ">".
 inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
   const std::optional<StreamId> id = stream_arguments::parse_id(text);
   return id == kMaxStreamId ? std::nullopt : id;
@@ -524,7 +524,7 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimAr
   return true;
 }
 
-// XCLAIM's options begin at the first argument that is not a valid id.
+// Implements XCLAIM. The options begin at the first argument that is not a valid id.
 inline void xclaim(WriteCall& call) {
   if (call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
@@ -603,7 +603,7 @@ inline std::vector<std::pair<StreamId, PendingEntry>> read_pending_entries_from(
   return found;
 }
 
-// XAUTOCLAIM examines at most 10 * COUNT pending entries.
+// Implements XAUTOCLAIM. One call examines at most 10 * COUNT pending entries.
 inline void xautoclaim(WriteCall& call) {
   constexpr std::uint64_t kMaxEntriesScannedPerClaim = 10;
   constexpr std::uint64_t kBatchSize = 128;

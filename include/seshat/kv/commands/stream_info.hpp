@@ -67,8 +67,8 @@ inline std::optional<XpendingQuery> parse_xpending_query(Args args, resp::Writer
   return query;
 }
 
-// Translates consumer numbers to names. Caches the most
-// recent name, because consecutive pending entries often have the same consumer.
+// Translates consumer numbers to names. Caches the most recent name, because consecutive pending
+// entries often have the same consumer.
 class ConsumerNameCache {
  public:
   explicit ConsumerNameCache(ConsumerGroup& group) : group_(group) {}

@@ -103,8 +103,9 @@ template <class Answer>
 // stored in pages is assembled first, and passed as a plain string.
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
-  // A large string's pages can't be read inside get_all(). So from the first such string onwards,
-  // only record each key's version. The loop below then reads and visits those keys.
+  // A large string's pages can't be read inside get_all(). So when such a string appears, stop
+  // visiting, and only record the version of that key and of each later key. The loop below then
+  // reads and visits the recorded keys.
   std::size_t next = 0;
   std::vector<std::optional<Index>> versions;  // each key's mod_index; nullopt: the key is absent
   Lookup lookup = call.get_all(keys, [&](const StoredValue* value) -> bool {

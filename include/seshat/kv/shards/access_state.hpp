@@ -7,7 +7,8 @@
 //                                                    └─> kMoved:   the request must be routed again
 //
 // A request that was routed by a stale shard map is detected here and retried. The check is
-// reliable because ownership is recorded in the shard's own log, in order with the writes.
+// reliable because each change of ownership is an entry in the shard's own log. Every replica thus
+// knows which writes come before the change and which come after it.
 //
 //   row key (hex)      value
 //   7a                 Ownership (format/shard_steps.hpp)
@@ -103,7 +104,8 @@ struct ShardAccessState {
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
   // The number of buckets into which `last_refused_index` groups the client connections.
   static constexpr std::uint32_t kConnectionBucketCount = 64;
-  // A log index above all real ones. With this index, is_locked() checks all locks.
+  // A log index above all real ones. Passing it to is_locked() checks the locks of all prepared
+  // transactions.
   static constexpr Index kMaxLogIndex{~std::uint64_t{0}};
 
   std::shared_ptr<const Ownership> ownership = std::make_shared<const Ownership>();

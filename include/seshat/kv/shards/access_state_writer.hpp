@@ -52,8 +52,8 @@ class AccessStateWriter {
 
   // ---- Entries
   // Returns whether the log entry may run: the entry's keys must belong to this shard and must not
-  // be locked. After a refusal, later pipelined entries of the same client are refused too, to keep
-  // their order.
+  // be locked. Once an entry is refused, the later pipelined entries of the same client are refused
+  // too, so that they can't overtake it.
   [[nodiscard]] bool try_admit_entry(const Operation& operation, Index index, Batch& rows) {
     const std::uint32_t pipeline = operation.pipeline % ShardAccessState::kConnectionBucketCount;
     const bool would_overtake = operation.ordered_since != Index{} &&

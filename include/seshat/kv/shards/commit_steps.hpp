@@ -129,9 +129,10 @@ struct CommitStepApplier {
            std::ranges::none_of(kv::keys_of(part.commands[0].args), exists);
   }
 
-  // Returns `operation` with each EVALSHA turned into an EVAL, in case the script is deleted
-  // between prepare and commit. A call of an unknown script gets an invalid SHA-1, so that it still
-  // fails if the script is loaded before the commit.
+  // Returns `operation` with each EVALSHA turned into an EVAL. The commands then give the same
+  // result at the commit as in the dry run, even if the script is deleted in between. Likewise, a
+  // call of an unknown script gets an invalid SHA-1, so that it fails even if the script is loaded
+  // in between.
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
                                                const DecodedTransaction& part, Scripts& scripts) {
     Operation inlined = operation;
@@ -227,9 +228,9 @@ struct CommitStepApplier {
     return Outcome{};
   }
 
-  // Executes a prepared transaction after its commit. It must not fail now, so it gets higher
-  // resource limits than in the prepare phase. It may need them: after SCRIPT FLUSH, for example,
-  // EVAL has to store its script again.
+  // Executes a prepared transaction after its commit. The commands must not fail now, but they may
+  // need more work or memory than in the dry run. After SCRIPT FLUSH, for example, EVAL has to
+  // store its script again. The commands therefore get much higher limits.
   [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
     constexpr std::uint64_t kBudgetHeadroomFactor = 64;
     std::string bytes;

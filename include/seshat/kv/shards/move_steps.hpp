@@ -5,9 +5,9 @@
 //   target  kReceive  kRows...          kRows kComplete kFinish
 //                                                      ^ the shard map commits or cancels the move
 //
-// kClose blocks access to the moving keys. kPurge deletes the rows that a move leaves behind: in
-// the source, or in the target if the move was cancelled. Any step may arrive twice or late.
-// node/move_sender.hpp describes the whole move.
+// kClose blocks ("closes") access to the moving keys, and kReopen allows it again. kPurge deletes
+// the rows that a move leaves behind: in the source, or in the target if the move was cancelled.
+// Any step may arrive twice or late. node/move_sender.hpp describes the whole move.
 //
 // Invariants:
 // 1. A shard takes part in one move at a time, and each move has a higher number than the last.
@@ -83,8 +83,9 @@ class MoveStepApplier {
     if (step.kind == Kind::kClose &&
         access_state_writer_->is_locked(read_write_set_of(ownership_.keys)))
       return Outcome::Kind::kRetry;
-    // Do not complete the move while a FLUSHALL is still pending in this shard. The source shard
-    // may have flushed already and accepted new keys. The late flush here would delete those keys.
+    // Do not complete the move while this shard has prepared a FLUSHALL but not yet run it. The
+    // source shard may have flushed already and then accepted new keys. Those keys have been copied
+    // here, and the pending flush would wrongly delete them.
     if (step.kind == Kind::kComplete && machine_state_.cluster_version >= ClusterVersion::k1_1 &&
         access_state_writer_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
@@ -115,8 +116,8 @@ class MoveStepApplier {
     if (step.is_new_shard) erase_scripts_and_functions();
     return kStepDone;
   }
-  // Returns a hash of the moving databases' internal numbers. FLUSHDB and FLUSHALL
-  // assign new numbers, and so change the hash.
+  // Returns a hash of the moving databases' storage numbers, to detect a flush during the move.
+  // FLUSHDB and FLUSHALL assign new numbers, and so change the hash.
   [[nodiscard]] std::uint64_t hash_moving_database_numbers() const {
     std::uint64_t hash = 0;
     for (const auto& [number, database] : databases_containing(ownership_.keys, machine_state_))
@@ -145,8 +146,8 @@ class MoveStepApplier {
     return found != ownership_.counts.end() ? *found
                                             : ownership_.counts.emplace_back(KeyCount{database});
   }
-  // Writes or erases a row that the source shard has sent. The database number in the row key is
-  // replaced by this shard's number for that database.
+  // Writes or erases a row that the source shard has sent. Shards have different storage numbers
+  // for the same database, so the number in the row key is replaced by this shard's.
   void apply_received_row(MovedRow& row) {
     const std::uint32_t number = machine_state_.databases.storage_number(row.database);
     if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row.key)) {
@@ -164,7 +165,7 @@ class MoveStepApplier {
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
   // Stores or deletes the main row of a key that is moving to this shard. `number` is this shard's
-  // internal number for the key's database.
+  // storage number for the key's database.
   void apply_received_value_row(const std::string& key, const MovedRow& row, std::uint32_t number) {
     KeyCount& count = moved_key_count_for(row.database);
     StoredValue value;

@@ -60,10 +60,10 @@ struct MovedRow {
 };
 using MovedRows = std::deque<MovedRow>;
 
-// The databases whose keys move. Maps each internal database number to the index used by SELECT.
+// The databases whose keys move. Maps each storage number to the index used by SELECT.
 using MovedDatabases = std::map<std::uint32_t, std::uint32_t>;
 
-// Returns the databases that contain `keys`, as a map from internal number to SELECT index.
+// Returns the databases that contain `keys`, as a map from storage number to SELECT index.
 [[nodiscard]] inline MovedDatabases databases_containing(const KeySet& keys,
                                                          const MachineState& state) {
   MovedDatabases databases;
@@ -170,9 +170,9 @@ class MovedRowScanner {
     rows.push_back({std::string(row), std::string(value), database});
     remaining_chunk_bytes_ -= static_cast<std::int64_t>(rows.back().size_bytes());
   }
-  // Returns the first row key to scan, starting at the given slot and database number. The
-  // rows of database number 0 come first, sorted by slot. All other rows follow, sorted by slot and
-  // then by database number.
+  // Returns the first row key at or after the given slot and storage number that can belong to a
+  // moving key. The rows with storage number 0 come first, sorted by slot. All other rows follow,
+  // sorted by slot and then by storage number.
   [[nodiscard]] std::string first_row_key_to_scan(KeyUnit slot, std::uint32_t number) const {
     const SlotRange* range = slots_to_scan_.find_range_at_or_after(slot);
     if (number == 0 && (range == nullptr || !moving_databases_.contains(0)))
@@ -244,8 +244,9 @@ class MovedRowScanner {
   bool was_database_flushed_ = false;
 };
 
-// Finds the rows to delete after a move. A key's pages are returned before the key itself. A
-// restarted scan can then still find the remaining pages through the key.
+// Finds the rows to delete after a move. Pages can be found only through their key, so a key's
+// pages are returned before the key itself. If the deletion is interrupted, a new scan can then
+// still find the remaining pages.
 class LeftoverRowScanner {
  public:
   explicit LeftoverRowScanner(const KeySet& keys) : scanner_(keys) {}
@@ -441,7 +442,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
 
  private:
   // Records a changed row. To bound memory, recording stops if one batch of log entries changes too
-  // much data. The key move must then copy its keys again.
+  // much data. The move then fails.
   void record_changed_row(MovedRow row) {
     has_dropped_rows_ = unpublished_bytes_ > 4 * kMaxRecordedBytes;
     if (has_dropped_rows_) return;
@@ -482,8 +483,7 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
   std::vector<MovedRow> unpublished_rows_;
   std::deque<std::string> renamed_collections_;
   std::size_t unpublished_bytes_ = 0;  // total size of `unpublished_rows_`
-  // Whether a batch of log entries changed too many rows to record. The key move must then copy its
-  // keys again.
+  // Whether a batch of log entries changed too many rows to record. The move then fails.
   bool has_dropped_rows_ = false;
 
   std::mutex mutex_;  // held while the members below change

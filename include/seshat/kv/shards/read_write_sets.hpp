@@ -136,7 +136,8 @@ inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
       read_write_set_detail::add_transaction_keys(used, args.subspan(1), operation.scope);
-      // An empty transaction locks the whole shard, for a backup; see CommitStep::home.
+      // A backup locks the whole shard by preparing a transaction that has no commands and no
+      // watched keys; see CommitStep::home.
       used.uses_all_keys = used.uses_all_keys || args.size() == 2;
       break;
     default:

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/shards/recovered_shards.hpp - reconciles the shards of a surviving node in a recovery.
 //
-// On this node, the logs of the shards and of the shard map may end at different points in time. A
-// moved key can therefore be in two shards or in none. Likewise, a transaction can be decided in
-// one shard but still open in another.
+// A disaster recovery rebuilds the cluster from the data of one node. On that node, the logs of the
+// shards and of the shard map may end at different points in time. A moved key can therefore be in
+// two shards or in none. Likewise, a transaction can be decided in one shard but still open in
+// another.
 //
 //   1. load_and_replay_shard()  applies the whole log of a shard, in memory
 //   2. resolve_transactions()   commits a transaction if any shard saw it commit; aborts the rest
@@ -286,8 +287,9 @@ inline ShardReconciler::ShardWorkingCopy* ShardReconciler::shard_with_newest_cop
   return newest;
 }
 
-// Returns whether a slot or database without rows is really empty, rather than lost. This must be
-// inferred, because in version 1.0 a shard did not record what was moved to it.
+// Returns whether a slot or database without rows is really empty, rather than lost. The answer
+// must be inferred from the shards' latest moves, because in version 1.0 a shard did not record
+// what was moved to it.
 inline bool ShardReconciler::was_empty_when_moved(GroupId owner, KeyUnit unit) const {
   if (!shards_.contains(owner)) return false;
   const Ownership& ownership = shards_.at(owner).ownership;

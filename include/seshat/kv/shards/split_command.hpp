@@ -40,7 +40,7 @@ class SplitCommand {
     if (!key_scope::can_split_by_shard(command)) {
       const std::vector<std::string_view> keys = kv::keys_of(args);
       add(keys.empty() ? "" : keys.front(), args.subspan(1));
-    } else if ((args.size() - 1) % step != 0) {  // malformed MSET: one shard returns the error
+    } else if ((args.size() - 1) % step != 0) {  // MSET lacks a value: let one shard refuse it
       add(args[1], std::array{args[1], args[2], args[1]});
     } else {
       for (std::size_t at = 1; at < args.size(); at += step) add(args[at], args.subspan(at, step));

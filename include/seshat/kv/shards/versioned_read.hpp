@@ -20,9 +20,9 @@
 
 namespace seshat::versioned_read {
 
-// Computes a version number that changes whenever one of the command's keys changes. An absent key
-// contributes the log index of the last removal among the keys that share its hash. The key must be
-// read before that index, so that a concurrent removal is not missed.
+// Computes a version number that changes whenever one of the command's keys changes. For an absent
+// key, the version includes the log index of the last removal of any key in its hash bucket. The
+// key is looked up first and that index second, so that a concurrent removal is not missed.
 [[nodiscard]] inline Lookup compute_version_of_keys(const ReadCall& call, std::uint64_t& version) {
   const auto add = [&](std::uint64_t number) {
     version += number;

@@ -280,7 +280,7 @@ inline void dry_run(const LocalCall& call) {
   }
 }
 
-// ---- What users may not do ----------------------------------------------------------------------
+// ---- Denied requests ----------------------------------------------------------------------------
 
 // Returns the reason that ACL LOG shows for a denial.
 inline std::string_view denial_reason_name(DenialReason denial) {
@@ -300,8 +300,8 @@ inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
 }
 
 // Adds an entry to ACL LOG if a script failed for lack of permission. The entry names the command
-// that started the script, such as EVAL. The denied command itself is not named, because it is
-// known only where the script ran.
+// that started the script, such as EVAL. It can't name the denied command, because only the node
+// that ran the script knows that command.
 inline void log_if_script_was_denied(ServerControl& server, const Session& session,
                                      const Command& command, std::string_view error) {
   const DenialReason denial = script_commands::denial_reason_from_error(error);

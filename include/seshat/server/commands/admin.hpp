@@ -310,7 +310,7 @@ inline void moves(const LocalCall& call) {
 }
 
 // Handles SESHAT.FORWARD: from now on, this node forwards each of the client's requests to the
-// right leader instead of replying MOVED.
+// leader of its shard, instead of replying MOVED.
 inline void forward(const LocalCall& call) {
   call.session.wants_forwarding = true;
   call.reply().simple_string("OK");
@@ -465,7 +465,7 @@ inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& repl
   }
 }
 
-// ---- Permissions, answers of the cluster --------------------------------------------------------
+// ---- Access checks, and replies to admin requests -----------------------------------------------
 
 // Returns an error text if this client may not use the command, and nullopt otherwise.
 inline std::optional<std::string> check_admin_access(const Command& command,

@@ -106,10 +106,10 @@ inline bool try_refresh_permissions(Session& session, const AccessControl& acces
   return true;
 }
 
-// Rechecks a client's login after the node has loaded the cluster's ACL users. The client is
-// switched to the default user, unless its user is defined in client.acl_file. It must then log in
-// again if the default user needs a password. A client that has already sent the password
-// client.requirepass stays logged in.
+// Rechecks a client's login after the node has loaded the cluster's ACL users. A client whose user
+// is defined in client.acl_file is unaffected. Any other client becomes the default user. If that
+// user needs a password, the client must log in again, unless it has already sent the password in
+// client.requirepass.
 inline void recheck_login_after_acl_load(Session& session, const AccessControl& access) {
   if (access.users.is_from_acl_file(session.user)) return;
   const bool knows_password = session.gave_password && !access.default_user_password.empty() &&

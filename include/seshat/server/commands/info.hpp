@@ -332,9 +332,9 @@ inline void cluster_slots(const LocalCall& call) {
   reply.array(ranges.size());
   for (const auto& [range, shard] : ranges) {
     auto nodes = detail::reachable_nodes_of_shard(topology, *shard);
-    // Workaround for phpredis, which waits forever if it finds no replica to read from: list the
-    // master again, as a replica. This duplicate confuses node-redis. Newer libraries, which send
-    // their name with CLIENT SETINFO, therefore don't get it.
+    // List the master again as a replica, because phpredis waits forever if it finds no replica to
+    // read from. The duplicate confuses node-redis, so it is left out for newer libraries. These
+    // are recognized by the name that they send with CLIENT SETINFO.
     if (shard->is_on_selected_nodes && call.session.lib_name.empty())
       nodes.push_back(nodes.front());
     reply.array(2 + nodes.size());

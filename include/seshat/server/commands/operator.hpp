@@ -232,9 +232,9 @@ inline void time(const LocalCall& call) {
 
 // Returns how many followers have all committed entries, for WAIT. With several shards, returns the
 // minimum over the shards that the client has written to. If the client has written nothing, all
-// shards are included. Only a shard's leader knows the exact count. For a shard that another node
-// leads, the count is the number of followers needed for a majority. Returns nullopt on a follower
-// of an unsharded cluster.
+// shards are included. For a shard that another node leads, this node does not know the exact
+// count. It then uses the minimum that a commit guarantees: the number of followers needed for a
+// majority. Returns nullopt on a follower of an unsharded cluster.
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
@@ -296,8 +296,8 @@ inline void wait_aof(const LocalCall& call) {
 inline void module_list(const LocalCall& call) { call.reply().array(0); }
 
 // Handles SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE], and SHUTDOWN ABORT. The options in brackets have
-// no effect. Acknowledged writes are already on disk, and requests in flight are always finished.
-// As in Redis, success has no reply: the connection closes when the node stops.
+// no effect, because acknowledged writes are already on disk and requests in flight are always
+// finished. As in Redis, success has no reply: the connection closes when the node stops.
 inline void shutdown(const LocalCall& call) {
   bool save = false;
   bool no_save = false;

@@ -7,9 +7,10 @@
 //                    └─> other nodes: handle_subscriber_count_rpc() ─┘
 //
 // Messages never enter the Raft log, so they reach only the clients that are subscribed at that
-// time (docs/consistency.md). Replies and errors are those of Redis 7.4. As in Redis Cluster,
-// PUBLISH counts only this node's subscribers. PUBSUB normally counts the subscribers of all nodes.
-// Cluster clients get only this node's count, because they query every node themselves.
+// time (docs/consistency.md). Replies and errors are those of Redis 7.4. As in Redis Cluster, the
+// reply to PUBLISH counts only this node's subscribers. PUBSUB normally counts the subscribers of
+// all nodes. For Redis Cluster clients it counts only this node's, because such clients query every
+// node themselves.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_PUBSUB_HPP
@@ -200,8 +201,8 @@ inline std::optional<SubscriberCounts> count_local_subscribers(const Subscriptio
   };
   if (query->takes_glob_pattern) {
     const auto pattern = args.size() > 2 ? std::optional(args[2]) : std::nullopt;
-    // The glob matcher's work limit grows by this much for each subscribed name. Listing a name
-    // costs about as much.
+    // Allow the glob matcher this many extra steps for each subscribed name. That is about the cost
+    // of listing the name anyway.
     constexpr std::uint64_t kGlobStepsPerName = 128;
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop +
                      kGlobStepsPerName * subscriptions.subscribed_name_count(query->kind));

@@ -5,18 +5,18 @@
 //   client ── SENTINEL GET-MASTER-ADDR-BY-NAME mymaster ──> any node ──> the leader's address
 //   client ── ROLE ──> the leader ──> "master"
 //
-// A Sentinel client first asks a Sentinel for the master's address. In Seshat,
-// every node acts as a Sentinel on its normal client port. The master is the leader, whatever name
-// the client asks for. SENTINEL MASTERS takes no name, so it lists the names in
+// A Sentinel client first asks a Sentinel for the master's address. In Seshat, every node acts as a
+// Sentinel on its normal client port. It reports the Raft leader as the master, whatever master
+// name the client asks for. SENTINEL MASTERS takes no name, so it lists the names in
 // client.master_names.
 //
 // With several shards, the name "db3" stands for the leader of database 3. A node that leads any
 // shard reports itself as a master, and forwards requests for other shards to their leaders.
 //
-// During an election, Connection delays these commands, so that the reply names the new leader.
-// Without a majority there is no master. The reply is then null or has the flags s_down and o_down.
-// Clients that have subscribed to +switch-master get a message when the leader changes
-// (SwitchMasterAnnouncer in server/subscriptions.hpp).
+// During an election, Connection delays these commands, so that the reply names the new leader. If
+// no majority of the nodes is up, there is no master. The reply is then null, or marks the master
+// as down (flags s_down and o_down). Clients that have subscribed to +switch-master get a message
+// when the leader changes (SwitchMasterAnnouncer in server/subscriptions.hpp).
 //
 // Replies have the fields of Redis 7.4. Fields that have no meaning here are 0.
 //

@@ -7,10 +7,10 @@
 //
 //   key                an argument; a string unless kArgumentNamesByType lists its name
 //   increment=double   an argument with an explicit type
-//   NX                 a token: clients write this word. Tokens are in upper case
-//   auto='*'           a token that is a symbol: clients write *, and its name is "auto"
+//   NX                 a token: an upper-case keyword that clients send literally
+//   auto='*'           a token that is a symbol: clients send *; COMMAND DOCS calls it "auto"
 //   EX seconds         an argument after its token
-//   name: NX | XX      a choice. Only COMMAND DOCS shows its name
+//   name: NX | XX      a choice; `name` appears in COMMAND DOCS, but not in the usage text
 //   name: key value    several arguments that belong together
 //   GET@6.2.0          an argument that was added in this version of Redis
 //   [...]  (...)       an optional part; a group

@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/requests/backup.hpp - the backup that one connection reads.
 //
-//   SESHAT.BACKUP BEGIN, READ, ..., READ, END   server/commands/admin.hpp
-//   SYNC                                        $EOF:<mark> CR LF, an RDB file, <mark>
+// A client can read a backup in two ways:
+//
+//   SESHAT.BACKUP BEGIN, READ, ..., READ, END   gets records; see server/commands/admin.hpp
+//   SYNC                                        gets "$EOF:<mark>\r\n", an RDB file, and <mark>
 //
 // A connection reads one backup at a time. A new BEGIN or SYNC ends the current backup, and so does
 // a disconnect.

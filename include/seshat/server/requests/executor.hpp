@@ -61,7 +61,8 @@ class AclChangeRequest final : public ReplicatedRequest {
 
  private:
   // Writes the reply. If the change was forwarded to the leader, the reply waits until this node
-  // has applied the change too. The client can then use the change at once.
+  // has applied the change too. So once the client has the reply, the change is in effect on this
+  // node.
   void finish_with_outcome(const Outcome& outcome) override {
     resp::Writer to = writer();
     kv::reply_outcome(outcome, command, to);
@@ -273,8 +274,8 @@ class RequestExecutor {
     command.has_flag(kScripting) ? transaction_executor_.run_script(command, args, to)
                                  : write_executor_.run(command, args, to);
   }
-  // Runs a command that spans several shards. If `replaced` is set, the command runs in place of
-  // that request and supplies its reply.
+  // Runs a command that spans several shards. `replaced` is null, or an earlier request whose keys
+  // were split by resharding. The command's reply then becomes the reply of that request.
   void run_multi_shard(const Command& command, Args args, Request* replaced = nullptr) {
     const auto run_part = [this](const Command& part_command, Args words, const Route& to) {
       part_command.is_read() ? read_executor_.run(part_command, words, to)

@@ -8,9 +8,10 @@
 // consistent if no key was locked and none changed between the two rounds. Otherwise the request
 // locks the keys and reads them again.
 //
-// Multi-shard writes such as MSET run as transactions instead (node/coordinator.hpp). The only
-// writes in this file are those that go to every shard and can't run as a transaction. If such a
-// write fails in only some of the shards, the client gets an "outcome unknown" error.
+// Multi-shard writes such as MSET run as transactions instead (node/coordinator.hpp). This file
+// handles only the writes that go to every shard and can't run as a transaction, such as SCRIPT
+// LOAD. If such a write fails in only some of the shards, the client gets an "outcome unknown"
+// error.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_MULTI_SHARD_HPP
@@ -122,10 +123,10 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   void run_sub_requests();
   // ---- Dividing
 
-  // Returns whether the request covers only the shards that this node leads. This is true when a
-  // Redis Cluster client reads the whole database, because that client sends the command to every
-  // master itself. Writes always cover all shards. Otherwise a write could miss a shard whose
-  // leader is changing.
+  // Returns whether the request covers only the shards that this node leads. This is the case when
+  // a Redis Cluster client reads the whole database, because that client sends the command to every
+  // master itself. It is never the case for a write, which could then miss a shard whose leader is
+  // changing.
   [[nodiscard]] bool targets_only_shards_we_lead() const {
     return command->access_scope == AccessScope::kDatabase && command->is_read() &&
            !requests.should_forward();
@@ -245,7 +246,7 @@ inline void MultiShardRequest::run_sub_requests() {
 // ---- Dividing -----------------------------------------------------------------------------------
 
 // Returns the shards that still have to execute the request. A retried write skips the shards that
-// have already executed it. The exception is a shard that has received moved keys since then.
+// have already executed it, unless keys have moved into such a shard since then.
 inline std::vector<GroupId> MultiShardRequest::remaining_groups() const {
   std::vector<GroupId> groups = broadcast_groups();
   std::erase_if(groups, [this](GroupId group) {
@@ -306,8 +307,8 @@ inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) co
 }
 
 // Handles a SCAN reply that has reached the end of the current slot range. Drops the keys beyond
-// the range, and points the cursor at the next slot to scan. The shard's own cursor would skip the
-// slots of other shards.
+// the range, and points the cursor at the next slot to scan. The shard's own cursor can't be used,
+// because it jumps to the shard's next range, past the slots of other shards.
 inline void MultiShardRequest::clamp_scan_to_slot_range() {
   resp::ReplyParser parser(resp::Limits::none());
   raft::require(parser.parse(reply) == resp::Status::kComplete,
@@ -405,8 +406,8 @@ inline void MultiShardRequest::continue_versioned_read() {
 }
 
 // Merges the replies of all shards and finishes the request. For FUNCTION DELETE, turns "not found"
-// into OK if the same request may already have deleted the library. That can happen in an earlier
-// attempt or on another master.
+// into OK if the client may have just deleted the library itself. An earlier attempt may have done
+// so, or the same command sent to another master.
 inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
   resp::Writer to = writer();
   split_command_->merge_replies(std::move(replies), to);

@@ -43,7 +43,7 @@
 
 namespace seshat {
 
-// A read that is forwarded to the leader. Nodes without a replica of the shard send it.
+// A read that a node forwards to the shard's leader, because the node has no replica of the shard.
 struct RemoteRead {
   std::string command;  // full name of the command
   std::vector<std::string> args;
@@ -90,9 +90,9 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
       });
 }
 
-// Proposes a read as a transaction, so that it waits in line for the locks on its keys. Otherwise,
-// a read of keys that are constantly locked would starve. The request's on_done() must call
-// finish_read_through_log().
+// Proposes a read to the Raft log as a transaction, so that it waits in line for the locks on its
+// keys. An ordinary read would starve if its keys were constantly locked. The request's on_done()
+// must call finish_read_through_log().
 inline void propose_read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
   // Owns the numeric strings that the operation's arguments point to.
@@ -112,8 +112,8 @@ inline void propose_read_through_log(Request& request) {
 
 // Replies to a read that was executed through the Raft log.
 inline void finish_read_through_log(Request& request, const Outcome& outcome) {
-  // Retry unless the outcome is a valid reply. Retry even if the read was too large for the Raft
-  // log. If its keys are unlocked by then, the next attempt does not need the log.
+  // Retry unless the outcome is a valid reply. A retry can help even if the read was too large for
+  // the Raft log: if its keys are unlocked by then, it does not need the log.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
     return request.on_failed(Refusal::kRetry);
   resp::Writer to = request.writer();
@@ -133,6 +133,7 @@ class ReadExecutor {
   //   retry_args  may receive the arguments for the next attempt of a blocking command
   //   has_waited  true if the command has already blocked
   //   is_fresh    true if a log entry has advanced the shard's clock since the request arrived
+  //   last_lock   the read ignores locks that were taken after this log index
   //   report      receives the commands that a script calls, and their keys
   [[nodiscard]] Lookup try_read_from_memory(const Command& command, const Route& route, Args args,
                                             resp::Writer& reply,
@@ -263,10 +264,12 @@ class ReadRequest : public Request {
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view answer);
-  // Makes a blocking read wait for data. The store's wake-up notifications may only start with the
-  // next log entry. In that case, this function commits a log entry and repeats the read.
+  // Makes a blocking read wait for data. If the store started to report new elements too late, the
+  // read may have missed its wake-up. In that case, this function first commits a log entry, which
+  // ensures that reporting is on, and then repeats the read.
   //
-  // The first attempt can't wait for that log entry, because XREAD must resolve the id "$" at once.
+  // That log entry can't come before the first attempt, because XREAD must resolve the id "$" (the
+  // stream's latest entry) as soon as the request arrives.
   void block_on_empty_result() {
     may_have_missed_wakeup_ ? advance_clock_and_retry() : block_on_keys();
   }
@@ -308,8 +311,8 @@ class ReadRequest : public Request {
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
-  // The id of a key migration that this read has found to be unfinished, or 0. The migration's
-  // target shard did not serve the keys yet.
+  // The id of a key migration whose target shard was not serving the keys yet when this read
+  // checked, or 0. See try_read_migrating_keys().
   std::uint64_t unfinished_move_id_ = 0;
 
   std::shared_ptr<const ShardAccessState> access_state_;  // key ownership and locks, as last seen
@@ -580,8 +583,8 @@ inline void ReadRequest::on_read_allowed() {
 }
 
 // Returns whether the read may run now. Its keys must be available, and no earlier request of the
-// connection may be waiting for a retry. Otherwise the read could overtake a refused write, for
-// example during a leadership transfer.
+// connection may be waiting for a retry. The second rule keeps the read from overtaking a write
+// that was refused, for example during a leadership transfer.
 inline bool ReadRequest::check_keys_available() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (requests.has_earlier_queued_request(*this)) {
@@ -610,8 +613,9 @@ inline bool ReadRequest::check_keys_available() {
 // shard. XREAD needs this: it must resolve the id "$" at once, or it would miss stream entries.
 // Returns false if the read has to wait.
 //
-// The frozen keys become stale when the target shard starts serving them. So this function first
-// sends the target an empty batch of rows. If the target accepts it, the keys are still current.
+// The frozen keys become stale when the target shard starts serving them. To check for that, this
+// function first sends the target an empty batch of rows. If the target accepts the batch, it is
+// still receiving the keys, so the local copies are current.
 inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
   const Ownership& own = *access_state_->ownership;
   const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
@@ -686,8 +690,8 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
 
 // Executes the read on the store's thread pool. The read is repeated in these cases:
 //  - A large collection kept changing during the read. The next attempt uses a snapshot.
-//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. The variable `version` detects
-//    this, so it is captured before the store supplies the data. Scans need no such check.
+//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this, `version` is
+//    captured before the read and compared afterwards. Scans need no such check.
 //  - The replica has left this node. The read may then have seen no data.
 inline void ReadRequest::read_from_disk(DiskReadKind view) {
   if (replica_generation() == 0) return read_remotely();
@@ -809,7 +813,7 @@ inline void ReadRequest::handle_remote_reply(std::string_view answer) {
 inline void ReadRequest::on_failed(Refusal refusal) {
   if (refusal == Refusal::kRetry) return retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
   // Treat an unknown outcome as kNotLeader, so that the read can be retried. This is safe, because
-  // a read's log entry changes no key.
+  // the log entries that a read proposes change no key.
   if (refusal == Refusal::kOutcomeUnknown) refusal = Refusal::kNotLeader;
   if (try_stay_blocked(refusal)) return;
   const bool is_local_read = requests.session.read_only && !route.must_forward;
@@ -831,8 +835,9 @@ inline void ReadRequest::on_finish() {
 
 // ---- WATCH --------------------------------------------------------------------------------------
 
-// Proposes a log entry that makes the replicas track key deletions, and then retries WATCH.
-// Watching an absent key requires this tracking. Returns false if nothing was proposed.
+// Proposes a log entry that makes the replicas track key deletions, and then retries WATCH. Without
+// this tracking, EXEC could not notice that an absent key was created and deleted again. Returns
+// false if nothing was proposed.
 inline bool ReadRequest::maybe_start_tracking_deletions() {
   if (!reply.starts_with('*') || clock_advance_count_ >= kMaxClockAdvances) return false;
   const auto is_unsure = [](const WatchedKey& watched) {

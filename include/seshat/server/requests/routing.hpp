@@ -1,16 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/requests/routing.hpp - which group executes a request.
+// seshat/server/requests/routing.hpp - decides which Raft group executes a request.
 //
-//                         one shard   many shards: database 0        other databases
-//   keys of one slot      group 1     the shard of the slot          the shard of the database
-//   keys of many slots    group 1     CROSSSLOT, or in parts         the shard of the database
-//   no keys               group 1     group 1, or in parts           the shard of the database
+// In a cluster with one shard, kFirstDataGroup executes every request. With several shards:
+//
+//   the request has       in a sharded database 0           in a single-shard database
+//   keys of one slot      the shard of the slot             the shard of the database
+//   keys of many slots    a CROSSSLOT error, or in parts    the shard of the database
+//   no keys               kFirstDataGroup, or in parts      the shard of the database
 //
 // "In parts" means that the request is split among shards. If such a request writes keys,
 // node/coordinator.hpp executes it. server/requests/multi_shard.hpp executes the others.
 //
-// A request that belongs to no slot of database 0 is forwarded to the leader, never redirected.
-// Redis Cluster clients know only those slots, so a MOVED reply would corrupt their slot map.
+// With several shards, only a request for one slot of database 0 may be redirected with MOVED. Any
+// other request is forwarded to its leader. A Redis Cluster client's slot map describes only
+// database 0, so a MOVED reply to such a request would corrupt that map.
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_REQUESTS_ROUTING_HPP
@@ -168,8 +171,8 @@ class RouteBuilder {
     add_command_access_scope(command, args);
   }
   // Adds the slots of the command's keys. In a sharded database, an MSETNX inside MULTI must have
-  // all its keys in one slot. MSETNX must check that none of its keys exists, and a shard in a
-  // transaction sees only its own keys.
+  // all its keys in one slot. The reason is that MSETNX must check all its keys before it writes
+  // any, but inside a transaction each shard sees only its own keys.
   void add_keys(const Command& command, Args args, bool is_outside_multi) {
     std::optional<Slot> first;
     for_each_key(command, args, [&](std::string_view key) {

@@ -89,8 +89,8 @@ class TransactionRequest final : public ReplicatedRequest {
         commands_, [](const auto& queued) { return queued.command->accesses_keys(); });
     return kv::is_valid_outcome(outcome, true, static_cast<std::size_t>(count));
   }
-  // Runs the transaction's PUBLISH commands. Called if the transaction was executed, but its
-  // replies are discarded.
+  // Runs the PUBLISH commands of a transaction that was executed, but whose replies are discarded.
+  // They normally run in build_exec_reply(), which is skipped in that case.
   void on_replies_discarded() override {
     for (const auto& [queued, words] : commands_) {
       if (!queued->has_flag(kPublishes)) continue;
@@ -105,8 +105,8 @@ class TransactionRequest final : public ReplicatedRequest {
     // The size limit for the replies of commands that run outside the Raft log, such as COMMAND.
     // The transaction's own size limit does not count these replies.
     constexpr std::size_t kMaxLocalCommandReplyBytes = 8 << 20;
-    // To limit time as well as size, each slow command counts as this many bytes of reply. CONFIG
-    // GET, for example, can take a millisecond although its reply is short.
+    // Each slow command counts as this many extra bytes, so that the size limit also limits time.
+    // CONFIG GET, for example, can take a millisecond although its reply is short.
     constexpr std::size_t kSlowCommandCostBytes = 32 << 10;
     constexpr std::size_t kArrayHeaderBytes = 32;
     reply.reserve(replies.size() + kArrayHeaderBytes);

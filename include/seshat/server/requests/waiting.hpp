@@ -152,8 +152,9 @@ class BlockingRequest final : public Type, private BlockedRequest {
 };
 
 // Keeps the client from caching the result of a blocking read (XREAD), by sending an invalidation
-// right after the reply. A normal invalidation is not enough. It could arrive before the reply, and
-// the client would then cache a stale value.
+// right after the reply. Normal tracking is not enough, because invalidations do not wait for a
+// blocked request. One could arrive before the reply, and the client would then cache a stale
+// value.
 template <class Type>
 void BlockingRequest<Type>::prevent_client_caching() {
   if (!requests.session.tracking.is_on()) return;

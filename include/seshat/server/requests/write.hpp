@@ -3,7 +3,7 @@
 //
 //   run() ──> check the arguments ──> propose() ──> Raft, state machine ──> on_done() ──> reply
 //                                         ^             └─> no leader, or a locked key
-//                                         └── restart() <────────┘ the queue of server/requests.hpp
+//                                         └── restart() <────────┘ the retry queue (requests.hpp)
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_WRITE_HPP

@@ -8,9 +8,10 @@
 // DIR is sql.archive_dir. Each restore or recovery begins a new <history> folder, which is named by
 // sql::RaftGroupView::database_history_id().
 //
-// Each node archives the WAL from the Raft log, independently of its PostgreSQL server. So a change
-// of the primary leaves no gap, and the archive never has WAL that was undone. If a node misses
-// some WAL, its files have zeros there. archived_wal.hpp fills such gaps from other nodes' folders.
+// Each node archives the WAL from the Raft log, independently of its PostgreSQL server. So a
+// failover leaves no gap, and the archive never contains WAL that a failover has undone. If a node
+// misses some WAL, its files have zeros there. archived_wal.hpp fills such gaps from other nodes'
+// folders.
 //
 // Threads: one thread calls archive_new_wal(), which blocks on the disk. Any may call the rest.
 #ifndef SESHAT_SQL_POSTGRES_ARCHIVE_HPP
@@ -85,7 +86,7 @@ class WalArchiver {
       if (folder) folder = Directory::open(folder->absolute_path(name));
     }
     if (!folder) return folder.error();
-    // In a new folder, the file is missing and `next` is 0.
+    // A new folder has no file "next-piece", so `next` is 0 there.
     std::uint64_t next = parse_uint_or_zero(folder->read_file_or_empty("next-piece"));
     const bool has_gap =
         (next != 0 || next_piece_to_archive_ != 0) && next < view.wal_metadata.first;

@@ -100,8 +100,8 @@ class WalArchiveReader {
   static constexpr std::size_t kRecordHeaderBytes = 24;
 
   // One node's archive folder, with its open file and cached page. The last element of
-  // source_folders_ has no folder of its own. Instead, that element merges the pages of all
-  // folders. This recovers records that no single folder has in full.
+  // source_folders_ is not a real folder: each of its pages is merged from that page in all
+  // folders. The merging recovers records that no single folder has in full.
   struct SourceFolder {
     std::string folder;
     std::string name = {};  // name of the open `file`
@@ -128,7 +128,8 @@ class WalArchiveReader {
 
   std::vector<SourceFolder> source_folders_;
   std::size_t current_source_index_ = 0;
-  std::map<Lsn, std::size_t> source_index_by_start_lsn_ = {{0, 0}};  // folder of each WAL range
+  // The folder from which each range of the WAL was read, by the start of the range.
+  std::map<Lsn, std::size_t> source_index_by_start_lsn_ = {{0, 0}};
   // The WAL positions at which the available segment files begin.
   std::set<Lsn> segment_start_lsns_;
   std::uint32_t latest_timeline_ = 0;
@@ -293,9 +294,9 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record(Lsn
 }
 
 // Searches page by page for the first readable record after `position`. Stops at
-// archive_end_position_, because nodes may still be writing beyond it. A page lacks its header if a
-// node began archiving in the middle of that page. The search then starts at the first nonzero
-// byte.
+// archive_end_position_, because nodes may still be writing beyond it. If a node began archiving in
+// the middle of a page, that page has no header. In such a page, the search starts at the first
+// nonzero byte.
 inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_after(Lsn position) {
   for (const Lsn start : segment_start_lsns_) {
     for (Lsn at = std::max(start, position - position % kWalPageBytes);

@@ -93,8 +93,8 @@ class BaseBackup {
     return piece;
   }
 
-  // Pauses the outbox, and records the current WAL position as the
-  // end of the backup.
+  // Pauses the outbox, and records the current WAL position as the end of the backup. Then waits
+  // until the WAL up to that position is in the Raft log.
   [[nodiscard]] Result<void> pause_outbox_and_mark_end(const PostgresHome& home) {
     auto paused =
         Connection::open(home, {UnixSocketPort::kPrimary, std::string(kRedisPseudoDatabase)});
@@ -105,8 +105,8 @@ class BaseBackup {
     end_lsn_ = parse_lsn(now->front());
     return primary_connection_->await_wal_in_raft_log();
   }
-  // Resumes the outbox after pause_outbox_and_mark_end(). Fails if
-  // the pause ended early because its connection broke.
+  // Resumes the outbox after pause_outbox_and_mark_end(). The pause lasts only while a connection
+  // to the primary stays open, so this fails if that connection has broken.
   [[nodiscard]] Result<void> resume_outbox() {
     const std::unique_ptr<Connection> paused = std::move(outbox_pause_connection_);
     return paused ? paused->execute("") : Error{"this backup has not paused"};

@@ -28,8 +28,9 @@
 
 namespace seshat::postgres {
 
-// The PostgreSQL superuser that Seshat connects as. This user needs no password. Only the node can
-// reach the socket, and the node refuses clients that use this name.
+// The PostgreSQL superuser that Seshat connects as. This user needs no password. That is safe
+// because only the node can reach PostgreSQL's socket, and the node refuses clients that log in
+// with this name.
 inline constexpr std::string_view kSuperuserName = "seshat_admin";
 
 // Formats a WAL position as PostgreSQL does: "16/B374D848".
@@ -71,7 +72,7 @@ inline constexpr std::string_view kSuperuserName = "seshat_admin";
   return all;
 }
 
-// Parses a column value as a number. Returns 0 for NULL.
+// Parses a column value as a number. Returns 0 for NULL, or for text that is not a number.
 [[nodiscard]] inline std::uint64_t parse_uint_or_zero(std::string_view text) {
   return parse_number<std::uint64_t>(text).value_or(0);
 }
@@ -186,8 +187,8 @@ class Connection {
     if (rows->empty() || rows->front().size() < columns) return Error{"PostgreSQL has sent no row"};
     return std::move(rows->front());
   }
-  // Waits until the Raft log has all WAL that the primary has written so far. To do so, makes a
-  // synchronous commit.
+  // Waits until the Raft log has all WAL that the primary has written so far. It commits a dummy
+  // transaction, which returns only when the WAL before it is replicated.
   [[nodiscard]] Result<void> await_wal_in_raft_log() {
     return execute("SELECT pg_logical_emit_message(true, 'seshat', '')");
   }

@@ -8,8 +8,8 @@
 // The new copy is made in sql/next, so an interruption leaves the old copy intact.
 //
 // After copying, the builder waits until the Raft log has all of the primary's WAL. Otherwise the
-// copy could contain changes that a failover later undoes. One connection stays open throughout,
-// which proves that the primary has not changed.
+// copy could contain changes that a failover later undoes. The builder keeps one connection to the
+// primary open the whole time. A failover would break that connection, so it can't go unnoticed.
 //
 // Threads: a thread of its own does the work.
 #ifndef SESHAT_SQL_POSTGRES_DATA_DIRECTORY_BUILDER_HPP

@@ -32,8 +32,9 @@ namespace seshat::postgres {
 }
 
 // Connects to the database `oid` and upgrades its schema if needed. Returns null if the database
-// was dropped. If the database forbids connections, this function allows them briefly. Otherwise
-// the database's pending seshat.at_commit() commands would never run.
+// was dropped. If the database forbids connections, this function allows them just long enough to
+// connect. Without a connection, the Redis commands that seshat.at_commit() has queued there would
+// never run.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_and_upgrade_database(
     const PostgresHome& home, Connection& control, std::uint64_t oid, std::uint32_t major) {
   const auto found = control.query(

@@ -5,9 +5,9 @@
 // that wait if the statement is cancelled or times out, or if the session is terminated. The commit
 // then becomes visible early, and is reported as successful.
 //
-// Before such a commit becomes visible, PostgreSQL writes a warning to its server log. This file
-// counts those warnings. Clients can't suppress them. There is no warning if the wait ends because
-// PostgreSQL's main process died.
+// Before such a commit becomes visible, PostgreSQL writes a warning to its server log, which
+// clients can't suppress. EarlyCommitCounter counts those warnings. The only early commits without
+// a warning are those whose wait ends because PostgreSQL's main process has died.
 //
 // Threads: any.
 #ifndef SESHAT_SQL_POSTGRES_EARLY_COMMITS_HPP

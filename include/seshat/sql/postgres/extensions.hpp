@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/extensions.hpp - manages extensions that need the superuser.
 //
-// Extensions are installed in the schema `extensions`, which users can't write to. An extension's
-// script runs as the superuser, and looks up names in its schema. A user who could create objects
-// there could hijack the script. Afterwards, relocatable extensions move to `public`, where dumps
-// expect them.
+// An extension's script runs as the superuser, and looks up names in the extension's schema. A user
+// who could create objects in that schema could hijack the script. So extensions are installed in
+// the schema `extensions`, which users can't write to. Afterwards, relocatable extensions move to
+// `public`, where dumps expect them.
 //
 // The database's owner becomes the owner of the extension, but not of the objects in it. That lets
 // the owner restore a dump with COMMENT ON EXTENSION. It also lets the owner add objects to the

@@ -76,8 +76,9 @@ class PostgresHome : public Directory {
     return connect_unix_socket(syscall_path(socket_file_name(port)));
   }
 
-  // Tries to lock the directory. Returns false if another process holds the lock. That may be a
-  // PostgreSQL program left over from an earlier run, because child processes inherit the lock.
+  // Tries to lock the directory. Returns false if another process holds the lock. Child processes
+  // inherit the lock, so the holder may be a PostgreSQL program left over from an earlier run of
+  // the node.
   [[nodiscard]] bool try_lock() {
     if (lock_file_.fd() >= 0) return true;
     FileHandle file(::open(syscall_path("lock").c_str(),

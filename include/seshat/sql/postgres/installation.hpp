@@ -30,8 +30,8 @@
 
 namespace seshat::postgres {
 
-// The oldest supported major version of PostgreSQL. Replicas of older versions recycle WAL files,
-// and could replace a file that Seshat is writing.
+// The oldest supported major version of PostgreSQL. In older versions, a replica recycles WAL files
+// by renaming them. Such a rename could replace a WAL file that Seshat is writing.
 inline constexpr std::uint32_t kMinSupportedMajorVersion = 15;
 
 // An installation of PostgreSQL on this machine.

@@ -3,9 +3,9 @@
 //
 //   @4711|57P01|client backend|FATAL:  terminating connection due to administrator command
 //
-// Only the beginning of a line can be trusted. The rest may contain text that a client has chosen.
-// A client can't forge a beginning with a line break, because PostgreSQL indents continuation
-// lines.
+// Only the prefix of a line can be trusted. The rest may contain text that a client has chosen. A
+// client can't forge a prefix by putting a line break in that text, because PostgreSQL indents
+// continuation lines.
 //
 // kLogLinePrefix begins with a line break, so that every message starts a new line. Otherwise a
 // message could land in the middle of another process's long line, and would not be recognized.

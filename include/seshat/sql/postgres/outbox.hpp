@@ -109,8 +109,8 @@ class Outbox {
     state_changed_.wait(lock, [this] { return is_initial_scan_done_ || is_stopping_; });
     return !is_stopping_;
   }
-  // Makes a worker thread look for pending Redis commands in the database `oid`, unless that
-  // database was already scanned. The worker also upgrades Seshat's schema there.
+  // Makes a worker thread look for pending Redis commands in the database `oid`, and upgrade
+  // Seshat's schema there. Does nothing if that database was already scanned.
   [[nodiscard]] Result<void> scan_for_pending_commands(Oid oid) {
     std::unique_lock lock(mutex_);
     return unscanned_databases_.contains(oid) ? ensure_worker_connected(lock, oid) : Result<void>();
@@ -149,8 +149,8 @@ class Outbox {
   }
 
  private:
-  // The time limit for waiting on a worker thread. It is also the pause before
-  // scan_for_pending_commands() retries a database.
+  // The time limit for waiting on a worker thread. It is also how long the initial scan pauses
+  // before it retries a database that could not be opened.
   static constexpr std::chrono::seconds kWorkerWaitTimeout{10};
   static constexpr std::chrono::milliseconds kPollInterval{100};
   // await_commands() gives up if the shards make no progress for this long.
@@ -187,8 +187,9 @@ class Outbox {
     std::map<Xid, std::set<raft::GroupId>> pending_shards;
     std::map<raft::GroupId, std::uint64_t> last_batch_done_at_ms;
     std::uint64_t last_used_at_ms = 0;
-    // queue_ended_transactions() numbers its PostgreSQL snapshots. These fields hold the numbers of
-    // the last snapshot requested and the last one processed.
+    // queue_ended_transactions() takes PostgreSQL snapshots to see which transactions have ended.
+    // These fields count the snapshots, so that await_commands() can wait for one that was taken
+    // after its call.
     std::uint64_t last_requested_snapshot = 0;
     std::uint64_t last_processed_snapshot = 0;
     std::uint64_t failure_count = 0;
@@ -363,7 +364,8 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
 // ---- Workers ------------------------------------------------------------------------------------
 
 // Runs a worker's thread: connects to the database, delivers its outbox, and retries after errors.
-// A failed connection stays open until it is replaced, so that nobody can drop the database.
+// After an error, the old connection stays open until a new one replaces it, so that nobody can
+// drop the database in between.
 inline void Outbox::run_worker(Oid oid, Worker& worker) {
   name_this_thread("seshat-outbox");
   std::unique_ptr<Connection> connection;

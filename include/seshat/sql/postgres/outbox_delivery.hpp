@@ -2,8 +2,8 @@
 // seshat/sql/postgres/outbox_delivery.hpp - runs the commands in one database's seshat.outbox.
 //
 //   1. When a transaction has committed, its rows join the queues of their shards.
-//   2. An SQL transaction assigns a batch number to the first rows of a queue. Its commit waits for
-//      the Raft log, so these rows and their number survive any change of the leader.
+//   2. In a transaction of its own, the node claims the first rows of a queue: it gives them a
+//      batch number. That commit waits for the Raft log, so the batch survives any failover.
 //   3. The shard executes each row of the batch once (kv/outbox.hpp).
 //   4. The rows are deleted. A row whose command has failed stays, with its error.
 //
@@ -11,8 +11,8 @@
 // the id of the transaction in step 2, so batch numbers increase.
 //
 // Queues are in commit order. Just before it commits, a client's transaction stores a sequence
-// number in seshat.commits. This places the transaction after all others that it has seen or waited
-// for.
+// number in seshat.commits. Queues are sorted by that number, so a transaction comes after all
+// others whose changes it has seen or waited for.
 //
 // Only load_pending_xids() scans the table. Later queries look rows up by transaction id. Scans can
 // be slow, because deleted rows pile up while an old snapshot holds back VACUUM.
@@ -190,8 +190,8 @@ class OutboxDelivery {
   std::map<raft::GroupId, ShardDelivery> deliveries_by_shard_;
   // For each transaction, the number of its outbox rows that are not delivered yet.
   std::map<Xid, std::uint64_t> pending_row_count_by_xid_;
-  // Whether delivery must wait for replication before sending a batch. Set if the outbox table
-  // already had batches at startup, because those may not be in the Raft log yet.
+  // Whether delivery must wait for replication before sending a batch. Set if load_pending_xids()
+  // has found existing batches, because the commit that formed them may not be in the Raft log yet.
   bool may_have_unreplicated_batch_ = false;
   // The progress that the next advance_batches() will return.
   Progress unreported_progress_;
@@ -290,7 +290,8 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
   if (done && !deletions.empty()) {
     done = connection_.execute(deletions + "DELETE FROM seshat.commits WHERE xid = ANY " +
                                sql_array_of(unreported_progress_.finished_xids));
-    // Let SQL clients get their replies first. Schedule another call, which forms the next batches.
+    // Return without forming new batches, so that waiting SQL clients get their replies sooner.
+    // wake() schedules another call, which forms the batches.
     environment_.wake();
   } else if (done && may_claim) {
     done = claim_batches();

@@ -36,8 +36,8 @@ using backup::FileHandle;
 
 enum class PipeEvent : std::uint8_t { kReadable, kWritable };
 
-// The callbacks of Pipe::notify_when_ready(). That function triggers exactly one callback, possibly
-// before it returns.
+// The callbacks of Pipe::notify_when_ready(). Each call of notify_when_ready() leads to exactly one
+// of these callbacks, which may run before the call returns.
 class PipeWatcher {
  public:
   // Asks the watcher to poll the file descriptor `socket` for the given event. The pipe is ready
@@ -105,7 +105,8 @@ class Socket final : public Pipe {
   [[nodiscard]] std::string_view read() override { return receive(0).value_or(""); }
   [[nodiscard]] bool write(std::string_view bytes) override {
     while (send(bytes, 0) && !bytes.empty() && !has_timeout_) {
-      // Wait for buffer space with poll(), because a PipeWatcher has made the socket non-blocking.
+      // send() returns early if a PipeWatcher has made the socket non-blocking. In that case, wait
+      // for buffer space with poll().
       pollfd watched{socket_handle_.fd(), POLLOUT, 0};
       ::poll(&watched, 1, -1);
     }

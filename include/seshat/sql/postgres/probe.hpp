@@ -87,8 +87,8 @@ class HealthProbe {
 
   // Returns whether a probe has found PostgreSQL's lock table full, and clears that flag.
   [[nodiscard]] bool take_lock_table_full_flag() { return is_lock_table_full_.exchange(false); }
-  // Restarts the timers that detect a hung server. Call it if the probe was held up by an SQL
-  // client. Such a delay must not cause a failover, because the client could block the next primary
+  // Restarts the timers that detect a hung server. Call it if an SQL client has held up the probe.
+  // Such a delay must not cause a failover, because the same client could hold up the next primary
   // too.
   void restart_hang_timers() {
     const std::lock_guard lock(mutex_);

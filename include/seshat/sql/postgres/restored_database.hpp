@@ -199,8 +199,9 @@ inline Result<void> DatabaseRestorer::open_archive() {
 }
 
 // Sets `target_commit_` to the last archived commit up to `until_us`. PostgreSQL's
-// recovery_target_time is not used, because it keeps replaying until it reaches the next commit. If
-// that commit belongs to a DROP DATABASE, the replay would delete the database's files.
+// recovery_target_time is not used, because it replays everything up to the first commit after the
+// target time. If that later commit belongs to a DROP DATABASE, the records before it would already
+// delete the database's files.
 inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us) {
   Lsn position = backup_end_lsn_;
   std::uint64_t newest_us = 0;

@@ -8,7 +8,7 @@
 //   seshat_groups     marks groups
 //   seshat_operator   is a member and admin of all users and groups; can see and end any query
 //   seshat_stand_ins  marks the roles of operators in users' databases (sql/server/logins.hpp)
-//   seshat_nobody     has no rights, and gets the objects that users have given to seshat_keys
+//   seshat_nobody     has no rights; it takes over objects that users let seshat_keys own
 //
 // The schema's functions reach the key-value store through the dblink library, which comes with
 // PostgreSQL (sql/server/key_queries.hpp). The functions are registered as members of the built-in
@@ -98,8 +98,8 @@ inline constexpr std::uint64_t kSchemaVersion = kSchemaMigrations.size();
 
 // SQL script that defines the functions of the schema `seshat`. It runs after the migrations.
 //
-// Variable types are written with their schema, as in pg_catalog.text. Otherwise a user could
-// substitute another type through search_path.
+// The functions declare their variables with schema-qualified types, such as pg_catalog.text.
+// Otherwise a user could substitute another type through search_path.
 //
 // Only seshat.connect() runs as the superuser, because dblink requires that. Users can't influence
 // this function. It takes no input, and the names in its body are resolved when it is created.
@@ -204,8 +204,10 @@ END $$;
 )sql";
 
 // Idempotent script that adjusts two privileges:
-// - Users lose pg_logical_emit_message: PostgreSQL 15 can't replay a record of over 1 GB.
-// - The database's owner may use the schema: vacuumdb fails unless it can name all tables.
+// - Users may not call pg_logical_emit_message(). With it, they could write a WAL record of over
+//   1 GB, which PostgreSQL 15 can't replay.
+// - The database's owner may use the schema `seshat`. Otherwise vacuumdb would fail, because it
+//   refers to every table by name.
 // Both changes are recorded in pg_init_privs, so that pg_dump leaves them out.
 inline constexpr std::string_view kAdjustPrivilegesSql = R"sql(DO $$ DECLARE id regprocedure; BEGIN
   FOR id IN SELECT oid FROM pg_proc
@@ -246,7 +248,8 @@ inline constexpr std::string_view kManagedRolesQuery =
 // pg_stat_get_activity().
 //
 // From PostgreSQL 16 on, users can create roles. Such a role may stay connected only while its
-// creator may connect. The creator is recognized by an ADMIN grant from the superuser (oid 10).
+// creator may connect. The creator is the user to whom the superuser (oid 10) has granted the ADMIN
+// option on the role.
 [[nodiscard]] inline std::string allowed_session_condition_sql() {
   return login_role_oid_sql() +
          " IN (WITH RECURSIVE admitted AS (SELECT oid FROM pg_authid WHERE rolcanlogin AND "

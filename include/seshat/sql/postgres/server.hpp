@@ -149,8 +149,8 @@ class Server final : public sql::Postgres {
     if (!connection) return stop_with_error(connection.error());
     wal_stream_.emplace(*std::move(connection), std::move(feed));
   }
-  // Sets whether transactions are read-only by default. Call it repeatedly, because writing the
-  // configuration file may fail on a full disk.
+  // Sets whether transactions are read-only by default. On a full disk, writing the configuration
+  // file may fail silently, so the caller must repeat the call periodically.
   void set_read_only(bool is_read_only) override {
     if (is_read_only == is_read_only_ || !postgres_process_ ||
         !write_config_files(config_, home_, "data", replica_minimum_settings_, is_read_only))
@@ -229,7 +229,7 @@ class Server final : public sql::Postgres {
   MinimumSettings replica_minimum_settings_;
   std::string last_wal_wait_message_;             // the server's last "waiting for WAL" log line
   std::atomic<int> wal_wait_message_repeats_{0};  // repetitions of `last_wal_wait_message_`
-  // Whether the remaining lines of the current log message are dropped. They may contain a
+  // Whether to drop the remaining lines of the current log message, because they may contain a
   // password.
   bool is_redacting_message_ = false;
   std::atomic<FailureCause> failure_cause_{FailureCause::kOther};
@@ -298,7 +298,8 @@ inline Server::Status Server::poll() {
 
 // Starts PostgreSQL as a primary or a replica. First removes stale lock files. Such a file may name
 // a zombie process, which PostgreSQL would mistake for a running server. On a replica, also removes
-// the replication slot, which would retain WAL forever.
+// the replication slot from its time as a primary, because the unused slot would retain WAL
+// forever.
 inline void Server::start(sql::LocalCopyMetadata::Kind as) {
   for (const std::string& file :
        {std::string("data/postmaster.pid"),

@@ -45,13 +45,15 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
                                                       const MinimumSettings& minimums,
                                                       bool is_read_only) {
   // Give PostgreSQL a higher limit than sql.max_connections, which the node enforces itself. Each
-  // client counts twice, because its database may need a connection for an outbox worker. The
-  // reserved connections are for the node, and for processes that are exiting.
+  // client counts twice, because the node may open a second connection to the client's database, to
+  // deliver queued Redis commands (outbox.hpp). The reserved connections are for the node, and for
+  // processes that are exiting.
   constexpr std::uint64_t kReservedConnections = 16;
   const std::uint64_t connections = 2 * (sql.max_connections + kFairShareExtraConnections) +
                                     kExtraLoginConnections + 3 * kReservedConnections;
   config::SqlSettings settings = {
-      // Without this check, a long query would keep running after its server has died.
+      // Makes a running query check its connection every second. Otherwise a long query would keep
+      // running after PostgreSQL's main process has died.
       {"client_connection_check_interval", "1s"},
       {"default_text_search_config", "pg_catalog.english"},
       {"jit", "off"},  // seshat.service forbids memory that is writable and executable

@@ -231,8 +231,8 @@ class Subprocess {
     return pointers;
   }
 
-  // Starts the child process, and returns its pid. Uses vfork() on Linux. fork() stops all threads
-  // while copying the page tables, which takes long for a large process.
+  // Starts the child process, and returns its pid. Uses vfork() on Linux, because fork() stops all
+  // threads while it copies the page tables. That takes a long time for a large process.
   [[gnu::noinline]] static pid_t fork_and_exec(SpawnPlan& plan) {
 #ifdef __linux__
     const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
@@ -268,8 +268,8 @@ class Subprocess {
     for (int fd = first; fd < end; ++fd) ::close(fd);
   }
   // Switches the child to `plan.account`. On Linux, also arranges for the child to get SIGQUIT when
-  // the parent dies. The Linux code uses raw system calls. After vfork(), the C library's wrappers
-  // would also switch the account of the parent's threads.
+  // the parent dies. The Linux code uses raw system calls, because after vfork() the C library's
+  // wrappers would also switch the account of the parent's threads.
   [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
     const std::optional<OsAccount>& to = plan.account;
 #ifdef __linux__

@@ -111,7 +111,7 @@ class WalFiles {
   }
 
   // Syncs and closes the open WAL file. The file must not stay open, because PostgreSQL may remove
-  // it. The whole data directory may also be replaced by a new copy.
+  // it, or a new copy of the database may replace the whole data directory.
   [[nodiscard]] Result<void> sync_and_close_segment() {
     const FileHandle file = std::exchange(open_segment_file_, FileHandle());
     const std::string name = std::exchange(open_segment_path_, {});

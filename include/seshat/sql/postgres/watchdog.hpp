@@ -64,8 +64,8 @@ class SessionWatchdog {
   }
 
   // Ends the sessions of users who have lost access to the Redis keys. Otherwise a session that has
-  // used SET ROLE would keep that access. On a replica, call this function before
-  // end_offending_sessions().
+  // used SET ROLE would keep that access. Call this function on a replica, just before
+  // end_offending_sessions(): both share one timer, which only the latter resets.
   void enforce_redis_key_access() {
     const std::lock_guard lock(mutex_);
     if (clock_.now_ms() < next_check_at_ms_) return;
@@ -80,10 +80,10 @@ class SessionWatchdog {
     if (connection_) roles_with_key_access_ = rows->at(0).at(0);
   }
 
-  // Ends sessions to make room in the lock table of a PostgreSQL replica. Call this function before
-  // the replica gets more WAL. WAL replay crashes if the table is full, and PostgreSQL can't
-  // reserve room for replay. A user whose advisory locks fill half of the table is banned for ten
-  // minutes.
+  // Ends sessions to make room in the lock table of a PostgreSQL replica. WAL replay needs locks,
+  // and crashes if the table is full. PostgreSQL can't reserve room for those locks, so call this
+  // function before the replica gets more WAL. A user whose advisory locks fill half of the table
+  // is banned for ten minutes.
   void free_locks_for_replay() {
     const std::lock_guard lock(mutex_);
     const auto users = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
@@ -115,7 +115,8 @@ class SessionWatchdog {
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
   // Selects sessions that block logins by waiting for an exclusive lock on a catalog or database.
-  // Any user can do that, because some statements wait for their lock before they check privileges.
+  // New logins queue behind such a lock request. Any user can make one, because some statements
+  // wait for their lock before they check privileges.
   static constexpr std::string_view kLoginBlockersQuery = R"sql(
     SELECT pid FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE NOT granted AND mode = 'AccessExclusiveLock' AND (

@@ -7,7 +7,7 @@
 //   GROUP name   MEMBER name group ON|OFF
 //   BACKUP BEGIN | READ id | PAUSE id | RESUME id
 //
-// They work on any node, because they reach the primary as clients do.
+// The subcommands work on any node, because they connect to the primary as SQL clients do.
 //
 // Threads: any. Every function blocks its caller, until the primary answers or disconnects.
 #ifndef SESHAT_SQL_SERVER_COMMANDS_HPP

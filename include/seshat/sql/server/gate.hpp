@@ -45,9 +45,9 @@ class ReplyGate {
   }
 
   // Returns whether this node still leads in `term`. Without a leader lease, the node asks a
-  // majority. Seshat's internal connections call this instead of await_safe_to_reply(), which could
-  // deadlock: cloning the database would wait for a commit, and that commit would wait for the
-  // clone.
+  // majority. Seshat's internal connections, such as those that clone the database, call this
+  // instead of await_safe_to_reply(). That function may wait for a commit, and a commit may wait
+  // for a clone to finish, so the two could deadlock.
   [[nodiscard]] bool confirm_leadership(sql::Term term, const std::atomic<bool>& is_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();

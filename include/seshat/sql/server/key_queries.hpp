@@ -135,8 +135,8 @@ class RedisQueryHandler {
   }
 
   // Answers a READ or AT_COMMIT query from one of Seshat's SQL functions. Those functions connect
-  // through the dblink extension, which may send a SET statement of its own. So all other queries
-  // are ignored, and get the reply of a successful SET.
+  // through the dblink extension, which may send a SET statement of its own. Any query other than
+  // READ or AT_COMMIT is therefore ignored, and answered as if it were a successful SET.
   [[nodiscard]] std::string answer_sql_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";

@@ -4,10 +4,11 @@
 // PostgreSQL lets every user into every new database. Seshat is stricter: a user must own the
 // database, be an operator, or have an explicit grant of CONNECT.
 //
-// In a user's database, an operator's session runs under a stand-in role. That role has only the
-// rights of the database's owner. Otherwise the owner could gain the operator's rights, because any
-// query can run code that the owner has written, for example in an index. A stand-in role has no
-// password, and the node does not let clients log in with it directly.
+// An operator is an administrative user who may enter any database. In a user's database, the
+// operator's session runs under a stand-in role, which has only the rights of the database's owner.
+// Otherwise the owner could gain the operator's rights: any query can run code that the owner has
+// written, for example in an index expression. A stand-in role has no password, and the node does
+// not let clients log in with it directly.
 //
 // Threads: any. Queries block, and share one connection to this node's server.
 #ifndef SESHAT_SQL_SERVER_LOGINS_HPP

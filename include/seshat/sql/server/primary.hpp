@@ -54,8 +54,9 @@ class PrimaryServices {
     return accepted_databases_.contains(oid);
   }
   // Lets clients connect to each new database whose locale is installed on all nodes. If a locale
-  // is missing, drops that database and returns an error. (There is no way to make CREATE DATABASE
-  // itself fail.) `condition` selects the new databases from pg_database.
+  // is missing, drops that database and returns an error. (The check has to come afterwards,
+  // because Seshat can't make CREATE DATABASE itself fail.) `condition` selects the new databases
+  // from pg_database.
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition,
                                                           const LocaleCheck& why_locale_unusable) {
     const auto control = postgres::open_control_connection(home_);

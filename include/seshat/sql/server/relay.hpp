@@ -75,9 +75,9 @@ class RelayEventLoopPool {
 class Relay {
  public:
   using Pipe = postgres::Pipe;
-  // A read of at least this size suggests a large query result, which should not occupy the shared
-  // event loop. So after the session's own thread has checked such a read, it does the next read
-  // too.
+  // A read of at least this size probably belongs to a large query result, which should not occupy
+  // the shared event loop. So when the session's thread has checked such a read, that thread also
+  // does the next read.
   static constexpr std::size_t kLargeReadBytes = 8 << 10;
 
   // The callbacks that decide whether the bytes of a read may be forwarded.

@@ -194,7 +194,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
 
   // Only the supervisor thread uses the members from here to the next blank line.
   std::shared_ptr<PrimaryServices> primary_services_;
-  // `seshat restore` may have left an SQL backup file on disk.
+  // Whether the SQL backup file that `seshat restore` may have left on disk still has to be
+  // deleted.
   bool should_remove_restored_file_ = true;
   // The names of the installed PostgreSQL extensions, separated by spaces.
   std::string installed_extensions_;
@@ -318,8 +319,8 @@ inline void Service::run_supervisor_loop() {
 }
 
 // Calls `supervisor.step()` once, and publishes the new status. In between, creates or destroys
-// `primary_services_` to match PostgreSQL's role. The primary must not serve clients before those
-// services run. Otherwise the outbox would miss calls of at_commit.
+// `primary_services_` to match PostgreSQL's role. The order matters: the new status lets clients
+// in, and the outbox must already be running to see their calls of seshat.at_commit().
 inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
                                      const postgres::Server& server) {
   if (is_clone_requested_.exchange(false)) supervisor.request_clone();

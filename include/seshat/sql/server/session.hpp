@@ -148,7 +148,7 @@ class Session {
  private:
   // The PostgreSQL server to which the session connects.
   //   kTunnel:      the server of the leader, which is another node
-  //   kCloneSource: this leader's server before its promotion, for a node that clones the database
+  //   kCloneSource: this leader's replica, not yet promoted, which another node is cloning
   enum class ServerRoute : std::uint8_t { kNone, kPrimary, kTunnel, kReplica, kCloneSource };
   // The kinds of PostgreSQL messages that need extra work before they are forwarded to the client.
   enum class ReplyKind : std::uint8_t {
@@ -231,7 +231,8 @@ class Session {
   [[nodiscard]] MaybeError reconnect_as_stand_in_role(std::string& greeting);
   // Forwards bytes between the client and the server until the session ends.
   [[nodiscard]] MaybeError relay_until_closed();
-  // The next three functions decide whether the Relay may forward bytes. Only the last may block.
+  // The next three functions decide whether the Relay may forward bytes. Only
+  // await_replies_approved() may block.
   [[nodiscard]] bool can_forward_request_now(std::string_view bytes);
   [[nodiscard]] bool try_approve_replies(std::string_view bytes);
   // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if the bytes must
@@ -377,7 +378,7 @@ inline Session::MaybeError Session::serve_client() {
 
 // Reads the startup or cancel packet into `first_packet_`. Before that packet, a client may request
 // GSS encryption and then TLS. The client must wait for the answer to each such request. Bytes sent
-// before the answer are refused, because they are not encrypted.
+// before the answer are refused. They arrived unencrypted, so an attacker could have injected them.
 inline Session::MaybeError Session::read_first_packet() {
   FatalError invalid_packet_error{
       "08P01",
@@ -645,8 +646,9 @@ inline Session::MaybeError Session::authorize() {
 }
 
 // Returns false if the request must wait because it might drop or copy a database. That is unsafe
-// until the Outbox has scanned all databases for pending Redis commands. Searching for the word
-// "database" is enough, because DROP DATABASE and CREATE DATABASE can't run inside a function.
+// until the Outbox has scanned all databases for pending Redis commands. It is enough to search the
+// request for the word "database": DROP DATABASE and CREATE DATABASE can't be hidden in a function,
+// because PostgreSQL does not allow them there.
 inline bool Session::can_forward_request_now(std::string_view bytes) {
   has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
   constexpr std::string_view kDatabaseKeyword = "database";

@@ -84,7 +84,7 @@ class SessionRegistry {
   // Returns the number of client connections, including those that other nodes forward to this one.
   [[nodiscard]] std::size_t client_session_count() const { return client_session_count_; }
 
-  // Returns whether any client is connected to this node's PostgreSQL replica.
+  // Returns whether any client has logged in through the replica port (sql.replica_addr).
   [[nodiscard]] bool has_replica_port_clients() {
     const std::lock_guard lock(mutex_);
     return std::ranges::any_of(running_sessions_, [](const auto& each) {

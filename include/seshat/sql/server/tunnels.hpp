@@ -2,8 +2,9 @@
 // seshat/sql/server/tunnels.hpp - carries SQL connections from any node to the leader.
 //
 // A tunnel is a Pipe that runs over the existing connections between nodes. So it needs no port of
-// its own, and shares their authentication and TLS. These connections may lose messages. Each
-// message therefore has a sequence number, and a gap in the numbers closes the tunnel.
+// its own, and relies on the authentication and TLS of those connections. Messages between nodes
+// may get lost. Each message therefore has a sequence number, and a gap in the numbers closes the
+// tunnel.
 //
 // Bounds:  a writer waits while kFlowControlWindowBytes are unread at the other end.
 // Threads: any. The event loop calls receive() and on_node_disconnected().

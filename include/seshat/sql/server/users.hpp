@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/users.hpp - the users that `seshat sql` makes, lists, locks and removes.
 //
-// `seshat sql` never gives a new user a database or role that another user has created, because
-// the creator would keep control of it. Such name clashes can happen: users may create databases
-// under any free name, and since PostgreSQL 16 also roles.
+// Users may create databases under any free name, and since PostgreSQL 16 also roles. So the name
+// of a new user may clash with a database or role that another user has created. `seshat sql` then
+// refuses the name, because the creator would keep control of that database or role.
 //
 // Threads: one owner. Every function blocks until the primary answers.
 #ifndef SESHAT_SQL_SERVER_USERS_HPP
@@ -268,8 +268,9 @@ inline Result<std::string> UserAdministration::upsert_read_only_user(const std::
 }
 
 // Creates an operator, or changes an existing operator's password. A new operator's search_path is
-// set to pg_catalog. Nodes that still run Seshat 1.0 need this setting, so that the operator does
-// not call another user's function by accident.
+// set to pg_catalog. This keeps the operator from calling another user's function by accident. It
+// matters only on nodes that still run Seshat 1.0, which has no stand-in roles
+// (sql/server/logins.hpp).
 inline Result<std::string> UserAdministration::upsert_operator_user(const std::string& name,
                                                                     const std::string& password) {
   const Result<bool> is_new = validate_and_check_if_new(name, password, "operator");
@@ -453,9 +454,9 @@ inline Result<std::string> UserAdministration::set_user_locked(const std::string
       name + " may log in again");
 }
 
-// Forbids a user to log in, and ends its sessions. The sessions are ended first, because ALTER ROLE
-// ... NOLOGIN can fail if one of them changes the user's password at the same time. On PostgreSQL
-// replicas, `SessionWatchdog` ends the sessions.
+// Forbids a user to log in, and ends its sessions. The sessions are ended first. Otherwise one of
+// them could change the user's password at the same time, which would make ALTER ROLE ... NOLOGIN
+// fail. On PostgreSQL replicas, `SessionWatchdog` ends the sessions.
 inline Result<void> UserAdministration::lock_and_disconnect(const std::string& name) {
   constexpr int kMaxAttempts = 30;
   Result<void> locked = Error{};
