@@ -75,7 +75,7 @@ class Node final : public LocalNode, private LeadershipObserver {
     mailbox_.take_all(drained_events_);
     for (const std::function<void()>& handle : drained_events_) handle();
   }
-  void set_cpu_saturated(bool is_short) override { groups_.set_cpu_saturated(is_short); }
+  void set_cpu_saturated(bool is_saturated) override { groups_.set_cpu_saturated(is_saturated); }
   // Returns the deadline for sending the Raft proposals that are held back for batching.
   [[nodiscard]] std::optional<BatchingPolicy::Clock::time_point> batch_deadline() const override {
     return groups_.batch_deadline();

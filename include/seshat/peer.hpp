@@ -539,8 +539,8 @@ inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& s
   options.listen_addr = config.node.internal_addr;
   options.security = security;
   options.rpc_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
-  options.limits.configured_message_size_bytes = std::max<std::size_t>(
-      options.limits.configured_message_size_bytes, settings.max_operation_size_bytes + (1U << 16));
+  options.limits.max_configured_message_bytes = std::max<std::size_t>(
+      options.limits.max_configured_message_bytes, settings.max_operation_size_bytes + (1U << 16));
   options.repeats_heartbeats = config.limits.max_value_size_bytes > kLargeValueBytes;
   options.peer_addrs = settings.peer_addrs;
   // Leave a quarter of the file descriptors for outgoing connections.

@@ -934,7 +934,7 @@ class Raft {
   void replicate(Peer& peer);
   void send_entries(Peer& peer, Index prev, Term prev_term, std::vector<Entry> entries);
   // Lowers the peer's next_index after the peer has refused an AppendEntries.
-  void back_up(Peer& peer, const AppendEntriesReply& reply);
+  void lower_next_index(Peer& peer, const AppendEntriesReply& reply);
   // Updates the peer's match_index and pipelining state after a successful AppendEntries.
   void advance_match(Peer& peer, const AppendEntriesReply& reply);
   // Advances the commit index to the last entry of this term that a majority has on disk.
@@ -1949,7 +1949,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   } else if (reply.is_empty && peer.match_index == Index{}) {
     request_snapshot_for_empty_peer(peer, reply);
   } else {
-    back_up(peer, reply);
+    lower_next_index(peer, reply);
   }
   replicate(peer);
   advance_transfer(0);
@@ -1985,7 +1985,7 @@ inline void Raft::advance_match(Peer& peer, const AppendEntriesReply& reply) {
 }
 
 // Lowers the peer's next_index after a refused AppendEntries, using the conflict hint (§5.3).
-inline void Raft::back_up(Peer& peer, const AppendEntriesReply& reply) {
+inline void Raft::lower_next_index(Peer& peer, const AppendEntriesReply& reply) {
   const bool stale = peer.needs_snapshot || reply.rejected_index <= peer.match_index ||
                      reply.rejected_index >= peer.next_index ||
                      (!peer.is_pipelining && reply.rejected_index + 1 != peer.next_index);
@@ -2262,7 +2262,7 @@ inline void Raft::restart_replication(std::uint64_t now_ms, Peer& peer,
   peer.match_term = {};
   peer.first_valid_round = last_sent_round_ + 1;
   probe(peer, reply.rejected_index + 1);
-  back_up(peer, reply);
+  lower_next_index(peer, reply);
   heartbeat(now_ms);
 }
 

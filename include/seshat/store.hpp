@@ -3,7 +3,7 @@
 // RocksDB.
 //
 //   the event loop calls   the work runs on                  result
-//   append, cut_log ─────> storage thread ── SyncWAL ──────> on_synced, on_log_cut
+//   append, compact_log ─> storage thread ── SyncWAL ──────> on_synced, on_log_compacted
 //   install_snapshot ────> I/O pool, then storage thread ──> on_snapshot_installed
 //   apply ───────────────> the group's applier ────────────> changes in the buffer; on_applied
 //   apply_now ───────────> the event loop itself ──────────> changes in the buffer
@@ -156,7 +156,7 @@ class Store final : public Storage {
     work_queue_.add(identity_);
   }
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
-  void set_ends_on_damage(bool ends) override { is_corruption_fatal_ = ends; }
+  void set_stops_on_corruption(bool ends) override { is_corruption_fatal_ = ends; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
   // Returns a message for the operator: the text of `why`, plus advice. If marking failed, the
   // message includes that error.
@@ -236,20 +236,21 @@ class Store final : public Storage {
 
   // Queues a log compaction (§7) that deletes the applied entries up to and including `to`. The
   // compaction waits until the changes made by those entries are in RocksDB. The store calls
-  // on_log_cut() when it is done.
-  void cut_log(GroupId id, Index to) override {
+  // on_log_compacted() when it is done.
+  void compact_log(GroupId id, Index to) override {
     work_queue_.add(LogCompaction{&group_by_id(id), to});
   }
   // Requests an early write of the group's applied changes, so that its log can be compacted.
-  void write_soon(GroupId group) override {
+  void request_flush(GroupId group) override {
     write_behind_flusher_.request_flush(group_by_id(group));
   }
   // Returns the index range of the group's log, and its approximate size in bytes.
   [[nodiscard]] LogStats log_stats(GroupId group) const override {
     return group_by_id(group).log_stats();
   }
-  // Returns the index to pass to cut_log() so that about `keep_size_bytes` of the log remain.
-  [[nodiscard]] Index cut_point(GroupId group, std::uint64_t keep_size_bytes) const override {
+  // Returns the index to pass to compact_log() so that about `keep_size_bytes` of the log remain.
+  [[nodiscard]] Index compaction_index_for_size(GroupId group,
+                                                std::uint64_t keep_size_bytes) const override {
     return group_by_id(group).log.last_index_to_compact(keep_size_bytes);
   }
   // Returns the approximate size in bytes of the log entries up to and including `last`.
@@ -461,7 +462,7 @@ class Store final : public Storage {
     cut.group->log.on_compaction_durable(first);
     counters_.increment(&StoreStats::log_compactions);
     event_dispatcher_.dispatch(
-        [&](StoreEvents& events) { events.on_log_cut(cut.group->id, first); });
+        [&](StoreEvents& events) { events.on_log_compacted(cut.group->id, first); });
     queue_log_space_reclaim(*cut.group);
   }
   // Queues a job that frees the disk space of compacted log entries. At most one job per group is
@@ -597,7 +598,7 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
       database.open([&store](const std::string& what) { store.report_fatal_error(what); });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
-  store.is_corruption_fatal_ = database.options().ends_on_damage;
+  store.is_corruption_fatal_ = database.options().stops_on_corruption;
   store.is_new_ = database.has_no_group_data();
   for (const GroupId id : database.options().groups) {
     const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;

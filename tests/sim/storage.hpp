@@ -1,6 +1,6 @@
 // The store of one process: seshat::Storage over the simulated disk, in virtual time.
 //
-//   Node ── append, apply, cut_log ──> storage thread ──> Disk ──> syncs ──> StoreEvents
+//   Node ── append, apply, compact_log ──> storage thread ──> Disk ──> syncs ──> StoreEvents
 //       ── fetch, read_from_disk ────> pool
 //       ── snapshots ────────────────> Shelf: the newest one of each group
 //
@@ -73,7 +73,7 @@ class SimulatedStorage final : public Storage {
     identity_.recovers = std::move(shards);
   }
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>&) override { return {}; }
-  void set_ends_on_damage(bool /*ends*/) override {}
+  void set_stops_on_corruption(bool /*ends*/) override {}
   // The run ends here: see Cluster::failed().
   [[nodiscard]] std::string reject_data(const std::string& why) override { return why; }
 
@@ -109,10 +109,11 @@ class SimulatedStorage final : public Storage {
 
   // SnapshotStore
   [[nodiscard]] LogStats log_stats(GroupId group) const override;
-  [[nodiscard]] Index cut_point(GroupId group, std::uint64_t keep_size_bytes) const override;
+  [[nodiscard]] Index compaction_index_for_size(GroupId group,
+                                                std::uint64_t keep_size_bytes) const override;
   [[nodiscard]] std::uint64_t log_size_until(GroupId group, Index last) const override;
-  void cut_log(GroupId group, Index to) override;
-  void write_soon(GroupId /*group*/) override { write_out_after(random_.between(50, 5000)); }
+  void compact_log(GroupId group, Index to) override;
+  void request_flush(GroupId /*group*/) override { write_out_after(random_.between(50, 5000)); }
   [[nodiscard]] bool disk_low() const override { return false; }
   void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override;
@@ -343,7 +344,7 @@ inline std::optional<std::vector<Outcome>> SimulatedStorage::apply_now(
   return apply_to_machine(group, entries, {awaited, draw_batch_bytes(), true});
 }
 
-inline void SimulatedStorage::cut_log(GroupId group, Index to) {
+inline void SimulatedStorage::compact_log(GroupId group, Index to) {
   cuts_[group] = std::max(cuts_[group], to);
   wake_storage();
 }
@@ -477,7 +478,8 @@ inline void SimulatedStorage::finish_sync(std::uint64_t up_to, const Reports& re
   disk_.sync(up_to);
   if (!reports.writes.empty() || !reports.installed.empty()) is_new_ = false;
   for (const auto& [group, write_id] : reports.writes) events_->on_synced(group, write_id);
-  for (const GroupId group : reports.cuts) events_->on_log_cut(group, written(group).first_index);
+  for (const GroupId group : reports.cuts)
+    events_->on_log_compacted(group, written(group).first_index);
   for (const auto& [group, image] : reports.installed) {
     observer_.installed(group, image);
     events_->on_snapshot_installed(group, state_of(group, image->records));
@@ -530,7 +532,8 @@ inline LogStats SimulatedStorage::log_stats(GroupId group) const {
           image.log_size_bytes};
 }
 
-inline Index SimulatedStorage::cut_point(GroupId group, std::uint64_t keep_size_bytes) const {
+inline Index SimulatedStorage::compaction_index_for_size(GroupId group,
+                                                         std::uint64_t keep_size_bytes) const {
   const GroupImage& image = written(group);
   std::uint64_t left_bytes = image.log_size_bytes;
   Index last = image.first_index - 1;

@@ -70,7 +70,7 @@ class Listener final : public StoreEvents {
                           std::vector<raft::Entry> entries) override {
     note([&] { fetched_.push_back({group, peer, prev_log_term, std::move(entries)}); });
   }
-  void on_log_cut(GroupId group, Index first_index) override {
+  void on_log_compacted(GroupId group, Index first_index) override {
     note([&] { cuts_[group].push_back(first_index); });
   }
   void on_snapshot_installed(GroupId group, const MachineState& state) override {

@@ -316,10 +316,10 @@ class RdbInput {
   // Estimated CPU cost of unpacking one element, in units of about a nanosecond (base/budget.hpp).
   static constexpr std::uint64_t kWorkPerElement = 60;
   // Limits the total CPU cost of reading. Even a small input can unpack to very many elements.
-  void set_work_limit(std::uint64_t max_bytes) { max_work_units_ = max_bytes; }
+  void set_work_limit(std::uint64_t max_work_units) { max_work_units_ = max_work_units; }
   // Adds to the CPU cost of reading. Reading fails once the cost exceeds the work limit.
-  void charge_work(std::uint64_t bytes) {
-    used_work_units_ += bytes;
+  void charge_work(std::uint64_t work_units) {
+    used_work_units_ += work_units;
     if (used_work_units_ > max_work_units_) fail(Error{"it takes too long to read"});
   }
   [[nodiscard]] std::uint64_t used_work_units() const { return used_work_units_; }

@@ -467,11 +467,11 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
 inline std::optional<ClusterMembership> Membership::record_with_upgraded_version(
     const std::function<bool(NodeId)>& is_connected) const {
   ClusterVersion version = self_.max_cluster_version();
-  if (!record_ || version <= cluster_version() || self_.holds_version) return std::nullopt;
+  if (!record_ || version <= cluster_version() || self_.blocks_version_upgrade) return std::nullopt;
   for (const auto& [id, info] : record_->members) {
     if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
     const auto peer = peer_hellos_.find(id);
-    if (peer == peer_hellos_.end() || !is_connected(id) || peer->second.holds_version)
+    if (peer == peer_hellos_.end() || !is_connected(id) || peer->second.blocks_version_upgrade)
       return std::nullopt;
     version = std::min(version, peer->second.max_cluster_version());
   }

@@ -254,7 +254,8 @@ class SnapshotExchange final : public SnapshotSender {
     if (now_ms - hold.last_reachable_at_ms > raft.config().keep_log_for_ms) return false;
     if (peer->needs_snapshot || outgoing_transfers_.contains(route)) return true;
     const SnapshotStore& store = dependencies_.store;
-    return peer->match_index <= store.cut_point(route.first, options_.max_log_size_bytes) ||
+    return peer->match_index <=
+               store.compaction_index_for_size(route.first, options_.max_log_size_bytes) ||
            peer->match_index < store.log_stats(route.first).first_index;
   }
   // Stops transfers if this node no longer leads the group, or if the receiver is no longer a
@@ -431,11 +432,11 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
     share_bytes = std::min(share_bytes, early_compaction_threshold_bytes());
   const std::uint64_t max_bytes = effective_log_limit_bytes(group);
   const bool too_long = log.size_bytes > max_bytes;
-  if (too_long) to = std::max(to, dependencies_.store.cut_point(group, max_bytes));
+  if (too_long) to = std::max(to, dependencies_.store.compaction_index_for_size(group, max_bytes));
   const bool has_many_entries =
       to > cut && to - cut > kSnapshotIntervalsBeforeFlush * options_.snapshot_interval_entries;
   if (to > log.durable_applied_index && (has_many_entries || log.size_bytes > share_bytes)) {
-    dependencies_.store.write_soon(group);
+    dependencies_.store.request_flush(group);
   }
   to = std::min(to, log.durable_applied_index);
   if (to <= cut) return;
@@ -449,7 +450,7 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
   }
   requested_compaction_indexes_[group] = to;
   last_compaction_at_ms_[group] = dependencies_.clock.now_ms();
-  dependencies_.store.cut_log(group, to);
+  dependencies_.store.compact_log(group, to);
 }
 
 // ---- Sending ------------------------------------------------------------------------------------

@@ -39,14 +39,15 @@ class SnapshotStore {
 
   [[nodiscard]] virtual LogStats log_stats(GroupId group) const = 0;
   // Returns the index up to which the log must be deleted so that about `keep_size_bytes` remain.
-  [[nodiscard]] virtual Index cut_point(GroupId group, std::uint64_t keep_size_bytes) const = 0;
+  [[nodiscard]] virtual Index compaction_index_for_size(GroupId group,
+                                                        std::uint64_t keep_size_bytes) const = 0;
   // Returns the approximate size of the log's entries up to and including `last`.
   [[nodiscard]] virtual std::uint64_t log_size_until(GroupId group, Index last) const = 0;
   // Removes the applied entries up to and including `to`, once the applied state is durable. The
-  // store then calls StoreEvents::on_log_cut().
-  virtual void cut_log(GroupId group, Index to) = 0;
+  // store then calls StoreEvents::on_log_compacted().
+  virtual void compact_log(GroupId group, Index to) = 0;
   // Starts flushing the group's applied changes to disk, so that the group's log can be compacted.
-  virtual void write_soon(GroupId group) = 0;
+  virtual void request_flush(GroupId group) = 0;
   // Returns whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
   // Returns whether the disk is so full that snapshots should be deleted to leave room for

@@ -90,7 +90,7 @@ enum class ValueType : std::uint8_t {
 struct StoredValue {
   ValueType type = ValueType::kString;
   std::string_view data;
-  std::uint64_t created_at_ms = 0;  // milliseconds since 1970, by the leader's clock
+  std::uint64_t written_at_ms = 0;  // milliseconds since 1970, by the leader's clock
   std::optional<std::uint64_t> expires_at_ms;
   Index mod_index;  // index of the log entry that last changed the value
 };
@@ -518,9 +518,9 @@ struct Hello {
   std::string http_addr;              // the address of the sender's HTTP endpoint; empty: none
   // The node that the sender wants to reach; any other node refuses the stream. 0: any node.
   NodeId to;
-  std::uint32_t shards = 0;    // the number of shards; 0: the shard map is not known yet
-  std::string zone = {};       // the sender's failure zone (setting node.zone)
-  bool holds_version = false;  // the sender blocks upgrades: cluster.auto_upgrade is false
+  std::uint32_t shards = 0;             // the number of shards; 0: the shard map is not known yet
+  std::string zone = {};                // the sender's failure zone (setting node.zone)
+  bool blocks_version_upgrade = false;  // the sender blocks upgrades: cluster.auto_upgrade is false
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
     return cluster_version_of_record(max_record_version);

@@ -646,10 +646,10 @@ inline void restore(WriteCall& call) {
     call.reply.error("ERR Bad data format");
   if (call.is_validation_only()) return;
   const BudgetedBatch& rows = call.keys->rows();
-  const std::uint64_t min_work_bytes = rows.used_work_units() + input->used_work_units();
+  const std::uint64_t min_work_units = rows.used_work_units() + input->used_work_units();
   if (is_valid) restore_key(call, *options, *value);
   (void)call.keys->try_charge_work_since_version(
-      ClusterVersion::k1_1, min_work_bytes - std::min(min_work_bytes, rows.used_work_units()));
+      ClusterVersion::k1_1, min_work_units - std::min(min_work_units, rows.used_work_units()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------

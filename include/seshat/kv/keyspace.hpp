@@ -582,7 +582,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   StoredValue next;
   next.type = type;
   next.data = data;
-  next.created_at_ms = machine_state_.time_ms;
+  next.written_at_ms = machine_state_.time_ms;
   next.expires_at_ms = expires_at_ms;
   next.mod_index = entry_index_;
   mark_old_pages_as_garbage(next);

@@ -426,9 +426,9 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
   const std::string_view bytes = detail::entry_payload(entry);
-  const bool is_guarded = access_state_writer_->version != 0;
+  const bool has_access_state = access_state_writer_->version != 0;
   const bool is_recorded =
-      is_guarded && access_state_writer_->ownership->role == Ownership::Role::kSending &&
+      has_access_state && access_state_writer_->ownership->role == Ownership::Role::kSending &&
       move_change_recorder_.is_recording(access_state_writer_->ownership->move);
   if (is_recorded)
     move_change_recorder_.begin_log_entry(batch, *access_state_writer_->ownership, state_);
@@ -436,7 +436,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
                 budget_for_operation(decoded_operation_, bytes.size(), options.is_urgent,
                                      cost.is_first_entry));
   if (is_recorded) keys.attach_observer(move_change_recorder_);
-  if (is_guarded) keys.set_collection_id_prefix(access_state_writer_->ownership->id_tag);
+  if (has_access_state) keys.set_collection_id_prefix(access_state_writer_->ownership->id_tag);
   keys.attach_observer(ready_key_reports_);
   keys.attach_observer(changed_key_reports_);
   keys.attach_observer(key_access_times_);
@@ -444,8 +444,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   keys.attach_observer(key_event_collector_);
   const bool is_awaited = options.awaited.includes(entry.index);
   Result<Outcome> outcome =
-      !is_guarded || access_state_writer_.try_admit_entry(decoded_operation_, entry.index,
-                                                          keys.unbudgeted_rows())
+      !has_access_state || access_state_writer_.try_admit_entry(decoded_operation_, entry.index,
+                                                                keys.unbudgeted_rows())
           ? apply_operation({decoded_operation_, keys, options, is_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
                     .reply = std::string(is_awaited ? bytes : ""),
@@ -482,11 +482,11 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
 inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcome,
                                                  const ApplyOptions& options, BatchCost& cost) {
   const BudgetedBatch& rows = keys.rows();
-  const std::uint64_t counted_bytes =
+  const std::uint64_t counted_work_units =
       std::min(rows.used_work_units(), rows.budget().max_work_units);
   const std::uint64_t work_units =
-      counted_bytes + keys.script_compile_tracker().uncharged_work_units;
-  outcome.was_slow = counted_bytes > kSlowEntryWorkThreshold;
+      counted_work_units + keys.script_compile_tracker().uncharged_work_units;
+  outcome.was_slow = counted_work_units > kSlowEntryWorkThreshold;
   cost.size_bytes +=
       outcome.reply.size() + outcome.called_commands.size() + keys.charged_memory_bytes();
   cost.work_units += work_units;

@@ -92,7 +92,7 @@ inline constexpr std::uint64_t kMaxExpiryBackdatingMs = 5000;
   if (has_field_expiry_times(value))
     first_expiry_ms = std::min(first_expiry_ms, field_expiry_times(value).first_expiry_ms);
   return std::max(first_expiry_ms,
-                  value.created_at_ms - std::min(value.created_at_ms, kMaxExpiryBackdatingMs));
+                  value.written_at_ms - std::min(value.written_at_ms, kMaxExpiryBackdatingMs));
 }
 
 // Returns kAbsent if the value has expired by the state machine's clock. Returns kExpiryPending if

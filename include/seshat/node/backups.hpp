@@ -464,7 +464,7 @@ class BackupService final : public BackupSource {
     if (environment_.routing.is_unsharded_cluster()) return begin_backup_of_groups(groups, begun);
     // Start flushing the applied changes to RocksDB now. Taking the snapshots requires that flush,
     // so an early start shortens the time for which writes are blocked.
-    for (const GroupId group : groups) environment_.storage.write_soon(group);
+    for (const GroupId group : groups) environment_.storage.request_flush(group);
     const TransactionId hold = environment_.coordinator->next_transaction_id();
     const auto frozen = [=, this,
                          shards = environment_.routing.shards()](Result<StartedBackup> start) {

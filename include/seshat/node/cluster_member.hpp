@@ -410,7 +410,7 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .to = {},
 
                     .zone = environment_.config.node.zone,
-                    .holds_version = !environment_.config.cluster.auto_upgrade},
+                    .blocks_version_upgrade = !environment_.config.cluster.auto_upgrade},
                    environment_.storage.is_new()},
                   {}),
       new_cluster_id_(to_padded_hex(environment_.random())) {
@@ -455,7 +455,7 @@ inline Result<void> ClusterMember::resolve_origin() {
   // because its settings may have changed since the first start.
   const bool was_alone =
       !resolved->origin.has_join_address() && resolved->origin.founders.size() == 1;
-  storage.set_ends_on_damage(
+  storage.set_stops_on_corruption(
       membership_.record() ? membership_.desired_configuration().voters.size() > 1 : !was_alone);
   return {};
 }
@@ -818,7 +818,7 @@ inline void ClusterMember::on_metadata_read(
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(record.cluster_id);
   membership_.set_record(record);
   refresh_hello_and_voting();  // update the handshake before dialing the new peers
-  storage.set_ends_on_damage(membership_.desired_configuration().voters.size() > 1);
+  storage.set_stops_on_corruption(membership_.desired_configuration().voters.size() > 1);
   if (joiner_ && membership_.is_self_recorded_as_member()) end_joining();
   refresh_peers();
   disconnect_refused_peers();

@@ -95,7 +95,7 @@ class LocalGroups final : public LogStore {
     return batching_policy_.deadline();
   }
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
-  void set_cpu_saturated(bool is_short) { batching_policy_.set_enabled(is_short); }
+  void set_cpu_saturated(bool is_saturated) { batching_policy_.set_enabled(is_saturated); }
   [[nodiscard]] const BatchingPolicy& batching_policy() const { return batching_policy_; }
   // Begins the shutdown: all groups refuse proposals from now on.
   void begin_stop() {

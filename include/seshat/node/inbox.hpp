@@ -68,7 +68,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.groups.replica(group).on_entries_fetched(peer, prev_log_term, entries);
     });
   }
-  void on_log_cut(GroupId group, Index first_index) override {
+  void on_log_compacted(GroupId group, Index first_index) override {
     environment_.mailbox.push([this, group, first_index] {
       environment_.snapshot_exchange.on_log_compacted(group, first_index);
     });

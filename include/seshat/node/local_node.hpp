@@ -102,7 +102,7 @@ class LocalNode {
   // Passes the output of this event loop iteration to the disk and the network.
   virtual void end_loop_iteration() = 0;
   // Sets whether the machine is short of CPU time. If it is, writes are delayed to form batches.
-  virtual void set_cpu_saturated(bool is_short) = 0;
+  virtual void set_cpu_saturated(bool is_saturated) = 0;
   // Returns the time at which delayed proposals are due. Call end_loop_iteration() by then to send
   // them. Returns nullopt if no proposal is delayed.
   [[nodiscard]] virtual std::optional<std::chrono::steady_clock::time_point> batch_deadline()

@@ -264,7 +264,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // Returns how long a snapshot's sender may be silent: the liveness timeout, plus the time to send
   // a value of maximum size at 4 MB/s.
   [[nodiscard]] std::uint64_t snapshot_chunk_timeout_ms() const {
-    return options.liveness_timeout_ms + options.limits.configured_message_size_bytes / 4096;
+    return options.liveness_timeout_ms + options.limits.max_configured_message_bytes / 4096;
   }
   // Logs a fault of another node, at most one line a second.
   void log_peer_fault(std::string_view what, NodeId peer, std::string_view from);

@@ -154,7 +154,7 @@ struct PeerQueueLimits {
   std::size_t max_message_size_bytes = 2040u << 20;
   // The size of the largest message that the configured limits allow. A peer on release 1.0 accepts
   // nothing larger.
-  std::size_t configured_message_size_bytes = 32u << 20;
+  std::size_t max_configured_message_bytes = 32u << 20;
   // The preferred size of a frame. The send window can lower it. Each kind of message may fill a
   // quarter of a frame, and a larger value is sent in pieces.
   std::size_t target_frame_size_bytes = 1u << 20;
@@ -424,7 +424,7 @@ class PeerLink {
   [[nodiscard]] bool is_too_large_for_peer(std::size_t size_bytes) const {
     return size_bytes > (peer_protocol_version_ >= kLargeMessageProtocolVersion
                              ? limits_.max_message_size_bytes
-                             : limits_.configured_message_size_bytes);
+                             : limits_.max_configured_message_bytes);
   }
   // Returns whether the AppendEntries has a payload so large that it must be sent in pieces.
   [[nodiscard]] bool needs_splitting(const QueuedAppend& queued) const;

@@ -121,7 +121,7 @@ class IncomingPeerStream final : public IncomingStream,
   }
   // Returns whether this node's outgoing stream has recently told the peer that the peer's frames
   // arrive (Frame::heard). If so, this incoming stream need not send a keepalive.
-  [[nodiscard]] bool has_recently_acked_peer() {
+  [[nodiscard]] bool has_recently_confirmed_receipt() {
     NodeId from;
     {
       const std::lock_guard lock(mutex_);
@@ -129,7 +129,7 @@ class IncomingPeerStream final : public IncomingStream,
     }
     const std::shared_ptr<Peer> peer = core_->find_peer(from);
     const std::shared_ptr<OutgoingPeerStream> ours = peer ? peer->current_stream() : nullptr;
-    return ours && ours->has_recently_acked_peer();
+    return ours && ours->has_recently_confirmed_receipt();
   }
   // Sends the handshake reply, which accepts or refuses the stream.
   void send_hello_reply(HelloReply reply);
@@ -164,7 +164,7 @@ class IncomingPeerStream final : public IncomingStream,
 
 inline void IncomingPeerStream::tick() {
   const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
-  const bool is_confirmed = has_recently_acked_peer();
+  const bool is_confirmed = has_recently_confirmed_receipt();
   const char* failure_reason = nullptr;
   {
     const std::lock_guard lock(mutex_);

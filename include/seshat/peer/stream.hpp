@@ -73,10 +73,10 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   // Returns whether this stream has recently told the peer that the peer's frames arrive
   // (Frame::heard). Returns false while this stream is busy with bulk data, which may delay that
   // confirmation.
-  [[nodiscard]] bool has_recently_acked_peer() const {
+  [[nodiscard]] bool has_recently_confirmed_receipt() const {
     const std::lock_guard lock(peer_.mutex);
-    return !peer_.link.is_carrying_bulk_data() && last_ack_sent_at_ms_ &&
-           core_->now_ms() - *last_ack_sent_at_ms_ < core_->keepalive_interval_ms;
+    return !peer_.link.is_carrying_bulk_data() && last_receipt_confirmed_at_ms_ &&
+           core_->now_ms() - *last_receipt_confirmed_at_ms_ < core_->keepalive_interval_ms;
   }
   [[nodiscard]] bool is_established() const override {
     const std::lock_guard lock(peer_.mutex);
@@ -148,7 +148,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   std::uint64_t last_received_at_ms_ = 0;
   std::uint64_t last_write_at_ms_ = 0;
   // When this stream last told the peer that the peer's frames arrive (Frame::heard).
-  std::optional<std::uint64_t> last_ack_sent_at_ms_;
+  std::optional<std::uint64_t> last_receipt_confirmed_at_ms_;
   // The id by which the heartbeat connection refers to this stream. The id is 0 if the peer accepts
   // no heartbeat connection.
   std::uint64_t stream_token_ = 0;
@@ -195,7 +195,7 @@ inline void OutgoingPeerStream::write_queued_frames() {
     if (!frame) return;
     is_writing_ = true;
     last_write_at_ms_ = core_->now_ms();
-    if (frame->heard) last_ack_sent_at_ms_ = last_write_at_ms_;
+    if (frame->heard) last_receipt_confirmed_at_ms_ = last_write_at_ms_;
     lock.unlock();
     write_buffer_ = to_grpc_buffer(encode_message(*frame, size_bytes));
     if (!try_write_inline(write_buffer_)) return;

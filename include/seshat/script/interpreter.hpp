@@ -269,8 +269,8 @@ inline int add_error_location(lua_State* lua) {
     is_in_script = std::string_view(where.what) != "C";
   }
   if (is_in_script) {
-    text += " script: " + Runtime::from_lua_state(lua).script_sha1 + ", on " + where.source + ":" +
-            std::to_string(where.currentline) + ".";
+    text += " script: " + Runtime::from_lua_state(lua).script_id_for_errors + ", on " +
+            where.source + ":" + std::to_string(where.currentline) + ".";
   }
   push_string(lua, text);
   return 1;
@@ -572,7 +572,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   }
   runtime_.arena.set_limit_bytes(limits.max_memory_bytes);
   runtime_.host = &commands;
-  runtime_.script_sha1 = script.function_name.value_or(script.sha1);
+  runtime_.script_id_for_errors = script.function_name.value_or(script.sha1);
   runtime_.begin_script(lua_, limits.max_steps, limits.seed);
   if (prepared->needs_exact_metering) runtime_.enable_exact_metering();
   const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptRegionOffset;

@@ -280,7 +280,7 @@ class Runtime {
   ScriptHost* host = nullptr;  // runs redis.call(); null while a library is being loaded
   // The functions registered by redis.register_function(). Null unless a library is being loaded.
   std::vector<LibraryFunction>* registered_functions = nullptr;
-  std::string script_sha1;
+  std::string script_id_for_errors;
   // RESP version of redis.call() replies.
   resp::Protocol protocol = resp::Protocol::kResp2;
   Random random;

@@ -401,7 +401,7 @@ inline Clients::Clients(Dependencies environment, const Config& config)
   disconnects_on_unknown_outcome_ =
       config.client.on_unknown_outcome == Config::UnknownOutcomePolicy::kDisconnect;
   if (!dependencies_.store.has_loaded_acl_users()) {
-    access_control_.users.restrict_until_users_loaded(all_commands());
+    access_control_.users.restrict_until_cluster_users_loaded(all_commands());
     access_control_.should_wait_for_acl_users = true;
   }
   io_threads_.start(config.node.threads - 1);
@@ -409,7 +409,7 @@ inline Clients::Clients(Dependencies environment, const Config& config)
 
 // Closes all sockets. The node is already destroyed, so no request may be executed any more.
 inline Clients::~Clients() {
-  io_threads_.stop_and_drop_events();
+  io_threads_.stop_threads();
   asio::error_code ignored;
   for (auto& [id, client] : clients_) client->socket.close(ignored);
   for (const ClientPtr& client : lingering_clients_) client->socket.close(ignored);

@@ -171,7 +171,7 @@ class IoThreads {
   // sockets directly.
   void stop();
   // Stops the I/O threads without handling their remaining events.
-  void stop_and_drop_events() {
+  void stop_threads() {
     for (const auto& thread : threads_) thread->stop();
   }
 
@@ -291,7 +291,7 @@ inline void IoThreads::submit_tasks() {
 }
 
 inline void IoThreads::stop() {
-  stop_and_drop_events();
+  stop_threads();
   do {
     remaining_event_budget_ = kMaxHandlersPerIteration;
     handle_thread_events();

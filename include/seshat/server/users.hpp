@@ -78,7 +78,7 @@ class Users {
   // Restricts access until a new node has loaded the cluster's ACL users. Those users can't log in
   // yet, and the default user may only query the node's state. mark_cluster_users_loaded() lifts
   // the restriction.
-  void restrict_until_users_loaded(CommandTable commands) {
+  void restrict_until_cluster_users_loaded(CommandTable commands) {
     constexpr std::string_view kRestrictedAclRules =
         "+acl|whoami +client|getname +client|id +client|info +client|reply +client|setinfo "
         "+client|setname +cluster -cluster|countkeysinslot -cluster|getkeysinslot +command +echo "
@@ -88,7 +88,7 @@ class Users {
         acl::default_user(), std::make_shared<const Permissions>(
                                  *Permissions::from_rules_text(kRestrictedAclRules, commands))};
   }
-  // Undoes restrict_until_users_loaded().
+  // Undoes restrict_until_cluster_users_loaded().
   void mark_cluster_users_loaded() { restricted_default_account_.reset(); }
   // Returns whether access is restricted because this new node still waits for its cluster's users.
   [[nodiscard]] bool is_awaiting_cluster_users() const {

@@ -44,7 +44,7 @@ enum class PostgresState : std::uint8_t {
 
 // What a node periodically tells the other nodes about its PostgreSQL server.
 struct PostgresReport {
-  // The value of `needs_from` or `archives_from` if the node needs no WAL from the Raft log.
+  // The value of `first_needed_piece` or `first_unarchived_piece` if the node needs no WAL from the Raft log.
   static constexpr std::uint64_t kNoWalNeeded = ~std::uint64_t{0};
 
   PostgresState state = PostgresState::kWaiting;
@@ -55,23 +55,23 @@ struct PostgresReport {
   RandomId database = 0;
   // The number of the first WAL piece (chunk of WAL in the Raft log) that the node's WAL files may
   // lack.
-  std::uint64_t needs_from = 0;
+  std::uint64_t first_needed_piece = 0;
   bool can_lead = false;  // the node could run the primary if it became the Raft leader
   bool disk_low = false;
-  Term primary_in = {};   // the Raft term in which the node runs the primary; 0: none
-  RandomId timeline = 0;  // the current WAL timeline, as far as the node knows
+  Term primary_term = {};  // the Raft term in which the node runs the primary; 0: none
+  RandomId timeline = 0;   // the current WAL timeline, as far as the node knows
   bool admits_clients = false;
   // The Raft term in which the node has a usable PostgreSQL replica; 0: it has none.
-  Term replica_in = {};
+  Term replica_term = {};
   // The Raft term in which the node, as leader, lets other nodes clone its PostgreSQL replica; 0:
   // none. A leader offers this when too few nodes have a replica for it to promote its own.
-  Term source_in = {};
+  Term clone_source_term = {};
   // Whether the node's data directory can start as the primary without a promotion.
   bool can_resume = false;
   // Whether the node's PostgreSQL runs, and has caught up with the replicated WAL.
   bool is_current = false;
   // The number of the first WAL piece that the node has not archived yet.
-  std::uint64_t archives_from = 0;
+  std::uint64_t first_unarchived_piece = 0;
   // The fields below are mainly for operators.
   Lsn position = 0;             // WAL position replayed; on the primary, the end of the WAL
   std::uint64_t lag_bytes = 0;  // size of the committed WAL that is not replayed yet
@@ -107,7 +107,7 @@ class PostgresReportTable {
   [[nodiscard]] const PostgresReport* primary_report(const RaftGroupView& view,
                                                      std::uint64_t now_ms) const {
     const PostgresReport* leader = fresh_report_of(view.leader, now_ms);
-    return leader != nullptr && leader->primary_in == view.term ? leader : nullptr;
+    return leader != nullptr && leader->primary_term == view.term ? leader : nullptr;
   }
 
   // Returns the other voters whose PostgreSQL replica has all WAL pieces numbered below `first`.
@@ -118,8 +118,9 @@ class PostgresReportTable {
     std::vector<NodeId> found = view.voters;
     std::erase_if(found, [&](NodeId voter) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
-      return voter == view.self || report == nullptr || report->replica_in != view.term ||
-             report->database != view.wal_metadata.database.token || report->needs_from < first;
+      return voter == view.self || report == nullptr || report->replica_term != view.term ||
+             report->database != view.wal_metadata.database.token ||
+             report->first_needed_piece < first;
     });
     return found;
   }
@@ -149,9 +150,9 @@ class PostgresReportTable {
     for (const NodeId voter : view.voters) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
       if (report == nullptr || report->database == 0) continue;
-      if (voter != view.self && report->replica_in != view.term) continue;
+      if (voter != view.self && report->replica_term != view.term) continue;
       if (report->database == view.wal_metadata.database.token)
-        synced.push_back(report->needs_from);
+        synced.push_back(report->first_needed_piece);
     }
     const std::size_t majority = raft::majority_of(view.voters.size());
     if (synced.size() < majority) return std::nullopt;
@@ -172,8 +173,9 @@ class PostgresReportTable {
       const auto found = latest_reports_.find(member);
       const PostgresReport* report =
           found == latest_reports_.end() ? nullptr : &found->second.report;
-      needed =
-          report == nullptr ? 0 : std::min({needed, report->needs_from, report->archives_from});
+      needed = report == nullptr
+                   ? 0
+                   : std::min({needed, report->first_needed_piece, report->first_unarchived_piece});
     }
     if (log.retained_bytes() > max_kept_bytes) {
       const std::uint64_t piece_bytes =

@@ -359,18 +359,19 @@ inline PostgresReport PostgresSupervisor::own_report() const {
   report.problem = describe_problem();
   const bool is_usable = has_database_copy() && !is_data_damaged_;
   if (is_usable) report.database = local_copy_metadata_.database;
-  if (is_usable && local_copy_role_ == CopyRole::kReplica) report.replica_in = group_view_.term;
+  if (is_usable && local_copy_role_ == CopyRole::kReplica) report.replica_term = group_view_.term;
   if (group_view_.is_ready_leader && postgres_state_ == LifecycleState::kReplica)
-    report.source_in = term_as_clone_source_;
+    report.clone_source_term = term_as_clone_source_;
   report.can_resume = is_usable && local_copy_role_ == CopyRole::kPrimary;
   report.is_current = is_serving_as_primary_ || has_replica_caught_up_;
-  report.archives_from = first_unarchived_piece_;
-  report.needs_from = PostgresReport::kNoWalNeeded;
+  report.first_unarchived_piece = first_unarchived_piece_;
+  report.first_needed_piece = PostgresReport::kNoWalNeeded;
   if (postgres_state_ == LifecycleState::kCopying)
-    report.needs_from = pending_copy_metadata_.next_piece;
+    report.first_needed_piece = pending_copy_metadata_.next_piece;
   const bool may_have_copy = local_copy_role_ == CopyRole::kUnknown &&
                              local_copy_metadata_.kind != LocalCopyMetadata::Kind::kNone;
-  if (has_database_copy() || may_have_copy) report.needs_from = local_copy_metadata_.next_piece;
+  if (has_database_copy() || may_have_copy)
+    report.first_needed_piece = local_copy_metadata_.next_piece;
   report.can_lead = local_postgres_build_ && (has_database_copy() || may_create_database()) &&
                     !group_view_.is_stopping && now_ms_ >= leadership_cooldown_until_ms_;
   report.disk_low = group_view_.is_disk_low;
@@ -378,7 +379,7 @@ inline PostgresReport PostgresSupervisor::own_report() const {
   report.lag_bytes = postgres_state_ == LifecycleState::kReplica ? replay_lag_bytes_ : 0;
   report.timeline = group_view_.wal_metadata.current_timeline().token;
   if (!is_serving_as_primary_) return report;
-  report.primary_in = term_as_primary_;
+  report.primary_term = term_as_primary_;
   report.admits_clients = group_view_.wal_metadata.is_established;
   return report;
 }
@@ -473,7 +474,7 @@ inline void PostgresSupervisor::maybe_begin_leader_transfer() {
   if (to == NodeId{})
     to = node_reports_.best_next_leader(group_view_, !group_view_.transfer_target, now_ms_);
   const PostgresReport* next = node_reports_.fresh_report_of(to, now_ms_);
-  if (next == nullptr || next->replica_in != group_view_.term || !next->can_lead ||
+  if (next == nullptr || next->replica_term != group_view_.term || !next->can_lead ||
       !next->is_current)
     return;
   leadership_transfer_ = LeadershipTransfer{
@@ -626,9 +627,9 @@ inline void PostgresSupervisor::step_as_follower() {
   const PostgresReport* leader = group_view_.leader == group_view_.self
                                      ? nullptr
                                      : node_reports_.fresh_report_of(group_view_.leader, now_ms_);
-  const bool from_replica = leader != nullptr && leader->source_in == group_view_.term;
+  const bool from_replica = leader != nullptr && leader->clone_source_term == group_view_.term;
   const bool can_copy = leader != nullptr &&
-                        (from_replica || leader->primary_in == group_view_.term) &&
+                        (from_replica || leader->primary_term == group_view_.term) &&
                         leader->timeline == group_view_.wal_metadata.current_timeline().token;
   const bool is_useless = local_copy_role_ == CopyRole::kNone ||
                           local_copy_role_ == CopyRole::kFormerPrimary ||

@@ -40,7 +40,7 @@ class PageSweeper {
  public:
   // Finds the rows in `rows` that mark a collection as deleted, and remembers them for sweeping.
   // The caller must write `rows` to `generation` before the next sweep_one_batch().
-  void track_deletion_markers(const DataGeneration& generation, const RowTable& rows) {
+  void track_garbage_markers(const DataGeneration& generation, const RowTable& rows) {
     const std::uint32_t family = generation.column_family().GetID();
     if (std::exchange(column_family_id_, family) != family) {
       sweep_position_by_marker_.clear();
@@ -62,7 +62,7 @@ class PageSweeper {
   // newer rows in the write-behind buffer.
   [[nodiscard]] rocksdb::Status sweep_one_batch(StoreDatabase& database,
                                                 const DataGeneration& generation) {
-    track_deletion_markers(generation, {});
+    track_garbage_markers(generation, {});
     const ColumnFamilyMap map(database.db(), generation.column_family(), ReadTier::kDisk);
     rocksdb::WriteBatch batch;
     bool ok = !sweep_position_by_marker_.empty() || find_deletion_markers(map);

@@ -168,12 +168,12 @@ class RowCache {
   [[nodiscard]] bool get(std::string_view key, std::string& value) {
     if (partition_limit_bytes_ == 0) return false;
     const std::uint64_t hash = RowTable::hash_of(key);
-    Partition& shard = partition_of(hash);
+    Partition& partition = partition_of(hash);
     CompactRowTable evicted;
-    const std::lock_guard lock(shard.mutex);
-    if (shard.young_rows.get(hash, key, value)) return true;
-    if (!shard.old_rows.get(hash, key, value)) return false;
-    put(shard, hash, key, value, evicted);
+    const std::lock_guard lock(partition.mutex);
+    if (partition.young_rows.get(hash, key, value)) return true;
+    if (!partition.old_rows.get(hash, key, value)) return false;
+    put(partition, hash, key, value, evicted);
     return true;
   }
 
@@ -190,13 +190,13 @@ class RowCache {
   void put_unless_stale(std::string_view key, std::string_view value, std::uint64_t version) {
     if (!is_cacheable_size(key.size() + value.size()) || has_uncached_prefix(key)) return;
     const std::uint64_t hash = RowTable::hash_of(key);
-    Partition& shard = partition_of(hash);
+    Partition& partition = partition_of(hash);
     CompactRowTable evicted;
-    const std::lock_guard lock(shard.mutex);
+    const std::lock_guard lock(partition.mutex);
     // Check the size again under the lock. The cache may have been disabled since the first check.
     // Writes do not update a disabled cache, so the row would go stale.
     const bool still_fits = is_cacheable_size(key.size() + value.size());
-    if (still_fits && write_version_ == version) put(shard, hash, key, value, evicted);
+    if (still_fits && write_version_ == version) put(partition, hash, key, value, evicted);
   }
   // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
   // buffer until this call returns. If a concurrent reader tries to cache an old value, either
@@ -207,17 +207,17 @@ class RowCache {
     for (const RowTable::Row& row : rows) {
       if (has_uncached_prefix(row.key())) continue;
       const std::uint64_t hash = RowTable::hash_of(row.key());
-      Partition& shard = partition_of(hash);
+      Partition& partition = partition_of(hash);
       CompactRowTable evicted;
-      const std::lock_guard lock(shard.mutex);
+      const std::lock_guard lock(partition.mutex);
       const bool is_wanted = row.size_bytes() <= kMaxWriteThroughRowBytes ||
-                             shard.young_rows.contains(hash, row.key()) ||
-                             shard.old_rows.contains(hash, row.key());
+                             partition.young_rows.contains(hash, row.key()) ||
+                             partition.old_rows.contains(hash, row.key());
       if (row.is_tombstone() || !is_wanted || !is_cacheable_size(row.size_bytes())) {
-        shard.young_rows.erase(hash, row.key());
-        shard.old_rows.erase(hash, row.key());
+        partition.young_rows.erase(hash, row.key());
+        partition.old_rows.erase(hash, row.key());
       } else {
-        put(shard, hash, row.key(), row.value(), evicted);
+        put(partition, hash, row.key(), row.value(), evicted);
       }
     }
   }
@@ -235,9 +235,9 @@ class RowCache {
   // Returns the approximate memory use.
   [[nodiscard]] std::size_t size_bytes() const {
     std::size_t size_bytes = 0;
-    for (const Partition& shard : partitions_) {
-      const std::lock_guard lock(shard.mutex);
-      size_bytes += shard.young_rows.size_bytes() + shard.old_rows.size_bytes();
+    for (const Partition& partition : partitions_) {
+      const std::lock_guard lock(partition.mutex);
+      size_bytes += partition.young_rows.size_bytes() + partition.old_rows.size_bytes();
     }
     return size_bytes;
   }
@@ -249,8 +249,7 @@ class RowCache {
   // evict too many other rows.
   static constexpr std::size_t kMaxWriteThroughRowBytes = 16 << 10;
 
-  // A partition of the cache with its own lock. Variables named `shard` refer to a Partition, not
-  // to a shard of the cluster.
+  // A partition of the cache with its own lock.
   struct Partition {
     mutable std::mutex mutex;    // guards the members below
     CompactRowTable young_rows;  // recently added or used rows
@@ -267,38 +266,37 @@ class RowCache {
   [[nodiscard]] bool has_uncached_prefix(std::string_view key) const {
     return !key.empty() && uncached_prefixes_.find(key.front()) != std::string::npos;
   }
-  // Adds a row to the partition `shard`. The caller holds its lock. Evicted rows are moved to
+  // Adds a row to `partition`. The caller holds its lock. Evicted rows are moved to
   // `evicted`, so that the caller can free them after unlocking.
-  void put(Partition& shard, std::uint64_t hash, std::string_view key, std::string_view value,
+  void put(Partition& partition, std::uint64_t hash, std::string_view key, std::string_view value,
            CompactRowTable& evicted) {
-    if (2 * shard.young_rows.size_bytes() >= partition_limit_bytes_) {
-      std::swap(evicted, shard.old_rows);
+    if (2 * partition.young_rows.size_bytes() >= partition_limit_bytes_) {
+      std::swap(evicted, partition.old_rows);
       if (evicted.size_bytes() != 0) has_filled_up_.store(true, std::memory_order_relaxed);
-      std::swap(shard.old_rows, shard.young_rows);
+      std::swap(partition.old_rows, partition.young_rows);
       const std::uint64_t pinned_hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
-      if (shard.old_rows.get(pinned_hash, pinned_key_, pinned_value))
-        shard.young_rows.put(pinned_hash, pinned_key_, pinned_value);
+      if (partition.old_rows.get(pinned_hash, pinned_key_, pinned_value))
+        partition.young_rows.put(pinned_hash, pinned_key_, pinned_value);
     }
-    shard.young_rows.put(hash, key, value);
+    partition.young_rows.put(hash, key, value);
   }
-  // Evicts rows, a whole hash table at a time, until no partition exceeds `shard_limit_bytes`.
-  void evict_to_limit(std::size_t shard_limit_bytes) {
-    for (Partition& shard : partitions_) {
+  // Evicts rows, a whole hash table at a time, until no partition exceeds `limit_bytes`.
+  void evict_to_limit(std::size_t limit_bytes) {
+    for (Partition& partition : partitions_) {
       // Declared before the lock, so that the evicted rows are freed after unlocking.
       CompactRowTable young_rows, old_rows;
-      const std::lock_guard lock(shard.mutex);
-      if (shard.young_rows.size_bytes() + shard.old_rows.size_bytes() <= shard_limit_bytes)
+      const std::lock_guard lock(partition.mutex);
+      if (partition.young_rows.size_bytes() + partition.old_rows.size_bytes() <= limit_bytes)
         continue;
       const std::uint64_t hash = RowTable::hash_of(pinned_key_);
       std::string pinned_value;
-      const bool has_pinned = shard.young_rows.get(hash, pinned_key_, pinned_value) ||
-                              shard.old_rows.get(hash, pinned_key_, pinned_value);
-      std::swap(old_rows, shard.old_rows);
-      if (shard.young_rows.size_bytes() > shard_limit_bytes)
-        std::swap(young_rows, shard.young_rows);
-      if (has_pinned && shard_limit_bytes != 0)
-        shard.young_rows.put(hash, pinned_key_, pinned_value);
+      const bool has_pinned = partition.young_rows.get(hash, pinned_key_, pinned_value) ||
+                              partition.old_rows.get(hash, pinned_key_, pinned_value);
+      std::swap(old_rows, partition.old_rows);
+      if (partition.young_rows.size_bytes() > limit_bytes)
+        std::swap(young_rows, partition.young_rows);
+      if (has_pinned && limit_bytes != 0) partition.young_rows.put(hash, pinned_key_, pinned_value);
     }
   }
 

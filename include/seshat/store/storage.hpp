@@ -42,8 +42,8 @@ class StoreEvents {
   // them.
   virtual void on_entries_fetched(GroupId group, NodeId peer, Term prev_log_term,
                                   std::vector<raft::Entry> entries) = 0;
-  // Reports that a log compaction (cut_log()) is durable. The log now begins at `first_index`.
-  virtual void on_log_cut(GroupId /*group*/, Index /*first_index*/) {}
+  // Reports that a log compaction (compact_log()) is durable. The log now begins at `first_index`.
+  virtual void on_log_compacted(GroupId /*group*/, Index /*first_index*/) {}
   // Reports that a snapshot is installed and durable, and the log is empty. Applying continues from
   // `state`.
   virtual void on_snapshot_installed(GroupId /*group*/, const MachineState& /*state*/) {}
@@ -76,7 +76,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
   // Sets whether corrupt data stops the node, instead of failing only the read that finds it.
   // Stopping is useful if other nodes have a replica of the data.
-  virtual void set_ends_on_damage(bool ends) = 0;
+  virtual void set_stops_on_corruption(bool ends) = 0;
   // Marks the data directory as unusable, so that the node can't start from it again. The mark is
   // durable on return. Returns the reason `why`, followed by advice for the operator.
   [[nodiscard]] virtual std::string reject_data(const std::string& why) = 0;

@@ -272,8 +272,7 @@ inline void WriteBehindFlusher::flush_batch_and_notify(
     const WriteBehindBuffer::FrozenChanges& frozen) {
   // Use `frozen.rows` before write_frozen_changes(), which hands their memory back to the buffer.
   const std::size_t rows_count = frozen.rows->size();
-  if (group.id != kSystemGroup)
-    group.page_sweeper.track_deletion_markers(*generation, *frozen.rows);
+  if (group.id != kSystemGroup) group.page_sweeper.track_garbage_markers(*generation, *frozen.rows);
   const rocksdb::Status status = write_frozen_changes(database, *generation, frozen);
   if (status.ok() && group.page_sweeper.has_work() && !group.is_sweeping_pages)
     schedule_page_sweep(database, group);

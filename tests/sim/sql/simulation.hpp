@@ -103,7 +103,7 @@ class Process final : Clock, LogStore, Transport, Applier, SnapshotSender, Leade
     keeper.step(world_.now_ms);
     stepped_at_ms_ = world_.now_ms;
     const sql::PostgresReport before = std::exchange(report, keeper.own_report());
-    if (report.state == before.state && report.replica_in == before.replica_in &&
+    if (report.state == before.state && report.replica_term == before.replica_term &&
         !world_.one_in(20))
       return;
     for (const NodeId to : members_) {
@@ -237,14 +237,14 @@ class Simulation {
            world_.now_ms >= std::max(a.cut_off_until_ms, b.cut_off_until_ms);
   }
   static bool is_primary(const Node& each) {
-    return each.process && each.process->report.primary_in != Term{} &&
+    return each.process && each.process->report.primary_term != Term{} &&
            each.postgres.activity() == sql::Postgres::LifecycleState::kPrimary;
   }
   PostgresModel* primary_for(Node& asking) {
     const NodeId leader = asking.process->keeper.group_view().leader;
     if (leader == NodeId{} || !node(leader).process) return nullptr;
     const bool is_source =
-        node(leader).process->report.source_in != Term{} &&
+        node(leader).process->report.clone_source_term != Term{} &&
         node(leader).postgres.activity() == sql::Postgres::LifecycleState::kReplica;
     const bool is_there =
         (is_source || is_primary(node(leader))) && are_connected(asking, node(leader));
@@ -424,7 +424,7 @@ class Simulation {
 
   // ---- Clients
   void serve(Node& each, bool has_clients) {
-    const Term term = each.process->report.primary_in;
+    const Term term = each.process->report.primary_term;
     const std::string_view visible = each.postgres.visible();
     std::erase_if(each.commits, [&](const Commit& commit) {
       if (commit.term == term && commit.end <= visible.size())
@@ -448,7 +448,7 @@ class Simulation {
       counts_.commits += is_commit ? 1 : 0;
     };
     SqlGroup& group = each.process->group;
-    const Term term = each.process->report.primary_in;
+    const Term term = each.process->report.primary_term;
     group.has_lease(term) ? check(true) : group.confirm_leadership(term, std::move(check));
   }
 

@@ -617,7 +617,7 @@ TEST_CASE("who leads one group and lags in the other leaves the members as they 
   town->run_until([&] { return town->state(4) == MemberState::kRemoved; });
   // It hears the leader again, but what it lacks was cut off, and no snapshot comes.
   for (const std::uint64_t id : {1, 3}) {
-    town->system.at(id).cut_log(town->system.raft(id).last_applied());
+    town->system.at(id).compact_log(town->system.raft(id).last_applied());
   }
   town->system.cut_off = {};
   town->lead(town->data, 2);
@@ -637,7 +637,7 @@ TEST_CASE("a node is not removed as long as its leader lags in a group", "[chang
   REQUIRE(town->data.raft(2).configuration().has(NodeId{5}));
   REQUIRE_FALSE(town->data.raft(1).configuration().has(NodeId{5}));
   for (const std::uint64_t id : {2, 3, 4}) {
-    town->data.at(id).cut_log(town->data.raft(id).last_applied());
+    town->data.at(id).compact_log(town->data.raft(id).last_applied());
   }
   town->data.cut_off = {NodeId{5}};  // and nobody takes it out there
   town->ask(1, AdminAction::kLeave, 5);

@@ -97,7 +97,7 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   Hello old = hello_of(3);
   old.max_record_version = record_format_version(ClusterVersion::k1_0);
   Hello holding = hello_of(3);
-  holding.holds_version = true;
+  holding.blocks_version_upgrade = true;
   for (const Hello& hello : {old, holding}) {
     CHECK_FALSE(one.why_peer_is_refused(hello));
     one.on_peer_accepted(hello);

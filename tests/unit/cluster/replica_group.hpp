@@ -99,7 +99,7 @@ struct Node final : LogStore, Transport, Applier, SnapshotSender, LeadershipObse
     }
   }
   // The log on disk begins behind `to` from now on.
-  void cut_log(Index to) {
+  void compact_log(Index to) {
     disk.erase(disk.begin(), disk.upper_bound(to));
     replica->on_log_compacted(to + 1);
   }

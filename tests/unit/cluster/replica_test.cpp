@@ -589,7 +589,7 @@ struct Left {
     snapshot.last_included_term = group.raft(leader).current_term();
     snapshot.configuration = group.raft(leader).configuration();
     // The last entry stays, for its term (raft::Raft::compactable_index).
-    group.at(leader).cut_log(snapshot.last_included_index - 1);
+    group.at(leader).compact_log(snapshot.last_included_index - 1);
     write(1);  // so that the log goes on behind it
     group.cut_off.clear();
     group.run_for(500);

@@ -284,7 +284,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
                           std::vector<raft::Entry> entries) override {
     post([this, peer, term, entries] { replica_->on_entries_fetched(peer, term, entries); });
   }
-  void on_log_cut(GroupId group, Index first_index) override {
+  void on_log_compacted(GroupId group, Index first_index) override {
     post([this, group, first_index] { exchange_->on_log_compacted(group, first_index); });
   }
   void on_snapshot_installed(GroupId group, const MachineState&) override {
@@ -481,7 +481,7 @@ TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is o
   }
   SECTION("also if the follower pauses at the last entry that the bound would delete") {
     site.follower_lags = true;
-    site.follower_match = site.store().cut_point(kData, 1 * kMegabyte);
+    site.follower_match = site.store().compaction_index_for_size(kData, 1 * kMegabyte);
     site.offered.answer_installed();
     REQUIRE(site.pass_until([&] { return !site.raft().peers().front().needs_snapshot; }));
     site.pass(1'000);

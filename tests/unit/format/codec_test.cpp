@@ -276,7 +276,7 @@ TEST_CASE("a stored value comes back, expiring or not", "[codec]") {
     const auto value = codec::decode_stored_value(bytes);
     REQUIRE(value);
     CHECK(value->data == "v");
-    CHECK(value->created_at_ms == 17);
+    CHECK(value->written_at_ms == 17);
     CHECK(value->expires_at_ms == expires);
     CHECK(value->mod_index == Index{5});
   }

@@ -170,7 +170,7 @@ TEST_CASE("a value knows the log entry and the leader's time that made it", "[st
   std::string storage;
   StoredValue value;
   REQUIRE(read_value(data.map, "b", storage, value) == Lookup::kFound);
-  CHECK(value.created_at_ms == 500);
+  CHECK(value.written_at_ms == 500);
   CHECK(value.mod_index == Index{2});
   CHECK(data.state().time_ms == 500);
 }

@@ -521,7 +521,7 @@ TEST_CASE("messages at the queue's bound are lost and counted") {
 }
 
 TEST_CASE("a node of 1.0 is sent no larger message than its settings provide for") {
-  PeerLink link({.configured_message_size_bytes = 5'000}, 1);
+  PeerLink link({.max_configured_message_bytes = 5'000}, 1);
   const PeerMessage large{{0}, append(1, 2, 1, std::string(6'000, 'v'))};
   link.on_connected(0, kLargeMessageProtocolVersion - 1);
   CHECK(link.push(large) == PeerLink::PushResult::kTooLarge);

@@ -513,7 +513,7 @@ TEST_CASE("a slow reader keeps its connection", "[waits]") {
   // So that the receiver's patience is the liveness timeout, and little more.
   nodes.to.peers.reset();
   PeerOptions options = options_of(2, free_port(), {});
-  options.limits.configured_message_size_bytes = 1 << 20;
+  options.limits.max_configured_message_bytes = 1 << 20;
   nodes.to.start(options);
   const auto reader = std::make_shared<MemoryReader>(rows_of(3000, 1000));
   reader->gate.close();
@@ -695,7 +695,7 @@ TEST_CASE("senders that say nothing are ended in time, and are bounded until the
   Transfers nodes;
   nodes.to.peers.reset();
   PeerOptions options = options_of(2, free_port(), {});
-  options.limits.configured_message_size_bytes = 1 << 20;
+  options.limits.max_configured_message_bytes = 1 << 20;
   nodes.to.start(options);
   std::vector<std::unique_ptr<RawStream>> silent;
   for (std::size_t i = 0; i < seshat::peer_detail::kMaxIncomingSnapshots; ++i) {

@@ -297,11 +297,11 @@ TEST_CASE("ACL LOG keeps only the beginning of what a client has sent", "[acl]")
   CHECK(entry.user.capacity() < 10'000);
 }
 
-// Until a new node has the data of its cluster (see Users::restrict_until_users_loaded()).
+// Until a new node has the data of its cluster (see Users::restrict_until_cluster_users_loaded()).
 TEST_CASE("a new node tells newcomers about itself, and nothing else", "[acl]") {
   Node node;
   AccessControl& access = node.server.access;
-  access.users.restrict_until_users_loaded(all_commands());
+  access.users.restrict_until_cluster_users_loaded(all_commands());
   Client client(node);
   CHECK(client.ask("PING") == "+PONG\r\n");
   for (const char* request : {"GET a", "SET a 1", "MULTI", "MONITOR", "SUBSCRIBE a", "CONFIG GET *",
@@ -316,7 +316,7 @@ TEST_CASE("a new node tells newcomers about itself, and nothing else", "[acl]") 
 TEST_CASE("requests of newcomers wait if the node will know its users soon", "[acl]") {
   Node node;
   AccessControl& access = node.server.access;
-  access.users.restrict_until_users_loaded(all_commands());
+  access.users.restrict_until_cluster_users_loaded(all_commands());
   access.should_wait_for_acl_users = true;
   Client client(node);
   CHECK(client.ask("PING\r\nGET a") == "+PONG\r\n");
@@ -333,7 +333,7 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
   AccessControl& access = node.server.access;
   const auto come_in = [&](std::string_view password, std::string_view rule) {
     access.default_user_password = password;
-    access.users.restrict_until_users_loaded(all_commands());
+    access.users.restrict_until_cluster_users_loaded(all_commands());
     Client client(node);
     client.ask("AUTH default s3cret");
     acl::User user = acl::default_user();

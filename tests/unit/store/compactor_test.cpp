@@ -258,7 +258,7 @@ TEST_CASE("the sweep of pages does not step over its own tombstones", "[store]")
     rows.put(garbage, "1");
     RowTable written;
     if (number != 0) written.put(garbage, "1");  // the first one is from before a restart
-    sweeper.track_deletion_markers(*rows.group().data.current_generation(), written);
+    sweeper.track_garbage_markers(*rows.group().data.current_generation(), written);
     while (sweeper.has_work())
       REQUIRE(sweeper.sweep_one_batch(rows.database, *rows.group().data.current_generation()).ok());
   }

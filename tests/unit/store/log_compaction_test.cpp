@@ -33,7 +33,7 @@ std::vector<raft::Entry> sets(std::uint64_t first, std::uint64_t last, std::uint
 // Cuts, and waits until it is durable; answers where the log begins then.
 Index cut(Node& node, Index to) {
   const std::size_t before = node.listener.cuts(kData).size();
-  node->cut_log(kData, to);
+  node->compact_log(kData, to);
   REQUIRE(node.listener.wait_cuts(kData, before + 1));
   return node.listener.cuts(kData).back();
 }
@@ -235,7 +235,7 @@ TEST_CASE("fetches beside cuts give whole runs of entries, or nothing", "[store]
     REQUIRE(node.listener.wait_applied(kData, log.back().index));
     const Index from{round * 50 + 1};
     node->fetch(kData, raft::Fetch{NodeId{2}, from, 1 << 20, log.back().index});
-    node->cut_log(kData, Index{round * 50 + 20});
+    node->compact_log(kData, Index{round * 50 + 20});
     node->fetch(kData, raft::Fetch{NodeId{2}, from, 1 << 20, log.back().index});
   }
   REQUIRE(eventually([&] { return node.listener.fetched().size() == 2 * kRounds; }));
@@ -292,7 +292,7 @@ TEST_CASE("... and found again at the start without reading the log", "[store][c
   const std::uint64_t after = node->log_stats(kData).size_bytes;
   CHECK(after > before * 9 / 10);
   CHECK(after < before * 11 / 10);
-  const Index half = node->cut_point(kData, before / 2);
+  const Index half = node->compaction_index_for_size(kData, before / 2);
   CHECK(half > Index{400});
   CHECK(half < Index{600});
 }
@@ -316,7 +316,7 @@ TEST_CASE("the space of a long log comes back as it is cut", "[store][compaction
       REQUIRE(node.listener.wait_synced(kData, step));
       node->apply(kData, log, {});
       REQUIRE(node.listener.wait_applied(kData, log.back().index));
-      if (cut_each) node->cut_log(kData, log.back().index);
+      if (cut_each) node->compact_log(kData, log.back().index);
     }
     return Index{step * kStep};
   };
@@ -324,7 +324,7 @@ TEST_CASE("the space of a long log comes back as it is cut", "[store][compaction
   const std::uint64_t uncut = node.bytes();
   CHECK(uncut > 100'000'000);
   for (std::uint64_t to = kStep; to <= last.value; to += kStep) {
-    node->cut_log(kData, Index{to});
+    node->compact_log(kData, Index{to});
   }
   REQUIRE(node.listener.wait_cuts(kData, kSteps));
   // 100 keys of 1 KB live; the rest is what RocksDB's buffers, WAL and level 0 hold.
@@ -370,7 +370,7 @@ Promised live(MemoryDisk& disk) {
     if (!disk.is_off()) promised.synced = round * 10 + 10;
     (*store)->apply(kSystem, log, {});
     REQUIRE(listener.wait_applied(kSystem, log.back().index));
-    (*store)->cut_log(kSystem, Index{round * 10 + 5});
+    (*store)->compact_log(kSystem, Index{round * 10 + 5});
     REQUIRE(listener.wait_cuts(kSystem, round + 1));
     if (!disk.is_off()) promised.cut_to = listener.cuts(kSystem).back();
   }

@@ -401,7 +401,7 @@ TEST_CASE("many cuts wait as one piece of work for the disk, and a build not beh
   node->build_snapshot(kData, {}, [&](auto result) { built.set_value(bool(result)); });
   REQUIRE(eventually([&] { return reached.load(); }));
   for (std::uint64_t to = 10; to <= 90; to += 10) {
-    node->cut_log(kData, Index{to});
+    node->compact_log(kData, Index{to});
     REQUIRE(node.listener.wait_cuts(kData, to / 10));
   }
   gate.open();

@@ -173,7 +173,7 @@ TEST_CASE("what is applied is read at once, and reaches the disk with the index 
   CHECK(node->log_stats(kData).durable_applied_index == Index{0});
   CHECK(after_kill(disk, "a") == "(none) at 0 of 3");  // the log has it all
 
-  node->cut_log(kData, Index{1});
+  node->compact_log(kData, Index{1});
   CHECK(node->stats().log_compactions == 0);  // it waits until what it cuts off is written
   REQUIRE(write_out(node));
   REQUIRE(node.listener.wait_cuts(kData, 1));

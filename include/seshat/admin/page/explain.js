@@ -192,7 +192,7 @@ const kKinds = {
   progress: {
     title: e => `Node ${e.node} knows more about its followers`,
     paper: "5.3",
-    code: "advance_match back_up",
+    code: "advance_match lower_next_index",
     why: () =>
       "For each follower, the leader remembers the next entry to send, and up to where the " +
       "log is known to match.",

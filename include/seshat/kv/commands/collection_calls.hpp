@@ -180,7 +180,7 @@ class CollectionReader {
     // nothing expires.
     const std::uint64_t now_ms = times.leader_time_ms == 0 && times.applied_time_ms == 0
                                      ? 0
-                                     : std::max(times.applied_time_ms, value.created_at_ms);
+                                     : std::max(times.applied_time_ms, value.written_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
     if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_jumping_to_live_fields();
     const bool may_be_due = !times.is_applied_time_fresh &&

@@ -215,7 +215,7 @@ class ReadRequest : public Request {
   }
   // Proposes a log entry that advances the replicated time, and then repeats the read. This is
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
-  void advance_clock_and_retry(OperationType type = OperationType::kAdvanceClock);
+  void propose_entry_and_retry(OperationType type = OperationType::kAdvanceClock);
 
   // Asks the store to report keys that gain elements, so that a blocking read can be woken.
   // Reporting may take effect only after the next log entry has been applied.
@@ -236,7 +236,7 @@ class ReadRequest : public Request {
   std::string script_call_report_;  // a script's commands and keys, for CLIENT TRACKING
 
  private:
-  // How often one read may call advance_clock_and_retry(). Without a limit, the read could retry
+  // How often one read may call propose_entry_and_retry(). Without a limit, the read could retry
   // forever, because more keys may expire during each wait.
   static constexpr int kMaxClockAdvances = 16;
 
@@ -271,7 +271,7 @@ class ReadRequest : public Request {
   // That log entry can't come before the first attempt, because XREAD must resolve the id "$" (the
   // stream's latest entry) as soon as the request arrives.
   void block_on_empty_result() {
-    may_have_missed_wakeup_ ? advance_clock_and_retry() : block_on_keys();
+    may_have_missed_wakeup_ ? propose_entry_and_retry() : block_on_keys();
   }
   // Finishes the request with its reply, unless the request has to wait. A blocking read that has
   // found nothing waits for data. WATCH waits for the shard to start recording deletions, and then
@@ -572,7 +572,7 @@ inline void ReadRequest::on_read_allowed() {
     case Lookup::kNotInMemory:
       return read_from_disk();
     case Lookup::kExpiryPending:
-      return advance_clock_and_retry();
+      return propose_entry_and_retry();
     case Lookup::kFailed:
       to.error("ERR storage failure");
       break;
@@ -745,7 +745,7 @@ inline void ReadRequest::read_from_disk(DiskReadKind view) {
       to.cut_back(begin);
       return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
     }
-    if (lookup == Lookup::kExpiryPending) return store.post([this] { advance_clock_and_retry(); });
+    if (lookup == Lookup::kExpiryPending) return store.post([this] { propose_entry_and_retry(); });
     if (lookup == Lookup::kNotInMemory && view == DiskReadKind::kManyLookups &&
         !limited.is_over_budget()) {
       return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
@@ -773,7 +773,7 @@ inline bool ReadRequest::validate_disk_read_or_restart() {
   return false;
 }
 
-inline void ReadRequest::advance_clock_and_retry(OperationType type) {
+inline void ReadRequest::propose_entry_and_retry(OperationType type) {
   if (++clock_advance_count_ > kMaxClockAdvances) return on_failed(Refusal::kNotLeader);
   requests.record_trace_event(*this, RequestEvent::Kind::kExpire);
   Operation operation;
@@ -845,7 +845,7 @@ inline bool ReadRequest::maybe_start_tracking_deletions() {
   };
   if (std::ranges::none_of(parse_watch_tokens_reply(args, reply), is_unsure)) return false;
   reply.clear();
-  advance_clock_and_retry(OperationType::kTrackRemovals);
+  propose_entry_and_retry(OperationType::kTrackRemovals);
   return true;
 }
 

@@ -332,7 +332,7 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
     session_watchdog_.free_locks_for_replay();
   supervisor.step(clock_.now_ms());
   const sql::RaftGroupView& view = supervisor.group_view();
-  if (supervisor.own_report().primary_in != Term{} && !primary_services_) {
+  if (supervisor.own_report().primary_term != Term{} && !primary_services_) {
     const std::size_t workers =
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
     auto started =
@@ -345,7 +345,7 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
   }
   sql::PostgresReport report = supervisor.own_report();
   const auto ended =
-      report.primary_in == Term{} ? std::exchange(primary_services_, nullptr) : nullptr;
+      report.primary_term == Term{} ? std::exchange(primary_services_, nullptr) : nullptr;
   if (server.installation()) add_installation_to_report(report, *server.installation());
   {
     const std::lock_guard lock(publish_mutex_);
@@ -396,7 +396,7 @@ inline void Service::publish_status() {
   ServiceStatus now = last_supervisor_status_;
   now.view = environment_.group.view();
   sql::PostgresReport& own = now.reports[now.view.self];
-  if (!now.view.is_ready_leader || own.primary_in != now.view.term) own.primary_in = {};
+  if (!now.view.is_ready_leader || own.primary_term != now.view.term) own.primary_term = {};
   fail_over_if_postgres_hangs(now, reports, own);
   own.can_lead = own.can_lead && !is_preparing_to_stop_;
   if (own.problem.empty()) own.problem = wal_archiver_.unhealthy_reason();
@@ -414,8 +414,8 @@ inline void Service::publish_status() {
   shared_status_.publish(now);
   const auto urgent_fields = [](const sql::PostgresReport& report) {
     return std::tie(report.state, report.problem, report.database, report.can_lead,
-                    report.primary_in, report.admits_clients, report.replica_in, report.source_in,
-                    report.is_current);
+                    report.primary_term, report.admits_clients, report.replica_term,
+                    report.clone_source_term, report.is_current);
   };
   if (now_ms < next_report_at_ms_ && urgent_fields(own) == urgent_fields(last_sent_report_)) return;
   next_report_at_ms_ = now_ms + sql::PostgresReportTable::kReportIntervalMs;
@@ -437,7 +437,7 @@ inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& now,
                                                  sql::PostgresReport& own) {
   constexpr std::uint64_t kRestartAfterHangMs = 20'000;
   const std::uint64_t now_ms = clock_.now_ms();
-  const bool is_primary = own.primary_in != Term{};
+  const bool is_primary = own.primary_term != Term{};
   const postgres::HealthProbe::FailureStatus failure =
       is_primary ? now.primary_services->health_probe.poll_failure_status(now.view.wal_metadata.end)
                  : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,

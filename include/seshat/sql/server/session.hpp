@@ -116,8 +116,9 @@ class Session {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
         (server_route_ == ServerRoute::kPrimary &&
-         (now.primary_services != primary_services_ || now.own_report().primary_in != term_)) ||
-        (server_route_ == ServerRoute::kCloneSource && now.own_report().source_in != term_) ||
+         (now.primary_services != primary_services_ || now.own_report().primary_term != term_)) ||
+        (server_route_ == ServerRoute::kCloneSource &&
+         now.own_report().clone_source_term != term_) ||
         (server_route_ == ServerRoute::kTunnel && now.view.term > term_) ||
         (server_route_ == ServerRoute::kReplica &&
          (now.view.is_ready_leader || now.own_report().state != sql::PostgresState::kReplica));

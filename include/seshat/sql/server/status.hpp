@@ -44,7 +44,7 @@ struct ServiceStatus {
   }
   [[nodiscard]] const sql::PostgresReport& own_report() const { return report_of(view.self); }
   [[nodiscard]] bool has_primary() const {
-    return view.term != Term{} && report_of(view.leader).primary_in == view.term;
+    return view.term != Term{} && report_of(view.leader).primary_term == view.term;
   }
   // Returns whether a PostgreSQL primary runs and accepts client connections.
   [[nodiscard]] bool is_accepting_clients() const {
@@ -53,7 +53,7 @@ struct ServiceStatus {
 
   // Returns whether the Raft leader runs a PostgreSQL replica that other nodes may clone.
   [[nodiscard]] bool is_leader_clone_source() const {
-    return view.term != Term{} && report_of(view.leader).source_in == view.term;
+    return view.term != Term{} && report_of(view.leader).clone_source_term == view.term;
   }
 
   // Returns an error message if a node lacks `locale`, otherwise "". Nodes that have not reported
