@@ -797,7 +797,10 @@ inline void Store::process_queued_work(WorkBatch& round) {
 
 // Writes the queued work in `round` as one RocksDB batch, without a sync. Returns false on failure.
 inline bool Store::write_log_batch(WorkBatch& round) {
-  cache_resizer_.make_room_for_write(round.largest_entry_bytes(), kRequestMemoryFactor);
+  for (const LogWrite& work : round.log_writes) {
+    for (const raft::Entry& entry : work.write.entries)
+      cache_resizer_.make_room_for_write(entry.size_bytes(), kRequestMemoryFactor);
+  }
   rocksdb::WriteBatch batch(round.size_bytes());
   rocksdb::Status status;
   if (Result<void> cut = stage_log_compactions(round, batch); !cut) {

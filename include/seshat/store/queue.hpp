@@ -58,14 +58,6 @@ class StorageWorkQueue {
     std::optional<NodeIdentity> identity_to_write;
     std::optional<SnapshotInstall> snapshot_install;
 
-    [[nodiscard]] std::size_t largest_entry_bytes() const {
-      std::size_t largest = 0;
-      for (const LogWrite& work : log_writes) {
-        for (const raft::Entry& entry : work.write.entries)
-          largest = std::max(largest, entry.size_bytes());
-      }
-      return largest;
-    }
     // Estimates the size of the RocksDB batch for `log_writes`, including keys and hard states.
     [[nodiscard]] std::size_t size_bytes() const {
       std::size_t total = 256;

@@ -20,8 +20,9 @@ constexpr GroupId kSecond{3};
 
 // A store with two shards, which it opens while it runs.
 struct TwoShards {
-  explicit TwoShards(const TemporaryDir& dir) {
+  explicit TwoShards(const TemporaryDir& dir, std::size_t memory_size_bytes = 0) {
     StoreOptions options = options_for(dir / "data");
+    options.memory_size_bytes = memory_size_bytes;
     options.write_behind_ms = 10;
     auto opened = Store::open(options);
     REQUIRE(opened);
@@ -109,6 +110,19 @@ TEST_CASE("each shard has its own log, term and rows after a restart", "[store]"
   CHECK(
       (node.restored[0].hard_state.term == Term{2} && node.restored[1].hard_state.term == Term{3}));
   CHECK((node.has_row(kFirst, 0, "a") && !node.has_row(kSecond, 0, "a")));
+}
+
+TEST_CASE("the caches make room for every large entry of a log write", "[store]") {
+  const TemporaryDir dir;
+  const std::size_t entry_bytes = process_memory_usage().used_bytes / 16 + (8 << 20);
+  const std::vector<raft::Entry> large = entries(kFirst.value, 2, 3, entry_bytes);
+  // The memory suffices for one of the entries, but not for both.
+  TwoShards node(dir, process_memory_usage().used_bytes + 14 * entry_bytes);
+  node.run(kFirst, 1, 0, {"SET", "a", "1"});
+  REQUIRE(eventually([&] { return node.store->stats().row_cache_bytes > 0; }));
+  node.store->append(kFirst, write(2, large, std::nullopt));
+  REQUIRE(node.listener.wait_synced(kFirst, 2));
+  CHECK(eventually([&] { return node.store->stats().row_cache_bytes == 0; }));
 }
 
 TEST_CASE("compactions remove an emptied database only from its own shard", "[store]") {
