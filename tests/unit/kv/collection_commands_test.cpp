@@ -332,6 +332,17 @@ TEST_CASE("a reply comes from one state, even if entries are applied during the 
   }
 }
 
+TEST_CASE("SORT_RO sees all or none of the keys that one write creates",
+          "[collections][commands]") {
+  const int lookups = GENERATE(range(1, 12));
+  Replica r;
+  r.run("RPUSH l 1 2");
+  const InterruptedMap map(r.map, lookups, [&r] { r.run("MSET w1 a w2 b"); });
+  const std::string reply = r.read_from(map, "SORT_RO l GET w*");
+  INFO(reply);
+  CHECK((reply == "*2 $-1 $-1" || reply == "*2 $1 a $1 b"));
+}
+
 TEST_CASE("a collection that is deleted during a read is read again", "[collections][commands]") {
   for (const char* line : {"MEMORY USAGE s", "OBJECT ENCODING s"}) {
     INFO(line);

@@ -97,7 +97,10 @@ class CollectionReader {
     StoredValue value;
     const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
-    return lookup == Lookup::kFound ? std::optional(value.type) : std::nullopt;
+    const bool is_found = lookup == Lookup::kFound;
+    if (cluster_version() >= ClusterVersion::k1_1)
+      remember_key({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
+    return is_found ? std::optional(value.type) : std::nullopt;
   }
   // Returns the string at `key`, or nullopt if the key holds no string or can't be read.
   [[nodiscard]] std::optional<std::string> read_string(std::string_view key) {
@@ -106,8 +109,7 @@ class CollectionReader {
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
     if (read_status_ != Lookup::kFound) return std::nullopt;
     const bool is_found = lookup == Lookup::kFound;
-    opened_keys_.push_back(
-        {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
+    remember_key({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
     if (!is_found || !is_string(value.type)) return std::nullopt;
     if (value.type == ValueType::kPagedString)
       read_status_ = string_calls_detail::read_paged_string(call_, key, value.mod_index, value);
@@ -165,6 +167,16 @@ class CollectionReader {
     std::shared_ptr<void> contents;
     Collection* collection;
   };
+  // Adds a key to those that finish_and_validate() checks. A command often asks for a key's type
+  // and then opens the key. If both have seen the same state, one check is enough.
+  void remember_key(OpenedKey opened) {
+    if (cluster_version() >= ClusterVersion::k1_1 && !opened_keys_.empty()) {
+      const OpenedKey& last = opened_keys_.back();
+      if (last.contents == nullptr && last.key == opened.key && last.mod_index == opened.mod_index)
+        opened_keys_.pop_back();
+    }
+    opened_keys_.push_back(std::move(opened));
+  }
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   Contents<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
@@ -405,7 +417,7 @@ Contents<kType>* CollectionReader::open_stored_collection(std::string_view key,
         std::make_shared<Collection>(call_.map, value.data, collections::element_order_of(kType));
   }
   Collection* collection = &collection_calls_detail::underlying_collection(*contents);
-  opened_keys_.push_back({std::string(key), value.mod_index, contents, collection});
+  remember_key({std::string(key), value.mod_index, contents, collection});
   // Even small collections count against the memory limit, because one command can open a million
   // of them.
   if (opened_keys_.size() > 1 && collection->is_packed()) {
@@ -420,7 +432,7 @@ Contents<kType>* CollectionReader::open(std::string_view key) {
   StoredValue value;
   const Lookup lookup = call_.get(key, value);
   if (lookup == Lookup::kAbsent) {
-    opened_keys_.push_back({std::string(key), {}, nullptr, nullptr});
+    remember_key({std::string(key), {}, nullptr, nullptr});
     return nullptr;
   }
   if (lookup != Lookup::kFound) read_status_ = lookup;
