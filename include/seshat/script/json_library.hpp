@@ -24,6 +24,7 @@
 #include <system_error>
 
 #include "seshat/base/doubles.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/script/runtime.hpp"
 
 namespace seshat::script {
@@ -257,8 +258,9 @@ class Decoder {
   void read_next_token() {
     charge_steps(lua_, 2);
     constexpr std::string_view kPunctuation = "{}[]:,";
-    position_ = std::min(text_.find_first_not_of(" \t\n\r", position_), text_.size());
-    token_offset_ = position_;
+    token_offset_ = std::min(text_.find_first_not_of(" \t\n\r", position_), text_.size());
+    charge_for_scan(lua_, token_offset_ - position_);
+    position_ = token_offset_;
     const char c = char_at(position_);
     if (c == '\0') {
       token_type_ = kEndToken;
@@ -393,6 +395,8 @@ class Decoder {
     if (is_negative || rest.starts_with('+')) rest.remove_prefix(1);
     const bool is_hex = rest.size() > 2 && rest[0] == '0' && (rest[1] | 0x20) == 'x';
     if (is_hex) rest.remove_prefix(2);
+    // The parser searches for the end of "nan(", even if there is none.
+    if (equals_ignoring_case(rest.substr(0, 4), "nan(")) charge_for_scan(lua_, rest.size());
     double number = 0;
     const auto [parsed_end, error] = read_double(rest, number, is_hex);
     if (error == std::errc::invalid_argument || rest.starts_with('-')) {

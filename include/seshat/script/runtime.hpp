@@ -351,6 +351,13 @@ inline void charge_steps(lua_State* lua, std::uint64_t steps) {
     stop_script(lua, StopReason::kStepLimit);
 }
 
+// Charges for a scan over `char_count` characters that release 1.0 did not charge for. Does nothing
+// until the cluster's version is 1.1.
+inline void charge_for_scan(lua_State* lua, std::size_t char_count) {
+  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1)
+    charge_steps(lua, char_count / kCharsScannedPerStep);
+}
+
 // Keeps a script from evading its limits with pcall(). If the script was stopped, raises the error
 // again. Otherwise, a caught error (`has_caught`) counts towards the work limit, because Lua errors
 // are slow C++ exceptions.

@@ -40,7 +40,9 @@ inline constexpr std::string_view kIntegerFormatCodes = "bBhHlLTiI";
 class FormatParser {
  public:
   FormatParser(lua_State* lua, std::string_view text)
-      : lua_(lua), unread_format_(text.substr(0, text.find('\0'))) {}
+      : lua_(lua), unread_format_(text.substr(0, text.find('\0'))) {
+    charge_for_scan(lua, unread_format_.size());
+  }
 
   // Reads the next format code, such as 'i'. `position` is the current offset in the packed
   // data, and determines the padding. Returns false at the end of the format string.

@@ -17,6 +17,8 @@
 #ifndef SESHAT_SCRIPT_VM_COSTS_HPP
 #define SESHAT_SCRIPT_VM_COSTS_HPP
 
+#include <strings.h>
+
 #include <cstddef>
 #include <cstdint>
 #include <cstring>
@@ -29,12 +31,26 @@
 
 namespace seshat::script {
 
+// Returns whether `text` begins like a number that is written with letters, such as " -0xff", "inf"
+// or "nan(abc)".
+[[nodiscard]] inline bool is_number_with_letters(const char* text) {
+  const char* const start = text + std::strspn(text, "+- \t\n\v\f\r");
+  return strncasecmp(start, "0x", 2) == 0 || strncasecmp(start, "inf", 3) == 0 ||
+         strncasecmp(start, "nan", 3) == 0;
+}
+
 // Returns the cost of converting `value` from a string to a number, or 0 if `value` is not a
 // string.
-[[nodiscard]] inline std::uint64_t steps_to_parse_number(const vm::Value& value) {
+[[nodiscard]] inline std::uint64_t steps_to_parse_number(lua_State* lua, const vm::Value& value) {
   constexpr std::uint64_t kBaseParseSteps = 20;
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
+  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1 &&
+      is_number_with_letters(text)) {
+    return kBaseParseSteps + std::strspn(text,
+                                         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
+                                         "0123456789_().+- \t\n\v\f\r");
+  }
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
   const std::size_t digits =
       std::strspn(text, is_hexadecimal ? "0123456789abcdefABCDEFxX.+- \t\n\v\f\r"
@@ -44,14 +60,14 @@ namespace seshat::script {
 
 // Returns the cost of a call instruction. The cost includes parsing each string argument as a
 // number, because any library function may do that.
-[[nodiscard]] inline std::uint64_t call_instruction_steps(const vm::Frame& frame,
+[[nodiscard]] inline std::uint64_t call_instruction_steps(lua_State* lua, const vm::Frame& frame,
                                                           vm::Instruction call) {
   constexpr std::uint64_t kStepsPerCall = 10;
   const std::uint64_t values =
       call.operand_b() == 0 ? frame.value_count_to_stack_top(call.operand_a()) : call.operand_b();
   std::uint64_t steps = kStepsPerCall + values;
   for (unsigned i = 1; i < values; ++i)
-    steps += steps_to_parse_number(frame.register_value(call.operand_a() + i));
+    steps += steps_to_parse_number(lua, frame.register_value(call.operand_a() + i));
   return steps;
 }
 
@@ -65,16 +81,16 @@ namespace seshat::script {
   const vm::Instruction current = frame.current_instruction();
   const unsigned opcode = current.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return 1 + steps_to_parse_number(frame.register_or_constant(current.operand_b())) +
-           steps_to_parse_number(frame.register_or_constant(current.operand_c()));
+    return 1 + steps_to_parse_number(lua, frame.register_or_constant(current.operand_b())) +
+           steps_to_parse_number(lua, frame.register_or_constant(current.operand_c()));
   }
   std::uint64_t steps = 0;
   switch (opcode) {
     case vm::kUnaryMinus:
-      return steps_to_parse_number(frame.register_or_constant(current.operand_b()));
+      return steps_to_parse_number(lua, frame.register_or_constant(current.operand_b()));
     case vm::kForPrepare:
       for (unsigned i = 0; i < 3; ++i)
-        steps += steps_to_parse_number(frame.register_value(current.operand_a() + i));
+        steps += steps_to_parse_number(lua, frame.register_value(current.operand_a() + i));
       return steps;
     case vm::kForIn:
       return kStepsPerIteratorCall;
@@ -93,7 +109,7 @@ namespace seshat::script {
           vm::string_view_of(frame.register_or_constant(current.operand_c())));
     case vm::kCall:
     case vm::kTailCall:
-      return call_instruction_steps(frame, current);
+      return call_instruction_steps(lua, frame, current);
     case vm::kReturn:
     case vm::kSetList:
       return current.operand_b() == 0 ? frame.value_count_to_stack_top(current.operand_a())
