@@ -311,10 +311,11 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
                                         "; replace it, and send SIGHUP to this node"};
   }
   ERR_clear_error();
-  if (SSL_CTX_use_PrivateKey_file(context, private_key.path.c_str(), SSL_FILETYPE_PEM) == 1) {
-    return std::nullopt;
-  }
-  if (ERR_GET_REASON(ERR_peek_last_error()) == X509_R_KEY_VALUES_MISMATCH) {
+  const bool is_loaded =
+      SSL_CTX_use_PrivateKey_file(context, private_key.path.c_str(), SSL_FILETYPE_PEM) == 1;
+  // OpenSSL loads a key of another algorithm than the certificate's without comparing the two.
+  if (is_loaded && SSL_CTX_check_private_key(context) == 1) return std::nullopt;
+  if (is_loaded || ERR_GET_REASON(ERR_peek_last_error()) == X509_R_KEY_VALUES_MISMATCH) {
     return PemFileProblem{private_key, "is not the key of the certificate in " + certificate.path};
   }
   return PemFileProblem{private_key, "must be a private key in PEM format, without a passphrase (" +

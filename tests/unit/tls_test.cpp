@@ -51,6 +51,11 @@ cT5sHv5OM/S4N9Jd3rQIFDB8r7ftH8YK9uSvCANKyatXcXTmqb4P5aMP
 -----END PRIVATE KEY-----
 )";
 
+constexpr std::string_view kEd25519Key = R"(-----BEGIN PRIVATE KEY-----
+MC4CAQAwBQYDK2VwBCIEIAkt3SRIP6ixKfrO/fA9RStlUC8HYnruBs3TC2k3taXj
+-----END PRIVATE KEY-----
+)";
+
 // A directory with certificates and keys.
 class Directory : public seshat::tests::TemporaryDir {
  public:
@@ -213,7 +218,7 @@ TEST_CASE("files that are of no use are named, with what is wrong", "[tls]") {
   };
   PemFiles files = dir.files();
   CHECK(fault(files).setting_name.empty());
-  files.private_key.path = dir.write("b.key", kOtherKey);
+  files.private_key.path = dir.write("b.key", GENERATE(kOtherKey, kEd25519Key));
   CHECK(fault(files).setting_name == "key");
   CHECK(fault(files).description ==
         "is not the key of the certificate in " + files.certificate.path);
