@@ -644,7 +644,7 @@ class SettingsReader {
                  std::string what) {
     if (!key.empty()) keys_with_invalid_values_.emplace(without_subscript(key));
     const SettingDefinition* setting = find_setting(key);
-    if (setting != nullptr && setting->is_secret) value.clear();
+    if (setting != nullptr && setting->is_hidden_in_messages()) value.clear();
     result_.problems.push_back(
         {location.source, location.line, std::string(key), std::move(value), std::move(what)});
   }

@@ -792,6 +792,14 @@ TEST_CASE("a cluster's secret is long enough, stands in one place, and is never 
   CHECK_THAT(line.problems.front().text(), StartsWith(file + ":2: cluster.secret: must be"));
 }
 
+TEST_CASE("an error about the clients' password does not show it") {
+  const TemporaryDir dir;
+  const std::string file = dir.write("seshat.toml", "[client]\nrequirepass = 90817263\n");
+  const CommandLine line = seshat::parse_command_line({"--config", file}, {});
+  REQUIRE(line.problems.size() == 1);
+  CHECK(line.problems.front().text().find("90817263") == std::string::npos);
+}
+
 TEST_CASE("a line knows where each key was set, for what is found wrong later") {
   const TemporaryDir dir;
   const std::string file = dir.write("seshat.toml", "[client]\n\ntls_port = 0\n");

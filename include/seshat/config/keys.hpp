@@ -76,7 +76,7 @@ struct SettingDefinition {
   std::string_view unit;
   std::span<const std::string_view> choices;  // the valid values of an enum setting
   bool may_be_empty = false;                  // whether "" is valid and means "not set"
-  bool is_secret = false;                     // whether output must hide the value
+  bool is_secret = false;                     // whether even CONFIG GET must hide the value
   std::string_view help_text;                 // description for --help
   std::string_view flag;  // a short flag in addition to --section.name; empty: none
   Value (*get)(const Config&) = nullptr;
@@ -86,6 +86,11 @@ struct SettingDefinition {
     return path.substr(0, path.find('.'));
   }
   [[nodiscard]] constexpr std::string_view name() const { return path.substr(path.find('.') + 1); }
+  // Returns whether logs and error messages must hide the value. CONFIG GET shows the clients'
+  // password, as in Redis.
+  [[nodiscard]] constexpr bool is_hidden_in_messages() const {
+    return is_secret || path == "client.requirepass";
+  }
 };
 
 // Returns all settings, in the order of seshat.toml.example.

@@ -116,8 +116,7 @@ inline constexpr std::string_view kBareKeyCharacters =
   for (const SettingDefinition& key : setting_definitions()) {
     if (key.name() != name && key.path != name) continue;
     if (!std::holds_alternative<std::string>(key.get(Config{}))) continue;
-    const bool is_secret = key.is_secret || key.name() == "requirepass";
-    const bool is_shown = !is_secret && value.size() <= kMaxSuggestionLength;
+    const bool is_shown = !key.is_hidden_in_messages() && value.size() <= kMaxSuggestionLength;
     return "a string needs quotes: " + std::string(name) + " = \"" +
            std::string(is_shown ? value : "...") + "\"";
   }

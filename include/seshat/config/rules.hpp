@@ -158,7 +158,9 @@ class ConfigValidator {
   // which are too long.
   [[nodiscard]] std::string value_for_message(std::string_view path) const {
     const SettingDefinition& key = *find_setting(path);
-    return key.is_secret || key.type == SettingType::kMembers ? "" : format_value(key.get(config_));
+    return key.is_hidden_in_messages() || key.type == SettingType::kMembers
+               ? ""
+               : format_value(key.get(config_));
   }
 
   [[nodiscard]] std::int64_t integer_setting_value(std::string_view path) const {

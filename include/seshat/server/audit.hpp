@@ -19,6 +19,7 @@
 #include "seshat/base/text.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/server/control.hpp"
+#include "seshat/server/slow_log.hpp"
 
 namespace seshat {
 
@@ -31,12 +32,7 @@ inline std::string redacted_arguments(std::string_view name, Args args) {
   for (std::size_t i = name.find('|') == name.npos ? 1 : 2;
        i < args.size() && text.size() < kMaxLoggedBytes; ++i) {
     bool is_secret = name == "acl|setuser" && args[i].find_first_of("><#!") != args[i].npos;
-    if (name == "config|set" && i % 2 == 1) {
-      const std::string setting = to_lower(args[i - 1]);
-      is_secret =
-          std::ranges::any_of(std::array{"pass", "secret", "auth", "token"},
-                              [&](const char* part) { return setting.find(part) != setting.npos; });
-    }
+    if (name == "config|set" && i % 2 == 1) is_secret = may_name_a_credential(args[i - 1]);
     if (name == "seshat.sql" && i > 2) {
       constexpr std::array kSubcommandsWithoutPassword = {"keys", "member", "remove", "extension"};
       const bool is_database = to_lower(args[1]) == "reader" && i == 3 && args.size() == 5;

@@ -15,14 +15,13 @@ namespace seshat {
 inline void log_setting_changes(const Logger& logger, const Config& live,
                                 const ReloadResult& read) {
   for (const config::SettingDefinition* key : read.changed_settings) {
-    const bool is_secret = key->is_secret || key->path == "client.requirepass";
     const config::Value value = key->get(live);
     const auto* text = std::get_if<std::string>(&value);
     logger.info("a setting has changed",
                 {{"key", key->path},
-                 {"value", is_secret         ? "(secret)"
-                           : text != nullptr ? *text
-                                             : config::format_value(value)}});
+                 {"value", key->is_hidden_in_messages() ? "(secret)"
+                           : text != nullptr            ? *text
+                                                        : config::format_value(value)}});
   }
   for (const config::SettingDefinition* key : read.settings_needing_restart) {
     logger.warn("a changed setting needs a restart", {{"key", key->path}});

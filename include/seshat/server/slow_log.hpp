@@ -29,8 +29,17 @@
 
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/glob.hpp"
+#include "seshat/base/text.hpp"
 
 namespace seshat {
+
+// Returns whether logs must hide the value that CONFIG SET gives to `setting`. This includes
+// settings that only Redis has, such as "masterauth".
+[[nodiscard]] inline bool may_name_a_credential(std::string_view setting) {
+  const std::string name = to_lower(setting);
+  return std::ranges::any_of(std::array{"pass", "secret", "auth", "token"},
+                             [&](const char* part) { return name.find(part) != name.npos; });
+}
 
 // Returns the arguments as the slow log shows them. Keeps at most 32 arguments and 128 bytes of
 // each. Secrets are redacted.
@@ -216,8 +225,7 @@ inline bool argument_equals(std::span<const std::string_view> args, std::size_t 
   return index < args.size() && equals_ignoring_case(args[index], name);
 }
 
-// Returns whether args[index] is a credential in AUTH, HELLO ... AUTH, ACL SETUSER or CONFIG SET
-// requirepass.
+// Returns whether args[index] is a credential in AUTH, HELLO ... AUTH, ACL SETUSER or CONFIG SET.
 inline bool is_secret_argument(std::span<const std::string_view> args, std::size_t index) {
   if (index == 0) return false;
   if (argument_equals(args, 0, "auth")) return true;
@@ -228,8 +236,7 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
   if (argument_equals(args, 0, "acl") && argument_equals(args, 1, "setuser")) return index > 1;
   if (!argument_equals(args, 0, "config") || !argument_equals(args, 1, "set") || index < 3)
     return false;
-  return argument_equals(args, index - 1, "requirepass") ||
-         argument_equals(args, index - 1, "client.requirepass");
+  return index % 2 == 1 && may_name_a_credential(args[index - 1]);
 }
 
 // Truncates the arguments of a request, and redacts secrets. `count` is the original

@@ -218,6 +218,8 @@ TEST_CASE("no password stands in the slow log", "[access]") {
         Logged{"config", "SET", "timeout", "1", "RequirePass", hidden});
   CHECK(format_arguments_for_log(Words{"config", "set", "client.requirepass", "p"}) ==
         Logged{"config", "set", "client.requirepass", hidden});
+  CHECK(format_arguments_for_log(Words{"config", "set", "masterauth", "p"}) ==
+        Logged{"config", "set", "masterauth", hidden});
   CHECK(format_arguments_for_log(Words{"config", "get", "requirepass", "p"}) ==
         Logged{"config", "get", "requirepass", "p"});
   CHECK(format_arguments_for_log(Words{"get", "auth"}) == Logged{"get", "auth"});
