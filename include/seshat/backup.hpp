@@ -110,11 +110,20 @@ class Reader final : public RecordSource {
   [[nodiscard]] Result<void> check_end_block(std::string_view contents);
   // Reads the next `size` bytes of the file into `block_buffer_`. Fails if the file ends earlier.
   [[nodiscard]] Result<void> fill_block_buffer(std::size_t size) {
+    const Result<bool> is_complete = read_into_block_buffer(size);
+    if (!is_complete) return is_complete.error();
+    if (!*is_complete) return incomplete_file_error();
+    return {};
+  }
+  // Reads up to `size` bytes into `block_buffer_`. Returns false if the file ends earlier.
+  [[nodiscard]] Result<bool> read_into_block_buffer(std::size_t size) {
     block_buffer_.resize(size);
     const Result<std::size_t> got = read_callback_(block_buffer_.data(), size);
     if (!got) return got.error();
     bytes_read_ += *got;
-    if (*got == size) return {};
+    return *got == size;
+  }
+  [[nodiscard]] Error incomplete_file_error() const {
     return Error{
         "the file is incomplete: it ends after " + std::to_string(bytes_read_) +
         " bytes, before the end of the backup; use another copy of it, or an older backup"};
@@ -310,16 +319,18 @@ inline Result<void> Writer::finish() {
 // ---- Reader -------------------------------------------------------------------------------------
 
 inline Result<void> Reader::read_header() {
-  Result<void> done = fill_block_buffer(detail::kFileHeader.size());
+  const Result<bool> is_complete = read_into_block_buffer(detail::kFileHeader.size());
+  if (!is_complete) return is_complete.error();
   if (!block_buffer_.starts_with(detail::kMagic))
     return Error{"this is not a backup made by seshat"};
-  if (!done) return done;
+  if (!*is_complete) return incomplete_file_error();
   if (block_buffer_ != detail::kFileHeader && block_buffer_ != detail::kFileHeaderWithSql) {
     return Error{
         "the backup has a format that this version of seshat does not know: use the version "
         "that made it, or a newer one"};
   }
   checksum_ = crc32c(block_buffer_);
+  Result<void> done;
   while (done && !has_read_info_block_) done = read_block();
   return done;
 }

@@ -170,6 +170,13 @@ TEST_CASE("a backup whose blocks were exchanged, repeated or lost is refused", "
   CHECK_THAT(read_all(head + one + rest).problem, ContainsSubstring("damaged"));
 }
 
+TEST_CASE("a read error in the first bytes is reported as such", "[backup]") {
+  const auto reader = backup::Reader::open(
+      [](char*, std::size_t) -> Result<std::size_t> { return Error{"Input/output error"}; });
+  REQUIRE(!reader);
+  CHECK(reader.error().text == "Input/output error");
+}
+
 TEST_CASE("files of another kind, or of a newer version, are named as such", "[backup]") {
   CHECK(read_all("REDIS0011").problem == "this is not a backup made by seshat");
   CHECK(read_all("").problem == "this is not a backup made by seshat");
