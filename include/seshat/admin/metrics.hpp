@@ -369,17 +369,16 @@ class MetricsPageWriter {
     write_counter("seshat_proposals_failed_total",
                   "Writes that were refused, have timed out, or have an unknown outcome",
                   sum_over_groups(&GroupMetrics::failed_proposals));
-    std::uint64_t lease_left_ms = 0;
+    std::optional<std::uint64_t> lease_left_ms;
     for (const GroupMetrics& group : node_metrics_.groups) {
       if (group.is_leader == 0) continue;
-      lease_left_ms =
-          lease_left_ms == 0 ? group.lease_left_ms : std::min(lease_left_ms, group.lease_left_ms);
+      lease_left_ms = std::min(lease_left_ms.value_or(group.lease_left_ms), group.lease_left_ms);
     }
     writer_.write_unlabeled_metric(
         "seshat_lease_remaining_seconds", "gauge",
         "How long this leader may answer reads alone; the shortest of its groups; 0: it may "
         "not, or leads none",
-        static_cast<double>(lease_left_ms) / 1000);
+        static_cast<double>(lease_left_ms.value_or(0)) / 1000);
   }
 
   void write_storage_metrics() {

@@ -72,6 +72,14 @@ TEST_CASE("the buckets of a histogram are cumulative, in seconds, and end with +
   CHECK(std::ranges::count(out, '\n') == 2 + PrometheusWriter::kSeriesPerHistogram);
 }
 
+TEST_CASE("the remaining lease is 0 if any group that the node leads has none", "[admin]") {
+  ServerMetrics metrics = one_node();
+  metrics.node.groups[0].is_leader = 1;
+  metrics.node.groups[GENERATE(0, 1)].lease_left_ms = 500;
+  CHECK_THAT(render_metrics_page(metrics),
+             ContainsSubstring("\nseshat_lease_remaining_seconds 0\n"));
+}
+
 TEST_CASE("each metric has the labels that dashboards expect", "[admin]") {
   ServerMetrics metrics = one_node();
   metrics.commands = {{"get", {}, 0}};
