@@ -110,7 +110,12 @@ struct ProcessMemoryUsage {
 #if __has_include(<sys/resource.h>)
   rusage usage{};
   if (getrusage(RUSAGE_SELF, &usage) == 0) {
-    const auto largest_bytes = static_cast<std::uint64_t>(usage.ru_maxrss);
+#if defined(__APPLE__)
+    constexpr std::uint64_t kUnitBytes = 1;
+#else
+    constexpr std::uint64_t kUnitBytes = 1024;
+#endif
+    const auto largest_bytes = static_cast<std::uint64_t>(usage.ru_maxrss) * kUnitBytes;
     return {largest_bytes, largest_bytes};
   }
 #endif

@@ -512,7 +512,8 @@ inline constexpr auto kObjectSubcommands = with_default_docs_group("generic", st
 // The commands that work on keys of any type.
 inline constexpr auto kTable = with_default_docs_group("generic", std::to_array<Command>({
     {.name = "copy", .write = &copy, .arity = -3, .flags = kWrite | kDenyOom,
-     .keys = {1, 2, 1, "RW access"}, .since = "6.2.0", .complexity = "O(1)",
+     .keys = {1, 2, 1, "RW access"}, .since = "6.2.0",
+     .complexity = "O(N) where N is the size of the value",
      .summary = "Copies a value to another key, also of another database",
      .arguments = "source destination [DB destination-db] [REPLACE]",
      .access_scope = AccessScope::kDatabaseOption},
