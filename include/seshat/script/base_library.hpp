@@ -153,7 +153,10 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   constexpr std::size_t kStepsPerOperator = 100;
   const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
   const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
-  if (operators == 0) return std::nullopt;
+  if (operators == 0) {
+    charge_for_scan(lua, text.size());
+    return std::nullopt;
+  }
   charge_steps(lua, kStepsPerByte * text.size() + kStepsPerOperator * operators);
   return rewrite_operators_as_calls(text);
 }

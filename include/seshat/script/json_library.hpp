@@ -395,13 +395,12 @@ class Decoder {
     if (is_negative || rest.starts_with('+')) rest.remove_prefix(1);
     const bool is_hex = rest.size() > 2 && rest[0] == '0' && (rest[1] | 0x20) == 'x';
     if (is_hex) rest.remove_prefix(2);
-    // The parser searches for the end of "nan(", even if there is none.
+    if (rest.starts_with('-')) return set_error_token("invalid number");
+    // After "nan(", the parser may scan the rest of the text for ")".
     if (equals_ignoring_case(rest.substr(0, 4), "nan(")) charge_for_scan(lua_, rest.size());
     double number = 0;
     const auto [parsed_end, error] = read_double(rest, number, is_hex);
-    if (error == std::errc::invalid_argument || rest.starts_with('-')) {
-      return set_error_token("invalid number");
-    }
+    if (error == std::errc::invalid_argument) return set_error_token("invalid number");
     const std::string_view digits(rest.data(), static_cast<std::size_t>(parsed_end - rest.data()));
     if (error == std::errc::result_out_of_range) {
       const bool is_tiny = digits.find("e-") != digits.npos || digits.find("E-") != digits.npos ||

@@ -194,7 +194,10 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std
   std::size_t size = format.value_size();
   if (format.format_code() == 's') {
     size = rest.find('\0');
-    if (size == rest.npos) raise_error(lua, "unfinished string in data");
+    if (size == rest.npos) {
+      charge_for_scan(lua, rest.size());
+      raise_error(lua, "unfinished string in data");
+    }
     push_string(lua, rest.substr(0, size));
     ++results;
     return size + 1;

@@ -31,12 +31,16 @@
 
 namespace seshat::script {
 
-// Returns whether `text` begins like a number that is written with letters, such as " -0xff", "inf"
-// or "nan(abc)".
-[[nodiscard]] inline bool is_number_with_letters(const char* text) {
+// Returns how many characters Lua may read to parse `text` as a number that is written with
+// letters, such as " -0xff", "inf" or "nan(abc)". Returns 0 if `text` does not begin like that.
+[[nodiscard]] inline std::size_t length_of_number_with_letters(const char* text) {
   const char* const start = text + std::strspn(text, "+- \t\n\v\f\r");
-  return strncasecmp(start, "0x", 2) == 0 || strncasecmp(start, "inf", 3) == 0 ||
-         strncasecmp(start, "nan", 3) == 0;
+  const auto begins_with = [&](const char* word) {
+    return strncasecmp(start, word, std::strlen(word)) == 0;
+  };
+  if (begins_with("nan(")) return std::strlen(text);
+  if (!begins_with("0x") && !begins_with("inf") && !begins_with("nan")) return 0;
+  return std::strspn(text, "0123456789abcdefinptxyABCDEFINPTXY.+- \t\n\v\f\r");
 }
 
 // Returns the cost of converting `value` from a string to a number, or 0 if `value` is not a
@@ -45,11 +49,9 @@ namespace seshat::script {
   constexpr std::uint64_t kBaseParseSteps = 20;
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
-  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1 &&
-      is_number_with_letters(text)) {
-    return kBaseParseSteps + std::strspn(text,
-                                         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
-                                         "0123456789_().+- \t\n\v\f\r");
+  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1) {
+    if (const std::size_t length = length_of_number_with_letters(text); length != 0)
+      return kBaseParseSteps + length;
   }
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
   const std::size_t digits =
@@ -93,7 +95,12 @@ namespace seshat::script {
         steps += steps_to_parse_number(lua, frame.register_value(current.operand_a() + i));
       return steps;
     case vm::kForIn:
-      return kStepsPerIteratorCall;
+      if (Runtime::from_lua_state(lua).cluster_version < ClusterVersion::k1_1)
+        return kStepsPerIteratorCall;
+      // The iterator may be a library function that parses its two arguments as numbers.
+      return kStepsPerIteratorCall +
+             steps_to_parse_number(lua, frame.register_value(current.operand_a() + 1)) +
+             steps_to_parse_number(lua, frame.register_value(current.operand_a() + 2));
     case vm::kConcat:
       for (unsigned i = current.operand_b(); i <= current.operand_c(); ++i) {
         const vm::Value& part = frame.register_value(i);

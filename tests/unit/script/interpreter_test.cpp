@@ -122,12 +122,6 @@ TEST_CASE("an instruction or a function that takes long counts as many steps", "
       {"local t = {1, 2, 3, 4}", "for k in pairs(t) do end", 50},
       {"local a = ('\\0'):rep(1000) local b = a .. 'b'", "x = a < b", 2000},
       {"local a = ('1'):rep(1000)", "x = math.floor(a)", 200},
-      {"local a = ' -0x' .. ('f'):rep(1000)", "x = a + 0", 200},
-      {"local a = 'nan(' .. ('z'):rep(1000)", "x = tonumber(a)", 200},
-      {"local a = '[' .. (' '):rep(1000) .. ']'", "x = cjson.decode(a)", 200},
-      {"local a = '[nan(' .. ('z'):rep(1e4)", "pcall(cjson.decode, a)", 4000},
-      {"local a = 'inf' .. (' '):rep(1000)", "x = tonumber(a)", 200},
-      {"local a = 'c' .. ('0'):rep(1000) .. '1'", "x = struct.size(a)", 200},
       {"local a = ('\\1'):rep(100)", "x = cjson.encode(a)", 300},
       {"local a = ('ab'):rep(500)", "x = a:upper()", 200},
       {"local a = ('a'):rep(1e5)", "loadstring('', a)", 5000},
@@ -141,6 +135,33 @@ TEST_CASE("an instruction or a function that takes long counts as many steps", "
   INFO(body);
   (void)run(lua, "local x " + before + " for i = 1, 1000 do " + body + " end");
   CHECK(lua.used_steps() >= kTimes * least_steps);
+}
+
+TEST_CASE("a scan of a long text counts as work from the cluster version 1.1 on", "[script]") {
+  const auto [text, body] = GENERATE(table<std::string, std::string>({
+      {"' -0x' .. ('f'):rep(1e5)", "x = a + 0"},
+      {"'nan(' .. ('z'):rep(1e5) .. ')'", "x = a + 0"},
+      {"'inf' .. (' '):rep(1e5)", "x = a + 0"},
+      {"('0'):rep(1e5)", "for _ in math.floor, a do break end"},
+      {"'[' .. (' '):rep(1e5) .. ']'", "cjson.decode(a)"},
+      {"'[nan(' .. ('z'):rep(1e5)", "pcall(cjson.decode, a)"},
+      {"'c' .. ('0'):rep(1e5) .. '1'", "struct.size(a)"},
+      {"('z'):rep(1e5)", "pcall(struct.unpack, 's', a)"},
+      {"'!' .. ('z'):rep(1e5)", "loadstring(a, 'name')"},
+  }));
+  const ClusterVersion version = GENERATE(ClusterVersion::k1_0, ClusterVersion::k1_1);
+  Interpreter lua;
+  lua.set_cluster_version(version);
+  INFO(text + ": " + body);
+  CHECK(reply_of(lua, "local a, x = " + text + " for i = 1, 100 do " + body + " end") == "$-1\r\n");
+  CHECK((lua.used_steps() >= 100 * 50'000) == (version == ClusterVersion::k1_1));
+}
+
+TEST_CASE("a text that only begins like \"inf\" is not charged as a number", "[script]") {
+  Interpreter lua;
+  CHECK(reply_of(lua,
+                 "local s = 'Information ' .. ('word '):rep(2000) "
+                 "for i = 1, #s do s:byte(i) end return 1") == ":1\r\n");
 }
 
 TEST_CASE("a large script is not compiled where others wait, unless that was done before",
