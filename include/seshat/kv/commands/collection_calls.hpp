@@ -98,7 +98,7 @@ class CollectionReader {
     const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
     const bool is_found = lookup == Lookup::kFound;
-    if (cluster_version() >= ClusterVersion::k1_1)
+    if (read_status_ == Lookup::kFound && cluster_version() >= ClusterVersion::k1_1)
       remember_key({std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
     return is_found ? std::optional(value.type) : std::nullopt;
   }
@@ -168,7 +168,7 @@ class CollectionReader {
     Collection* collection;
   };
   // Adds a key to those that finish_and_validate() checks. A command often asks for a key's type
-  // and then opens the key. If both have seen the same state, one check is enough.
+  // and then opens the key. If both lookups saw the same state, one check is enough.
   void remember_key(OpenedKey opened) {
     if (cluster_version() >= ClusterVersion::k1_1 && !opened_keys_.empty()) {
       const OpenedKey& last = opened_keys_.back();
