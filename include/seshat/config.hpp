@@ -345,7 +345,8 @@ class SettingsReader {
     for (std::size_t i = 0; i < arguments.size(); ++i) {
       const std::string& argument = arguments[i];
       if (!is_flag(argument)) {
-        add_error("", {argument}, "",
+        // Leave out the value, which may be a password.
+        add_error("", {argument.substr(0, argument.find('='))}, "",
                   "not a flag; " + advice_for_unknown_flag(argument).value_or(
                                        "flags start with --, see --help"));
         continue;

@@ -798,6 +798,8 @@ TEST_CASE("an error about the clients' password does not show it") {
   const CommandLine line = seshat::parse_command_line({"--config", file}, {});
   REQUIRE(line.problems.size() == 1);
   CHECK(line.problems.front().text().find("90817263") == std::string::npos);
+  CHECK_THAT(refusal_of_flags({"-client.requirepass=90817263"}),
+             StartsWith("-client.requirepass: not a flag") && !ContainsSubstring("90817263"));
 }
 
 TEST_CASE("a line knows where each key was set, for what is found wrong later") {

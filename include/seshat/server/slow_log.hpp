@@ -236,7 +236,9 @@ inline bool is_secret_argument(std::span<const std::string_view> args, std::size
   if (argument_equals(args, 0, "acl") && argument_equals(args, 1, "setuser")) return index > 1;
   if (!argument_equals(args, 0, "config") || !argument_equals(args, 1, "set") || index < 3)
     return false;
-  return index % 2 == 1 && may_name_a_credential(args[index - 1]);
+  // Unless an argument is missing, only every second one is a value.
+  const bool may_be_value = index % 2 == 1 || args.size() % 2 == 1;
+  return may_be_value && may_name_a_credential(args[index - 1]);
 }
 
 // Truncates the arguments of a request, and redacts secrets. `count` is the original

@@ -174,8 +174,8 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   acl::User user;
   if (const auto error =
           acl::apply_user_rules(user, views, make_command_name_validator(commands))) {
-    // Keep passwords out of the error text, because the error may be logged.
-    const bool is_secret = error->rule.starts_with('>') || error->rule.starts_with('<');
+    // Keep passwords and their hashes out of the error text, because the error may be logged.
+    const bool is_secret = error->rule.find_first_of("><#!") == 0;
     return Error{"'" + (is_secret ? "(a password)" : error->rule) +
                  "': " + std::string(error->reason)};
   }

@@ -220,6 +220,8 @@ TEST_CASE("no password stands in the slow log", "[access]") {
         Logged{"config", "set", "client.requirepass", hidden});
   CHECK(format_arguments_for_log(Words{"config", "set", "masterauth", "p"}) ==
         Logged{"config", "set", "masterauth", hidden});
+  CHECK(format_arguments_for_log(Words{"config", "set", "timeout", "requirepass", "p"}) ==
+        Logged{"config", "set", "timeout", "requirepass", hidden});
   CHECK(format_arguments_for_log(Words{"config", "get", "requirepass", "p"}) ==
         Logged{"config", "get", "requirepass", "p"});
   CHECK(format_arguments_for_log(Words{"get", "auth"}) == Logged{"get", "auth"});
