@@ -153,10 +153,7 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   constexpr std::size_t kStepsPerOperator = 100;
   const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
   const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
-  if (operators == 0) {
-    charge_for_scan(lua, text.size());
-    return std::nullopt;
-  }
+  if (operators == 0) return std::nullopt;
   charge_steps(lua, kStepsPerByte * text.size() + kStepsPerOperator * operators);
   return rewrite_operators_as_calls(text);
 }
@@ -195,6 +192,7 @@ inline int push_load_result(lua_State* lua, int status) {
 
 inline int load_string(lua_State* lua) {
   const std::string_view text = string_argument(lua, 1);
+  charge_for_scan(lua, text.size());
   return push_load_result(lua, compile(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
@@ -213,6 +211,7 @@ inline int load_from_function(lua_State* lua) {
     text.append(piece);
     lua_pop(lua, 1);
   }
+  charge_for_scan(lua, text.bytes().size());
   return push_load_result(lua, compile(lua, text.bytes(), name));
 }
 
