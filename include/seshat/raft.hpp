@@ -916,7 +916,7 @@ class Raft {
   [[nodiscard]] Peer* most_advanced_voter();
 
   // Followers (§5.3)
-  void hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round);
+  void follow_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round);
   [[nodiscard]] static bool is_well_formed(const AppendEntries& request);
   void reject_append(NodeId leader, Index prev_log_index);
   void append_from_leader(const AppendEntries& request);
@@ -1647,7 +1647,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntries& request) {
   require(role_ != Role::kLeader, "two leaders in one term (§5.2)");
   if (!is_well_formed(request)) return;
-  hear_leader(now_ms, message.from, request.round);
+  follow_leader(now_ms, message.from, request.round);
   leader_compactable_index_ = std::max(leader_compactable_index_, request.compactable_index);
   leader_commit_index_ = std::max(leader_commit_index_, request.commit_index);
   if (request.catch_up_index != Index{}) begin_catch_up({current_term_, request.catch_up_index});
@@ -1668,7 +1668,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 
 // Handles any message from this term's leader. This node becomes the leader's follower, and
 // restarts the election timer (§5.2).
-inline void Raft::hear_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round) {
+inline void Raft::follow_leader(std::uint64_t now_ms, NodeId leader, std::uint64_t round) {
   if (role_ != Role::kFollower) become_follower(now_ms, current_term_, leader);
   set_leader(now_ms, leader);
   // Record a vote for the leader, so that this node can't vote for anyone else in this term. If the
@@ -2142,7 +2142,7 @@ inline Raft::Peer* Raft::most_advanced_voter() {
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const InstallSnapshot& request) {
   require(role_ != Role::kLeader, "two leaders in one term (§5.2)");
-  hear_leader(now_ms, message.from, round_received_);
+  follow_leader(now_ms, message.from, round_received_);
   // If our log contains the snapshot's last entry, only advance the commit index to that entry
   // (§5.3).
   const Snapshot& snapshot = request.snapshot;

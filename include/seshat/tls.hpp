@@ -303,8 +303,9 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
   if (ASN1_TIME_diff(&days, &secs, nullptr, X509_get0_notAfter(own)) == 1) {
     certificate_expires_at_secs_ = std::time(nullptr) + std::int64_t{days} * 86'400 + secs;
   }
-  std::time_t warning_time = std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
-  if (X509_cmp_time(X509_get0_notAfter(own), &warning_time) < 0) {
+  std::time_t warn_if_expires_before =
+      std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
+  if (X509_cmp_time(X509_get0_notAfter(own), &warn_if_expires_before) < 0) {
     expiry_warning_ =
         PemFileProblem{certificate, "the certificate expires on " +
                                         detail::format_utc_time(X509_get0_notAfter(own)) +

@@ -61,7 +61,7 @@ def test_a_wrong_destination_is_refused(start_cluster, folder):
     assert "would be a local file" in refused(seshat("backup", "remote:file", "--addr", address, cwd=folder))
     assert os.listdir(folder) == []
     (folder / "seshat.toml").write_text("[node]")
-    assert "is no backup" in refused(seshat("backup", "seshat.toml", "--addr", address, cwd=folder))
+    assert "is not a backup" in refused(seshat("backup", "seshat.toml", "--addr", address, cwd=folder))
     for _ in range(2):
         done(seshat("backup", "at-12:30", "--addr", address, cwd=folder))
 

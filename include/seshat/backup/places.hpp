@@ -154,7 +154,7 @@ class OutputFile {
     if (!old || old->first_bytes().empty() || old->first_bytes().starts_with("seshat backup ") ||
         old->first_bytes().starts_with("REDIS"))
       return {};
-    return Error{path + " exists, and is no backup: choose another name, or delete it"};
+    return Error{path + " exists, and is not a backup: choose another name, or delete it"};
   }
 
   [[nodiscard]] Result<void> prefix_error_with_location(const Result<void>& done) const {

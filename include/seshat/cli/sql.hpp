@@ -76,7 +76,7 @@ namespace seshat::cli {
         words.size() == parts.size() || (usage.ends_with(']') && words.size() + 1 == parts.size());
     return fits ? "" : "say: seshat sql " + std::string(usage);
   }
-  return "'" + words[0] + "' is no action";
+  return "'" + words[0] + "' is not an action";
 }
 
 // Runs `seshat sql`, and returns the exit code. An SQL user's new password comes from PGPASSWORD or

@@ -623,7 +623,8 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
 inline void Tree::write_leaf_and_rebalance(std::int64_t added, bool check_all) {
   new_separator_keys_.clear();
   root_.count += static_cast<std::uint64_t>(added);
-  std::size_t changed = search_path_.back().entry_index;  // position of the added entry, if any
+  // The entry that was added or changed in the page at `level`.
+  std::size_t changed_index = search_path_.back().entry_index;
   for (std::size_t level = search_path_.size(); level-- > 0;) {
     PathNode& node = search_path_[level];
     if (check_all || node.page.is_leaf()) node.is_encoding_current = false;
@@ -632,17 +633,17 @@ inline void Tree::write_leaf_and_rebalance(std::int64_t added, bool check_all) {
     if (node.page.entries.empty()) {
       remove_empty_page(level);
     } else if (size > kPageSplitThresholdBytes && node.page.entries.size() >= min_count) {
-      split_page(level, changed);
+      split_page(level, changed_index);
       if (level == 0) return;
-      changed = search_path_[level - 1].entry_index + 1;
+      changed_index = search_path_[level - 1].entry_index + 1;
     } else if (level > 0 && size < kPageMergeThresholdBytes && try_merge_with_sibling(level)) {
-      changed = search_path_[level - 1].entry_index;
+      changed_index = search_path_[level - 1].entry_index;
     } else {
       write_page(node);
       if (level == 0) break;
       set_subtree_element_count(search_path_[level - 1], node.page.element_count());
       if (added == 0 && !check_all) return;
-      changed = search_path_[level - 1].entry_index;
+      changed_index = search_path_[level - 1].entry_index;
       continue;
     }
     check_all = true;  // the parent page has changed

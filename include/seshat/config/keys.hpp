@@ -86,8 +86,8 @@ struct SettingDefinition {
     return path.substr(0, path.find('.'));
   }
   [[nodiscard]] constexpr std::string_view name() const { return path.substr(path.find('.') + 1); }
-  // Returns whether logs and error messages must hide the value. CONFIG GET shows the clients'
-  // password, as in Redis.
+  // Returns whether logs and error messages must hide the value. This includes
+  // client.requirepass, which is not marked `is_secret` because CONFIG GET shows it, as in Redis.
   [[nodiscard]] constexpr bool is_hidden_in_messages() const {
     return is_secret || path == "client.requirepass";
   }

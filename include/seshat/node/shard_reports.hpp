@@ -87,21 +87,21 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Turns on the reporting of changed keys for shard `id`. Returns true if the reporting is already
   // in effect, so that no change will be missed.
   [[nodiscard]] bool start_tracking_changed_keys(GroupId id) override {
-    ShardReportingState& group = state_of(id);
-    if (!group.wanted_locally.changed_keys && !placement_.has_local_replica(id)) {
-      group.first_report_deadline_ms = clock_.now_ms() + kFirstReportTimeoutMs;
+    ShardReportingState& state = state_of(id);
+    if (!state.wanted_locally.changed_keys && !placement_.has_local_replica(id)) {
+      state.first_report_deadline_ms = clock_.now_ms() + kFirstReportTimeoutMs;
     }
     set_report_wanted(id, &WantedReports::changed_keys, true);
-    return groups_[id].start_tracking_changed_keys() && !is_awaiting_first_report(group);
+    return groups_[id].start_tracking_changed_keys() && !is_awaiting_first_report(state);
   }
   void stop_tracking_changed_keys(GroupId id) override {
-    ShardReportingState& group = state_of(id);
-    if (group.wanted_locally.changed_keys) group.changed_keys = {};
+    ShardReportingState& state = state_of(id);
+    if (state.wanted_locally.changed_keys) state.changed_keys = {};
     set_report_wanted(id, &WantedReports::changed_keys, false);
     const auto wants = [](const auto& listener) {
       return listener.second.wanted_reports.changed_keys;
     };
-    if (std::ranges::none_of(group.listening_nodes, wants))
+    if (std::ranges::none_of(state.listening_nodes, wants))
       groups_[id].stop_tracking_changed_keys();
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId id) override {
@@ -126,12 +126,12 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Handles a change of the shard's replicas or leader. Call it when
   // Placement::refresh_shard_states() has returned `id`.
   void on_placement_changed(GroupId id) {
-    ShardReportingState& group = state_of(id);
+    ShardReportingState& state = state_of(id);
     const std::uint64_t number = placement_.local_replica_generation(id);
-    if (std::exchange(group.replica_generation, number) != number) group.has_missed_reports = true;
+    if (std::exchange(state.replica_generation, number) != number) state.has_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
     must_resend_status_ =
-        must_resend_status_ || (number == 0 && group.wanted_locally != WantedReports{});
+        must_resend_status_ || (number == 0 && state.wanted_locally != WantedReports{});
   }
   void tick();
   // Distributes the key changes of this loop iteration, for each shard that other nodes listen to.
@@ -211,8 +211,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Returns whether this node still waits for the leader's first report of changed keys. A first
   // report normally marks all keys as changed. During this wait that is unnecessary, because no
   // client has cached anything yet.
-  [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& group) const {
-    return clock_.now_ms() < group.first_report_deadline_ms;
+  [[nodiscard]] bool is_awaiting_first_report(const ShardReportingState& state) const {
+    return clock_.now_ms() < state.first_report_deadline_ms;
   }
   // Makes the shard track the kinds of key changes in `wants`. Returns false if some changes may be
   // missed because log entries are already being applied.
@@ -226,11 +226,11 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   [[nodiscard]] static ShardReport make_key_report(const ReadyKeys& gained,
                                                    const ChangedKeys& changed, WantedReports wants);
   // Stores the reported keys if this node's blocked or caching clients need them.
-  void queue_keys_for_local_clients(ShardReportingState& group, ReadyKeys&& gained,
+  void queue_keys_for_local_clients(ShardReportingState& state, ReadyKeys&& gained,
                                     ChangedKeys&& changed) {
-    if (group.wanted_locally.ready_keys && !gained.empty()) group.ready_keys.add(std::move(gained));
-    if (group.wanted_locally.changed_keys && !changed.empty())
-      group.changed_keys.add(std::move(changed));
+    if (state.wanted_locally.ready_keys && !gained.empty()) state.ready_keys.add(std::move(gained));
+    if (state.wanted_locally.changed_keys && !changed.empty())
+      state.changed_keys.add(std::move(changed));
   }
   void send_report(NodeId to, const ShardReport& report) {
     cluster_.send(to,
@@ -258,17 +258,17 @@ class ShardChangeNotifier final : public KeyChangeTracker {
 // ---- Keys ---------------------------------------------------------------------------------------
 
 inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
-  ShardReportingState& group = state_of(id);
-  if (group.has_missed_reports && start_tracking_wanted_keys(id, group.wanted_locally)) {
-    group.has_missed_reports = false;
-    group.ready_keys.all_keys_changed = group.wanted_locally.ready_keys;
-    if (group.wanted_locally.changed_keys && !is_awaiting_first_report(group))
-      group.changed_keys.mark_all_changed();
+  ShardReportingState& state = state_of(id);
+  if (state.has_missed_reports && start_tracking_wanted_keys(id, state.wanted_locally)) {
+    state.has_missed_reports = false;
+    state.ready_keys.all_keys_changed = state.wanted_locally.ready_keys;
+    if (state.wanted_locally.changed_keys && !is_awaiting_first_report(state))
+      state.changed_keys.mark_all_changed();
   }
   ReadyKeys gained = groups_[id].take_ready_keys();
   ChangedKeys changed = groups_[id].take_changed_keys();
   if (!placement_.has_local_replica(id)) return;
-  for (auto& [node, listener] : group.listening_nodes) {
+  for (auto& [node, listener] : state.listening_nodes) {
     const bool is_due = listener.last_sent_kinds != listener.wanted_reports ||
                         clock_.now_ms() >= listener.last_sent_at_ms + kKeepaliveIntervalMs;
     if (!is_due && gained.empty() && changed.empty()) continue;
@@ -290,7 +290,7 @@ inline void ShardChangeNotifier::distribute_collected_keys(GroupId id) {
     listener.last_sent_at_ms = clock_.now_ms();
     if (groups_[id].raft().is_leader()) send_report(node, report);
   }
-  queue_keys_for_local_clients(group, std::move(gained), std::move(changed));
+  queue_keys_for_local_clients(state, std::move(gained), std::move(changed));
 }
 
 inline ShardReport ShardChangeNotifier::make_key_report(const ReadyKeys& gained,
@@ -324,23 +324,23 @@ inline void ShardChangeNotifier::receive_report(std::string_view body) {
       !placement_.is_on_selected_nodes(report.group))
     return;
   deliver_events_locally(report.group, report.events);
-  ShardReportingState& group = state_of(report.group);
+  ShardReportingState& state = state_of(report.group);
   if (report.number == 0 || placement_.has_local_replica(report.group)) return;
   const bool follows =
-      report.term == group.last_report_term && report.number == group.last_report_number + 1;
-  group.last_report_term = report.term;
-  group.last_report_number = report.number;
-  group.last_report_at_ms = clock_.now_ms();
+      report.term == state.last_report_term && report.number == state.last_report_number + 1;
+  state.last_report_term = report.term;
+  state.last_report_number = report.number;
+  state.last_report_at_ms = clock_.now_ms();
   ReadyKeys gained{.keys = {}, .all_keys_changed = report.has_all_gained || !follows};
   for (ShardReport::ReportedReadyKey& each : report.gained) {
     gained.add({each.database, std::move(each.key)}, each.gain);
   }
   ChangedKeys changed;
-  const bool is_awaited = is_awaiting_first_report(group);
-  if (report.has_all_changed) group.first_report_deadline_ms = 0;
+  const bool is_awaited = is_awaiting_first_report(state);
+  if (report.has_all_changed) state.first_report_deadline_ms = 0;
   if ((report.has_all_changed || !follows) && !is_awaited) changed.mark_all_changed();
   for (const std::string& key : report.changed) changed.add(key, {});
-  queue_keys_for_local_clients(group, std::move(gained), std::move(changed));
+  queue_keys_for_local_clients(state, std::move(gained), std::move(changed));
 }
 
 inline void ShardChangeNotifier::update_listening_nodes(NodeId from, const NodeStatus& status) {
@@ -364,18 +364,18 @@ inline void ShardChangeNotifier::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   has_listening_nodes_ = false;
   for (const auto& shard : groups_.shards()) {
-    ShardReportingState& group = state_of(shard->id());
+    ShardReportingState& state = state_of(shard->id());
     const bool leads = shard->raft().is_leader();
-    if (leads) group.sends_events_until_ms = now_ms + kFormerLeaderGraceMs;
-    std::erase_if(group.listening_nodes, [&](const auto& listener) {
+    if (leads) state.sends_events_until_ms = now_ms + kFormerLeaderGraceMs;
+    std::erase_if(state.listening_nodes, [&](const auto& listener) {
       return !leads || !cluster_.is_connected(listener.first);
     });
-    has_listening_nodes_ = has_listening_nodes_ || !group.listening_nodes.empty();
+    has_listening_nodes_ = has_listening_nodes_ || !state.listening_nodes.empty();
     if (placement_.has_local_replica(shard->id()) ||
-        now_ms < group.last_report_at_ms + kReportTimeoutMs)
+        now_ms < state.last_report_at_ms + kReportTimeoutMs)
       continue;
-    group.last_report_at_ms = now_ms;
-    group.has_missed_reports = group.wanted_locally != WantedReports{};
+    state.last_report_at_ms = now_ms;
+    state.has_missed_reports = state.wanted_locally != WantedReports{};
   }
 }
 

@@ -349,7 +349,7 @@ const kMessages = {
       "AppendEntries without entries: the leader shows that it is alive, and says what is " +
       "committed.",
     paper: "5.2",
-    code: "heartbeat hear_leader",
+    code: "heartbeat follow_leader",
   },
   AppendEntriesReply: {
     text:

@@ -449,7 +449,8 @@ inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& now,
   const bool is_replaced =
       to != NodeId{} && (!is_primary || reports.majority_has_database_copy(now.view, 0, now_ms));
   if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
-  // Let Raft check for a stalled disk, which a restart of PostgreSQL would not cure.
+  // If no other node can take over, let Raft test the disk. A stalled disk may be the cause, and a
+  // restart of PostgreSQL would not cure that.
   if (!is_replaced) environment_.group.probe_disk();
   if (is_primary && (is_replaced || failure.duration_ms > kRestartAfterHangMs))
     should_restart_primary_ = true;
