@@ -1,4 +1,4 @@
-"""Compares one node with Kvrocks: large values, large collections, and more data than memory.
+"""Compares one node with Kvrocks: large values, large collections, and more data than the servers' caches hold.
 
 Both sync each write, except that Kvrocks does not for `fill` and `get`. The servers take turns in each round, and start
 with no data. Each key gets another random value. `get-at-once` follows `fill`, and `get` comes half a minute later.

@@ -66,7 +66,8 @@ their limits.
   }
   if (group == "bitmap") {
     return R"(
-A change of a bit writes one [page](storage.md#large-strings), whatever the size of the bitmap.
+A change of a bit writes one [page](storage.md#large-strings), whatever the size of the bitmap. Only the first change after
+a `SET` or a restore rewrites all of it. A bitmap is a value, so [the limit for values](guide.md#limits) applies.
 Without `SET` and `INCRBY`, `BITFIELD` needs no log entry.
 )";
   }
@@ -119,9 +120,9 @@ The time of a command grows with its keys as Redis documents it, except in these
 
 | case | cost |
 |---|---|
-| a string that was written as a whole, by `SET` or a restore | any command reads all of it, even `EXISTS`, `STRLEN` or `GETRANGE`. `EXPIRE` and `RENAME` write it again. This ends when [a part of it changes](storage.md#large-strings) |
+| a string that was written as a whole, by `SET` or a restore | any command reads all of it, even `EXISTS`, `STRLEN` or `GETRANGE`. `EXPIRE` and `RENAME` write it again. These commands become quick once `APPEND`, `SETRANGE`, `SETBIT` or `BITFIELD` has [split it into pages](storage.md#large-strings) |
 | `MOVE` | copies all elements |
-| `SORT`, `SORT_RO` | keep all elements in memory, also with `LIMIT`. A million can exceed the limit for replies |
+| `SORT`, `SORT_RO` | keep all elements in memory, also with `LIMIT`. So a million elements can exceed [the limit for one reply](concurrency.md#bounds), even if the reply is short |
 
 ## Patterns
 
