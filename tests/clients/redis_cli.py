@@ -150,8 +150,9 @@ class Terminal:
         self.seen = 0
         self.pid, self.descriptor = pty.fork()
         if self.pid == 0:
+            # If the terminal has no size yet, redis-cli asks for the cursor's position, and waits for an answer.
+            fcntl.ioctl(pty.STDIN_FILENO, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 120, 0, 0))
             os.execvp("redis-cli", ["redis-cli", *arguments])
-        fcntl.ioctl(self.descriptor, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 120, 0, 0))
 
     def read_some(self, deadline):
         wait_s = deadline - time.monotonic()
