@@ -250,10 +250,10 @@ inline Writer::Writer(const BackupInfo& info, WriteCallback write)
 
 inline Result<void> Writer::write_block(std::string_view kind, std::string_view contents) {
   if (!std::exchange(has_written_header_, true)) {
-    const std::string_view beginning =
+    const std::string_view file_header =
         kind == detail::kSqlBlockTag ? detail::kFileHeaderWithSql : detail::kFileHeader;
-    checksum_ = crc32c(beginning);
-    if (Result<void> written = write_callback_(beginning); !written) return written;
+    checksum_ = crc32c(file_header);
+    if (Result<void> written = write_callback_(file_header); !written) return written;
   }
   if (kind != detail::kSqlBlockTag && !unwritten_info_text_.empty()) {
     if (Result<void> written =

@@ -368,36 +368,38 @@ class ArgumentParser {
   // - If the address comes from the --config file, the certificate's host name is not checked.
   void resolve_connection_options() {
     const bool has_file = !config_file_.empty();
-    const CommandLine line = parse_command_line(
+    const CommandLine settings = parse_command_line(
         has_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
-    if (options_.subcommand->takes_until_flag) resolve_archive_options(line.config.sql);
-    if (has_file && !has_id_flag_ && line.locations.contains("node.id"))
-      options_.node_id = line.config.node.id;
-    const Config::Client& client = line.config.client;
-    const bool has_address = !has_file || !addr_flag_value_.empty();
+    if (options_.subcommand->takes_until_flag) resolve_archive_options(settings.config.sql);
+    if (has_file && !has_id_flag_ && settings.locations.contains("node.id"))
+      options_.node_id = settings.config.node.id;
+    const Config::Client& client = settings.config.client;
+    const bool is_address_explicit = !has_file || !addr_flag_value_.empty();
     const std::string addr =
-        has_file ? line.config.node.client_addr : environment_variable("SESHAT_ADDR");
-    if (!line.problems.empty() && !has_address) record_usage_error(line.problems.front().text());
+        has_file ? settings.config.node.client_addr : environment_variable("SESHAT_ADDR");
+    if (!settings.problems.empty() && !is_address_explicit)
+      record_usage_error(settings.problems.front().text());
     if (addr_flag_value_.empty() && !addr.empty()) {
       parse_address_option(has_file ? "node.client_addr" : "SESHAT_ADDR", addr);
     }
     if (!user_.empty()) options_.user = user_;
     if (options_.password.empty()) {
-      const bool is_in_file = has_file && options_.user == "default";
-      if (!line.problems.empty() && is_in_file) record_usage_error(line.problems.front().text());
-      options_.password =
-          is_in_file ? client.requirepass : environment_variable("SESHAT_CLIENT_REQUIREPASS");
+      const bool uses_file_password = has_file && options_.user == "default";
+      if (!settings.problems.empty() && uses_file_password)
+        record_usage_error(settings.problems.front().text());
+      options_.password = uses_file_password ? client.requirepass
+                                             : environment_variable("SESHAT_CLIENT_REQUIREPASS");
     }
     if (!uses_tls_ && !client.tls_only) return;
-    if (!line.problems.empty()) record_usage_error(line.problems.front().text());
+    if (!settings.problems.empty()) record_usage_error(settings.problems.front().text());
     if (!tls::kIsAvailable) record_usage_error("--tls: " + std::string(tls::kNotAvailableMessage));
-    if (!has_address && client.tls_port == 0) {
+    if (!is_address_explicit && client.tls_port == 0) {
       record_usage_error("--tls: " + config_file_ +
                          " has no client.tls_port; --addr HOST:PORT names one");
     }
-    if (!has_address) options_.address.port = static_cast<std::uint16_t>(client.tls_port);
+    if (!is_address_explicit) options_.address.port = static_cast<std::uint16_t>(client.tls_port);
     options_.tls = tls_files_from_config(client);
-    options_.verifies_host_name = has_address;
+    options_.verifies_host_name = is_address_explicit;
   }
 
   // Validates --archive and --until, and stores them in `options_` together with the SQL settings.
@@ -537,14 +539,16 @@ namespace detail {
 inline std::string success_text(const Options& options, const resp::Value& reply) {
   if (reply.text != "OK") return reply.text;
   std::string text(options.subcommand->success_message);
-  const std::size_t place = text.find("%s");
-  return place == std::string::npos ? text : text.replace(place, 2, options.positional_argument);
+  const std::size_t placeholder_at = text.find("%s");
+  return placeholder_at == std::string::npos
+             ? text
+             : text.replace(placeholder_at, 2, options.positional_argument);
 }
 
 inline std::string format_output(const Options& options, const resp::Value& reply) {
   if (!options.subcommand->success_message.empty()) {
-    const std::string done = success_text(options, reply);
-    return options.json ? format_json_line({{"ok", true}, {"message", done}}) : done + "\n";
+    const std::string message = success_text(options, reply);
+    return options.json ? format_json_line({{"ok", true}, {"message", message}}) : message + "\n";
   }
   if (options.json) return format_json_line({{options.subcommand->name, &reply}});
   if (options.subcommand->name == "shards") return format_shards_table(reply);

@@ -312,10 +312,10 @@ class SettingsReader {
     for (const std::string_view path : apply_profile(result_.config, explicitly_set_keys_)) {
       result_.locations.emplace(path, profile);
     }
-    std::vector<RuleViolation> broken =
+    std::vector<RuleViolation> violations =
         derive_memory_settings(result_.config, explicitly_set_keys_);
     if (!is_file_unreadable_) {
-      report_rule_violations(std::move(broken));
+      report_rule_violations(std::move(violations));
       report_rule_violations(find_rule_violations(result_.config, explicitly_set_keys_));
     }
     if (result_.problems.empty()) {
@@ -391,10 +391,11 @@ class SettingsReader {
     } else if (const SettingDefinition* key = find_setting_by_flag(name)) {
       setting_flags_.push_back({key, name, value});
     } else {
-      const auto near = closest_match(name, all_flag_names());
+      const auto suggestion = closest_match(name, all_flag_names());
       add_error("", {name}, "",
-                "unknown flag; " + advice_for_unknown_flag(name).value_or(
-                                       near ? "did you mean " + *near + "?" : "--help lists all"));
+                "unknown flag; " +
+                    advice_for_unknown_flag(name).value_or(
+                        suggestion ? "did you mean " + *suggestion + "?" : "--help lists all"));
     }
   }
 
@@ -576,14 +577,14 @@ class SettingsReader {
       add_error(key, location, "", "must be {id = 1, addr = \"host:port\"}");
       return std::nullopt;
     }
-    bool known = true;
+    bool are_keys_known = true;
     for (const auto& [name, value] : *table) {
       if (name == "id" || name == "addr") continue;
       add_error(key + "." + std::string(name.str()), location_in_file(name.source()), "",
                 "unknown key; known are id, addr");
-      known = false;
+      are_keys_known = false;
     }
-    if (!known) return std::nullopt;
+    if (!are_keys_known) return std::nullopt;
     return NodeAddressEntry{key, location, id->get(), addr->get()};
   }
 
@@ -650,8 +651,8 @@ class SettingsReader {
         {location.source, location.line, std::string(key), std::move(value), std::move(what)});
   }
 
-  void report_rule_violations(std::vector<RuleViolation> broken) {
-    for (RuleViolation& rule : broken) {
+  void report_rule_violations(std::vector<RuleViolation> violations) {
+    for (RuleViolation& rule : violations) {
       if (keys_with_invalid_values_.contains(without_subscript(rule.key)) ||
           keys_with_invalid_values_.contains(rule.related_key))
         continue;

@@ -96,7 +96,7 @@ inline constexpr std::string_view kReadTooLarge =
                                       std::uint32_t database = 0, bool is_urgent = false);
 // The maximum number of keys in a DEL that is logged as OperationType::kDelete. That type has no
 // work limit, so a DEL with more keys is logged as kCommand instead.
-inline constexpr std::size_t kMaxPlainKeys = 16;
+inline constexpr std::size_t kMaxPlainDeleteKeys = 16;
 // Returns the log operation for a write that has passed check_write(). A simple SET or DEL in
 // database 0 gets a compact type of its own (format/records.hpp). The operation refers to the bytes
 // of `args`, so these bytes must outlive the operation.
@@ -106,10 +106,10 @@ inline constexpr std::size_t kMaxPlainKeys = 16;
 // proposes an operation that another node has forwarded.
 [[nodiscard]] bool is_proposable(const Operation& operation, const Limits& limits);
 // Returns whether an `outcome` that another node has sent is well formed. `is_transaction` says
-// whether the operation was a transaction or script. `replies` is the expected number of RESP
+// whether the operation was a transaction or script. `reply_count` is the expected number of RESP
 // replies: one for a single command, and for a transaction one per command that accesses keys.
 [[nodiscard]] bool is_valid_outcome(const Outcome& outcome, bool is_transaction,
-                                    std::size_t replies);
+                                    std::size_t reply_count);
 // =================================================================================================
 // Bodies
 // =================================================================================================
@@ -193,11 +193,11 @@ inline void append_resp3_as_resp2(std::string_view resp3, bool has_null_arrays,
     raft::require(end != resp3.npos, "the reply of an applied entry is incomplete");
     const std::string_view text = resp3.substr(1, end - 1);
     const auto number = static_cast<std::size_t>(resp::parse_integer(text).value_or(0));
-    std::size_t used = end + 2;
+    std::size_t consumed_bytes = end + 2;
     switch (static_cast<resp::Kind>(resp3[0])) {
       case resp::Kind::kBulkString:
-        used += number + 2;
-        reply.raw(resp3.substr(0, used));
+        consumed_bytes += number + 2;
+        reply.raw(resp3.substr(0, consumed_bytes));
         break;
       case resp::Kind::kSet:
         reply.array(number);
@@ -212,9 +212,9 @@ inline void append_resp3_as_resp2(std::string_view resp3, bool has_null_arrays,
         has_null_arrays ? reply.null_array() : reply.null();
         break;
       default:
-        reply.raw(resp3.substr(0, used));
+        reply.raw(resp3.substr(0, consumed_bytes));
     }
-    resp3.remove_prefix(std::min(used, resp3.size()));
+    resp3.remove_prefix(std::min(consumed_bytes, resp3.size()));
   }
 }
 
@@ -229,22 +229,22 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
       kTypesSameInResp2.find(resp3[0]) != kTypesSameInResp2.npos) {
     return reply.raw(resp3);
   }
-  const Resp2Conversion form =
+  const Resp2Conversion conversion =
       command != nullptr ? command->resp2_conversion : Resp2Conversion::kStandard;
   const bool has_any_type = command == nullptr || command->has_flag(kScripting);
   if (!has_any_type &&
-      (form == Resp2Conversion::kStandard || form == Resp2Conversion::kNullArrays)) {
-    return detail::append_resp3_as_resp2(resp3, form == Resp2Conversion::kNullArrays, reply);
+      (conversion == Resp2Conversion::kStandard || conversion == Resp2Conversion::kNullArrays)) {
+    return detail::append_resp3_as_resp2(resp3, conversion == Resp2Conversion::kNullArrays, reply);
   }
   resp::ReplyParser parser(resp::Limits::none());
   const resp::Status status = parser.parse(resp3);
   raft::require(status == resp::Status::kComplete, "the reply of an applied entry is incomplete");
   resp::Value value = parser.take();
-  if (form == Resp2Conversion::kFlatPairs) detail::flatten_pairs(value);
-  if (form == Resp2Conversion::kPairsByKey) detail::convert_maps_to_pairs(value);
+  if (conversion == Resp2Conversion::kFlatPairs) detail::flatten_pairs(value);
+  if (conversion == Resp2Conversion::kPairsByKey) detail::convert_maps_to_pairs(value);
   const bool ends_with_null =
       !value.elements.empty() && value.elements.back().kind == resp::Kind::kNull;
-  if (form == Resp2Conversion::kEndsWithNullArray && ends_with_null) {
+  if (conversion == Resp2Conversion::kEndsWithNullArray && ends_with_null) {
     value.elements.back().kind = resp::Kind::kNullArray;
   }
   resp::write(reply, value);
@@ -254,12 +254,12 @@ inline void reply_resp3(std::string_view resp3, const Command* command, resp::Wr
 // Outcome::Limit. `command` may be null for a transaction.
 inline std::string limit_error_text(std::int64_t limit, const Command* command,
                                     const Limits& limits) {
-  const std::string undone = "; nothing was done";
+  const std::string undone_suffix = "; nothing was done";
   const auto error_with_reason = [&](const std::string& why) {
     if (command == nullptr || command->kind == CommandKind::kExec)
-      return "ERR transaction too large: " + why + undone;
+      return "ERR transaction too large: " + why + undone_suffix;
     if (command->has_flag(kScripting)) return std::string(kScriptStoppedErrorPrefix) + why;
-    return "ERR command too large: " + why + undone;
+    return "ERR command too large: " + why + undone_suffix;
   };
   switch (limit) {
     case Outcome::kOutOfSteps:
@@ -267,13 +267,13 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
     case Outcome::kOutOfDisk:
       return std::string(kDiskFullError);
     case Outcome::kKeyTooLarge:
-      return too_large_text(TooLarge::kKey, limits) + undone;
+      return too_large_text(TooLarge::kKey, limits) + undone_suffix;
     case Outcome::kValueTooLarge:
-      return too_large_text(TooLarge::kValue, limits) + undone;
+      return too_large_text(TooLarge::kValue, limits) + undone_suffix;
     case Outcome::kChannelTooLarge:
-      return std::string(kChannelTooLargeError) + undone;
+      return std::string(kChannelTooLargeError) + undone_suffix;
     case Outcome::kPatternTooSlow:
-      return std::string(kPatternTooSlowError) + undone;
+      return std::string(kPatternTooSlowError) + undone_suffix;
     case Outcome::kReplyTooLarge:
       return error_with_reason(std::string(kReplySizeLimitReason));
     default:
@@ -327,13 +327,14 @@ inline const Command* find_valid_command(Args args, const Limits& limits) {
 
 // Returns whether a transaction is within the size limits that a client's connection enforces.
 inline bool is_within_transaction_limits(const Operation& operation,
-                                         const DecodedTransaction& record, const Limits& limits) {
+                                         const DecodedTransaction& transaction,
+                                         const Limits& limits) {
   std::uint64_t size_bytes = 0;
-  for (const auto& [database, args] : record.commands) {
+  for (const auto& [database, args] : transaction.commands) {
     size_bytes += TransactionQueue::command_size_bytes(args);
     // A single command that spans several shards is also logged as a transaction. The client did
     // not use MULTI for it, so do not count the overhead that MULTI adds for each argument.
-    if (record.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
+    if (transaction.commands.size() == 1) size_bytes -= args.size() * sizeof(std::string);
   }
   return size_bytes <= limits.max_request_size_bytes &&
          operation.max_key_size_bytes <= limits.max_key_size_bytes &&
@@ -382,9 +383,9 @@ inline bool is_proposable_move_step(const Operation& operation) {
 // Returns whether `operation` holds valid commands from the outbox. The outbox is a SQL table into
 // which SQL transactions insert Redis commands. The commands run after their transaction commits.
 inline bool is_proposable_outbox_batch(const Operation& operation, const Limits& limits) {
-  const std::optional<outbox::CommandBatch> record =
+  const std::optional<outbox::CommandBatch> batch =
       outbox::decode_command_batch(operation.arguments);
-  return record && std::ranges::all_of(record->rows, [&](const outbox::CommandBatch::Row& row) {
+  return batch && std::ranges::all_of(batch->rows, [&](const outbox::CommandBatch::Row& row) {
            if (outbox::is_publish_command(row.args))
              return row.args[1].size() <= kMaxChannelNameBytes;
            const Command* command = find_valid_command(row.args, limits);
@@ -437,12 +438,12 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
   }
 }
 
-inline bool is_valid_outcome(const Outcome& outcome, bool is_transaction, std::size_t replies) {
+inline bool is_valid_outcome(const Outcome& outcome, bool is_transaction, std::size_t reply_count) {
   if (outcome.kind == Outcome::Kind::kTooLarge) return true;
   if (outcome.kind == Outcome::Kind::kNone) return is_transaction;
   if (outcome.kind != Outcome::Kind::kReply) return !is_transaction;
   std::string_view rest = outcome.reply;
-  for (std::size_t i = 0; i < replies; ++i) {
+  for (std::size_t i = 0; i < reply_count; ++i) {
     resp::ReplyParser parser(resp::Limits::none());
     if (parser.parse(rest) != resp::Status::kComplete) return false;
     rest.remove_prefix(parser.consumed());
@@ -455,7 +456,7 @@ inline Operation operation_of(const Command& command, Args args, const Limits& l
   Operation operation;
   const bool has_options = command.plain_operation == OperationType::kSet && args.size() > 3;
   const bool is_plain = command.plain_operation != OperationType::kCommand && database == 0 &&
-                        !has_options && args.size() - 1 <= kMaxPlainKeys;
+                        !has_options && args.size() - 1 <= kMaxPlainDeleteKeys;
   if (is_plain) {
     operation.type = command.plain_operation;
     operation.arguments.assign(args.begin() + 1, args.end());
@@ -522,9 +523,10 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (!keys.rows().try_charge_work(kWorkPerCommand + kWorkPerArgument * args.size())) return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   const std::size_t begin = to_apply.reply.size();
-  const bool may_reach_import = keys.database_being_imported() &&
-                                !key_scope::find_cross_shard_error(*command, args, true).empty();
-  if ((keys.is_locked_by_import() || may_reach_import) && command->has_flag(kWrite) &&
+  const bool may_touch_imported_database =
+      keys.database_being_imported() &&
+      !key_scope::find_cross_shard_error(*command, args, true).empty();
+  if ((keys.is_locked_by_import() || may_touch_imported_database) && command->has_flag(kWrite) &&
       !command->has_flag(kScripting)) {
     reply.raw(kImportInProgressReply);
     return true;
@@ -546,8 +548,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
     return true;
   }
   if (command->read == nullptr) return false;
-  const std::uint32_t number = keys.database_storage_number();
-  record_key_accesses(keys.key_access_times(), *command, args, number);
+  const std::uint32_t storage_number = keys.database_storage_number();
+  record_key_accesses(keys.key_access_times(), *command, args, storage_number);
   if (!to_apply.is_reply_awaited) return true;
   if (command->kind == CommandKind::kScan && keys.rows().budget().must_finish_quickly) {
     keys.rows().mark_over_budget();
@@ -558,7 +560,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   ReadCall call{keys.read_only_rows(), args, 0, scratch, times};
   call.first_key_position = kNoKeyPosition;
   call.database = keys.selected_database();
-  call.database_storage_number = number;
+  call.database_storage_number = storage_number;
   if (command->keys.first == 0) call.key_count = keys.key_count();  // for DBSIZE
   call.is_in_transaction_or_script = true;
   call.random_seed = keys.next_random();

@@ -191,7 +191,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   // components.
   void refresh_placement();
   // Records and logs a fatal error, and fails all pending requests.
-  void fail_fatally(std::string what, std::string_view headline);
+  void fail_fatally(std::string reason, std::string_view log_message);
   void log_status_changes();
   // Sends this node's status to its peers. Stops the node if its data differs from the other
   // replicas.
@@ -313,10 +313,11 @@ inline Result<void> Node::initialize() {
                  {{"version", cluster_version_to_string(logged_cluster_version_)}});
   }
   if (Result<void> done = cluster_member_.resolve_origin(); !done) return done;
-  if (const NodeEnvironment::OpenNetwork connect = std::exchange(environment_.open_network, {})) {
-    auto network = connect({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
-                            write_limits_.max_operation_size_bytes()},
-                           inbox_);
+  if (const NodeEnvironment::OpenNetwork open_peer_port =
+          std::exchange(environment_.open_network, {})) {
+    auto network = open_peer_port({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
+                                   write_limits_.max_operation_size_bytes()},
+                                  inbox_);
     if (!network) return network.error();
     network_ = *std::move(network);
     cluster_member_.set_network(network_.get());
@@ -361,8 +362,9 @@ inline Group& Node::make_group(const GroupInfo& info) {
 }
 
 inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
-  const auto placed = std::ranges::count_if(groups, &GroupInfo::is_placed);
-  if (Result<void> done = environment_.reserve_script_memory(static_cast<std::size_t>(placed));
+  const auto placed_count = std::ranges::count_if(groups, &GroupInfo::is_placed);
+  if (Result<void> done =
+          environment_.reserve_script_memory(static_cast<std::size_t>(placed_count));
       !done)
     return done;
   for (const GroupInfo& info : groups) {
@@ -394,14 +396,14 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
   config.id = cluster_member_.id();
   const auto founder = info.founders.find(config.id);
   const NodeIdentity& identity = storage_->identity();
-  const bool joins = info.founders.empty() ? identity.origin.has_join_address()
-                                           : founder == info.founders.end() ||
-                                                 founder->second != identity.incarnation;
+  const bool is_joiner = info.founders.empty() ? identity.origin.has_join_address()
+                                               : founder == info.founders.end() ||
+                                                     founder->second != identity.incarnation;
   const auto add_voters = [&](const auto& founders) {
     for (const auto& each : founders) config.voters.push_back(each.first);
   };
   if (info.founders.empty()) add_voters(cluster_member_.membership().initial_members());
-  if (!joins) add_voters(info.founders);
+  if (!is_joiner) add_voters(info.founders);
   config.seed = info.is_placed ? environment_.random() : random_seed_;
   Transport& transport = network_ ? static_cast<Transport&>(*network_) : null_transport_;
   group.start({info.id,
@@ -410,7 +412,7 @@ inline void Node::start_group(const GroupInfo& info, Group& group, raft::Restore
                config_.limits.request_timeout_secs * 1000,
                {clock_, groups_, transport, *storage_, *snapshot_exchange_, *this, &raft_recorder_,
                 info.kind, info.is_placed},
-               joins});
+               is_joiner});
   groups_.add(group);
   cluster_member_.add_replica(group.replica());
   snapshot_exchange_->set_replicas(groups_.replicas());
@@ -476,10 +478,10 @@ inline void Node::refresh_placement() {
   }
 }
 
-inline void Node::fail_fatally(std::string what, std::string_view headline) {
+inline void Node::fail_fatally(std::string reason, std::string_view log_message) {
   if (lifecycle_.fatal_error) return;
-  logger_.error(headline, {{"reason", what}});
-  lifecycle_.fatal_error = std::move(what);
+  logger_.error(log_message, {{"reason", reason}});
+  lifecycle_.fatal_error = std::move(reason);
   for (const auto& [id, replica] : groups_.replicas()) replica->on_disk_failed();
   request_forwarder_.fail_all_requests();
   client_store_.backup_source().refuse_new_backups();
@@ -545,7 +547,7 @@ inline void Node::send_status() {
   // reads or lead.
   const auto why =
       divergence_detector_.find_divergence(status, cluster_member_, groups_.replicas(), now_ms);
-  if (why) fail_fatally(storage_->reject_data(*why), ClusterMember::kDataUnsafeMessage);
+  if (why) fail_fatally(storage_->mark_data_unusable(*why), ClusterMember::kDataUnsafeMessage);
   network_->send_status(std::move(status));
 }
 
@@ -583,13 +585,13 @@ inline void Node::on_leadership_changed(GroupId group) {
       cluster_member_.placement().is_self_removed_from(group))
     return;
   const bool is_only_member = cluster_member_.membership().member_addrs().size() == 1;
-  std::string_view what = "follows";
+  std::string_view message = "follows";
   if (raft.is_leader()) {
-    what = "leads";
+    message = "leads";
   } else if (raft.leader() == NodeId{}) {
-    what = raft.lost_quorum() ? "stepped down: no majority answers" : "lost its leader";
+    message = raft.lost_quorum() ? "stepped down: no majority answers" : "lost its leader";
   }
-  logger_.log(is_only_member ? LogLevel::kDebug : LogLevel::kInfo, what,
+  logger_.log(is_only_member ? LogLevel::kDebug : LogLevel::kInfo, message,
               {{"group", group}, {"term", raft.current_term()}, {"leader", raft.leader()}});
 }
 

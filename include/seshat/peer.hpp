@@ -98,7 +98,7 @@ class GrpcNetwork final : public Network {
   // ---- See Network (peer/network.hpp) and its base classes
   void set_hello(Hello hello) override;
   void set_security(PeerSecurity security) override;
-  void set_peers(const std::map<NodeId, std::string>& dial) override;
+  void set_peers(const std::map<NodeId, std::string>& peer_addrs) override;
   // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and
   // counted.
   void send(GroupId group, raft::Message message) override;
@@ -178,13 +178,14 @@ class GrpcNetwork final : public Network {
     if (const auto stream = peer.current_stream()) stream->abort_call(reason);
   }
   void end_incoming_stream(NodeId id, const std::string& reason) {
-    std::shared_ptr<peer_detail::IncomingPeerStream> from;
+    std::shared_ptr<peer_detail::IncomingPeerStream> stream;
     {
       const std::lock_guard lock(core_->mutex);
-      const auto place = core_->accepted_streams.find(id);
-      if (place != core_->accepted_streams.end()) from = core_->incoming_streams.at(place->second);
+      const auto found = core_->accepted_streams.find(id);
+      if (found != core_->accepted_streams.end())
+        stream = core_->incoming_streams.at(found->second);
     }
-    if (from) from->end(reason, grpc::StatusCode::ABORTED);
+    if (stream) stream->end(reason, grpc::StatusCode::ABORTED);
   }
   // Closes the callback queue and joins its thread. If a peer has stopped reading, gRPC can't
   // finish that peer's call, and the thread does not end in time. The thread is then detached. That
@@ -323,13 +324,13 @@ inline void tick_all_streams(NetworkCore& core) {
 inline void run_timer_thread(NetworkCore& core) {
   name_this_thread("peer-timer");
   using SteadyClock = std::chrono::steady_clock;
-  auto ticked = SteadyClock::now();
+  auto last_tick_at = SteadyClock::now();
   bool is_idle = false;
   std::unique_lock lock(core.mutex);
   while (!core.is_stopping()) {
-    const auto due =
-        ticked + std::chrono::milliseconds(is_idle ? kIdleTimerPeriodTicks * core.tick_interval_ms
-                                                   : core.tick_interval_ms);
+    const auto due = last_tick_at + std::chrono::milliseconds(is_idle ? kIdleTimerPeriodTicks *
+                                                                            core.tick_interval_ms
+                                                                      : core.tick_interval_ms);
     core.state_changed.wait_until(lock, due,
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
@@ -338,7 +339,7 @@ inline void run_timer_thread(NetworkCore& core) {
     // for a pause of the process.
     (void)core.now_ms();
     if (const auto now = SteadyClock::now(); now >= due) {
-      ticked = now;
+      last_tick_at = now;
       if (!core.is_stopping()) tick_all_streams(core);
     }
     if (!core.is_stopping()) dial_due_peers(core);
@@ -415,9 +416,9 @@ inline void GrpcNetwork::set_hello(Hello hello) {
   core_->wake_timer();
 }
 
-inline void GrpcNetwork::set_peers(const std::map<NodeId, std::string>& dial) {
+inline void GrpcNetwork::set_peers(const std::map<NodeId, std::string>& peer_addrs) {
   auto next = std::make_shared<peer_detail::PeerMap>();
-  for (const auto& [id, addr] : dial) {
+  for (const auto& [id, addr] : peer_addrs) {
     if (id == core_->options.self) continue;
     const auto known = peers_->find(id);
     std::shared_ptr<peer_detail::Peer>& peer = (*next)[id];
@@ -472,7 +473,7 @@ inline void GrpcNetwork::disconnect(NodeId id, std::string reason) {
   end_incoming_stream(id, reason);
   const std::shared_ptr<peer_detail::Peer> peer = core_->find_peer(id);
   if (!peer) return;
-  if (const auto to = peer->current_stream()) to->abort_and_back_off(std::move(reason));
+  if (const auto stream = peer->current_stream()) stream->abort_and_back_off(std::move(reason));
 }
 
 inline void GrpcNetwork::send_rpc(const std::string& addr, const CallRequest& request,

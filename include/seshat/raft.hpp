@@ -767,7 +767,7 @@ class Raft {
   // Returns how much of the election timeout has passed. A follower restarts the timer when it
   // hears from its leader, and a leader restarts the timer when a majority has answered.
   [[nodiscard]] std::uint64_t election_elapsed_ms(std::uint64_t now_ms) const {
-    return timer_ms(now_ms) - election_since_ms_;
+    return timer_ms(now_ms) - election_timer_started_at_ms_;
   }
   // Returns the time at which this node became leaderless, on the caller's clock (`now_ms`).
   // The result is valid only while leader() is 0.
@@ -855,7 +855,7 @@ class Raft {
   void handle(std::uint64_t now_ms, const Message& message, const TimeoutNow& request);
   void handle(std::uint64_t now_ms, const Message& message, const InstallSnapshot& request);
   // Steps down if the message has a higher term. Returns false if the message must be ignored.
-  [[nodiscard]] bool admit_term(std::uint64_t now_ms, const Message& message);
+  [[nodiscard]] bool check_message_term(std::uint64_t now_ms, const Message& message);
   void reply_to_stale_request(const Message& message);
 
   // Roles (§5.1, Figure 4)
@@ -896,15 +896,16 @@ class Raft {
   // Group membership and its changes (§6)
   [[nodiscard]] bool is_voter() const { return configuration().is_voter(config_.id); }
   [[nodiscard]] bool is_only_voter() const {
-    const Configuration& now = configuration();
-    return !now.is_joint() && now.voters.size() == 1 && now.voters.front() == config_.id;
+    const Configuration& current = configuration();
+    return !current.is_joint() && current.voters.size() == 1 &&
+           current.voters.front() == config_.id;
   }
   // Returns the time at which the next heartbeat is due, by timer_ms().
   [[nodiscard]] std::uint64_t heartbeat_due_at_ms() const;
   // Returns whether the group has been inactive for long enough to slow down its heartbeats.
   [[nodiscard]] bool is_idle() const;
   // Switches to the membership of the log entry `index`, which was just appended.
-  void adopt(Index index, Configuration configuration);
+  void adopt_configuration(Index index, Configuration configuration);
   void update_peers();
   void forget_configurations_from(Index from);
   // Returns whether this leader must now leave a joint configuration, or step down as a non-voter.
@@ -940,12 +941,12 @@ class Raft {
   // Advances the commit index to the last entry of this term that a majority has on disk.
   void advance_commit();
   template <class Reached>
-  [[nodiscard]] std::uint64_t reached_by_majority(std::uint64_t own, Reached reached);
-  // Returns the highest value that a majority of `voters` has reached. `own` is this node's value,
+  [[nodiscard]] std::uint64_t reached_by_majority(std::uint64_t own_value, Reached reached);
+  // Returns the highest value that a majority of `voters` has reached. `own_value` is this node's value,
   // and reached(peer) returns a peer's value.
   template <class Reached>
   [[nodiscard]] std::uint64_t reached_by_majority_of(const std::vector<NodeId>& voters,
-                                                     std::uint64_t own, Reached reached);
+                                                     std::uint64_t own_value, Reached reached);
   // Stops pipelining to `peer`, and continues at `next_index` with one AppendEntries at a time.
   void probe(Peer& peer, Index next_index);
 
@@ -964,7 +965,7 @@ class Raft {
   void request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply);
 
   // Leases and reads (thesis 6.4)
-  void count_round(std::uint64_t now_ms);
+  void count_heartbeat_acks(std::uint64_t now_ms);
   // Sends heartbeats to confirm leadership for the waiting reads, if needed.
   void start_read_round(std::uint64_t now_ms);
   // Completes the reads that wait for heartbeat `round` or an earlier one. Starts a new round if
@@ -1058,7 +1059,7 @@ class Raft {
   std::uint64_t timeout_clock_at_tick_ms_ = 0;
   // When the election timer was last restarted, by timer_ms(). A leader restarts the timer when a
   // majority answers.
-  std::uint64_t election_since_ms_ = 0;
+  std::uint64_t election_timer_started_at_ms_ = 0;
   std::uint64_t election_timeout_ms_ = 0;
   std::uint64_t heartbeat_sent_at_ms_ = 0;  // when the last heartbeat was sent, by timer_ms()
   std::uint64_t withhold_votes_until_ms_;
@@ -1305,7 +1306,8 @@ inline std::uint64_t Raft::max_tick_ms() const {
       leader_ != NodeId{} && !lost_leader_connection_ && !leadership_transfer_ && is_idle();
   if (!is_stable) return config_.tick_interval_ms;
   const std::uint64_t counted_ms =
-      timeout_clock_at_tick_ms_ - std::min(election_since_ms_, timeout_clock_at_tick_ms_);
+      timeout_clock_at_tick_ms_ -
+      std::min(election_timer_started_at_ms_, timeout_clock_at_tick_ms_);
   const std::uint64_t used_ms = counted_ms + config_.heartbeat_interval_ms;
   std::uint64_t next_ms = election_timeout_ms_ - std::min(used_ms, election_timeout_ms_);
   next_ms = std::max(next_ms, config_.tick_interval_ms);
@@ -1350,7 +1352,7 @@ inline void Raft::tick_follower(std::uint64_t now_ms) {
 }
 
 inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
-  if (is_only_voter()) election_since_ms_ = timeout_clock_at_tick_ms_;
+  if (is_only_voter()) election_timer_started_at_ms_ = timeout_clock_at_tick_ms_;
   // Check quorum (thesis 6.2): a leader that no majority answers steps down, so that its clients
   // can look for another leader.
   if (election_timed_out()) {
@@ -1369,7 +1371,7 @@ inline void Raft::tick_leader(std::uint64_t now_ms, std::uint64_t elapsed_ms) {
 }
 
 inline bool Raft::election_timed_out() const {
-  return timeout_clock_at_tick_ms_ >= election_since_ms_ + election_timeout_ms_;
+  return timeout_clock_at_tick_ms_ >= election_timer_started_at_ms_ + election_timeout_ms_;
 }
 
 // Returns whether the oldest pending disk write is overdue. Time during which the process was
@@ -1391,7 +1393,7 @@ inline bool Raft::disk_stalled() const {
 // Restarts the election timer with a random timeout (§5.2). The possible timeouts span at least two
 // ticks. With less variation, nodes could always time out on the same tick and split the vote.
 inline void Raft::reset_election_timer(std::uint64_t now_ms) {
-  election_since_ms_ = timer_ms(now_ms);
+  election_timer_started_at_ms_ = timer_ms(now_ms);
   const std::uint64_t spread_ms =
       std::max(config_.election_timeout_max_ms - config_.election_timeout_min_ms,
                2 * config_.tick_interval_ms);
@@ -1409,13 +1411,13 @@ inline void Raft::step(std::uint64_t now_ms, const Message& message) {
   Peer* peer = find_peer(message.from);
   if (is_reply && peer == nullptr) return;
   if (peer != nullptr) peer->last_contact_at_ms = timeout_clock_at_tick_ms_;
-  if (!admit_term(now_ms, message)) return;
+  if (!check_message_term(now_ms, message)) return;
   std::visit([&](const auto& body) { handle(now_ms, message, body); }, message.body);
 }
 
 // Compares the message's term with ours (§5.1): a higher term makes this node a follower, and a
 // lower term is rejected. Returns false if the message must be ignored.
-inline bool Raft::admit_term(std::uint64_t now_ms, const Message& message) {
+inline bool Raft::check_message_term(std::uint64_t now_ms, const Message& message) {
   const auto* vote = std::get_if<RequestVote>(&message.body);
   const auto* vote_reply = std::get_if<RequestVoteReply>(&message.body);
   if (message.term < current_term_) {
@@ -1582,9 +1584,9 @@ inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const R
                                      bool is_granted) {
   if (is_granted) early_election_at_ms_ = now_ms + config_.heartbeat_interval_ms;
   if (role_ != Role::kPreCandidate) return;
-  const RequestVote own{log_.last_index(), log_.last_term(), true, false};
-  const bool is_equal =
-      request.last_log_index == own.last_log_index && request.last_log_term == own.last_log_term;
+  const RequestVote own_request{log_.last_index(), log_.last_term(), true, false};
+  const bool is_equal = request.last_log_index == own_request.last_log_index &&
+                        request.last_log_term == own_request.last_log_term;
   const bool should_yield = is_granted && (!is_equal || rival < config_.id);
   // Let the rival campaign first. Yield only once per term, in case the rival can't win.
   if (should_yield &&
@@ -1592,7 +1594,7 @@ inline void Raft::break_pre_vote_tie(std::uint64_t now_ms, NodeId rival, const R
     role_ = Role::kFollower;
   // If the rival's log is behind ours, ask again for its pre-vote. It may have refused earlier
   // because it had recently heard from a leader.
-  if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own);
+  if (!log_is_up_to_date(request)) send(rival, current_term_ + 1, own_request);
 }
 
 inline void Raft::handle(std::uint64_t now_ms, const Message& message, const RequestVote& request) {
@@ -1607,7 +1609,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Req
                   log_is_up_to_date(request);
   if (reply.granted) {
     role_ = Role::kFollower;  // a pre-candidate stops campaigning
-    election_since_ms_ = timer_ms(now_ms);
+    election_timer_started_at_ms_ = timer_ms(now_ms);
     vote_for(message.from);
   }
   send_when_saved(message.from, reply);
@@ -1625,9 +1627,10 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
 inline void Raft::count_votes(std::uint64_t now_ms) {
   // Like any other vote, this node's own vote counts only once it is on disk. Pre-votes are not
   // stored.
-  const bool own = role_ == Role::kPreCandidate || is_hard_state_durable();
+  const bool has_own_vote = role_ == Role::kPreCandidate || is_hard_state_durable();
   const std::uint64_t won = reached_by_majority(
-      own ? 1 : 0, [](const Peer& peer) -> std::uint64_t { return peer.vote_granted ? 1 : 0; });
+      has_own_vote ? 1 : 0,
+      [](const Peer& peer) -> std::uint64_t { return peer.vote_granted ? 1 : 0; });
   if (won == 0) return;
   if (role_ == Role::kPreCandidate) {
     become_candidate(now_ms, false);
@@ -1677,7 +1680,7 @@ inline void Raft::follow_leader(std::uint64_t now_ms, NodeId leader, std::uint64
   if (voted_for_ == NodeId{}) vote_for(leader);
   lost_quorum_ = false;
   lost_leader_connection_ = false;
-  election_since_ms_ = timer_ms(now_ms);
+  election_timer_started_at_ms_ = timer_ms(now_ms);
   withhold_votes_until_ms_ = now_ms + config_.vote_withhold_ms;
   round_received_ = std::max(round_received_, round);
 }
@@ -1716,9 +1719,10 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
   // The last index at which this node's log is known to match the leader's.
   Index verified = request.prev_log_index;
   for (const Entry& entry : request.entries) {
-    const bool known = entry.index <= commit_index_ || (entry.index <= log_.last_index() &&
-                                                        log_.term_at(entry.index) == entry.term);
-    if (!known) {
+    const bool is_already_in_log =
+        entry.index <= commit_index_ ||
+        (entry.index <= log_.last_index() && log_.term_at(entry.index) == entry.term);
+    if (!is_already_in_log) {
       // Stop appending while the log's memory is full; the leader will resend the rest. Only
       // applying committed entries frees that memory. So if none are left to apply, keep appending,
       // or the follower would be stuck forever.
@@ -1726,7 +1730,7 @@ inline void Raft::append_from_leader(const AppendEntries& request) {
       if (entry.index <= log_.last_index()) truncate_conflict(entry.index);
       log_.append(entry);
       last_active_at_ms_ = timeout_clock_at_tick_ms_;
-      if (entry.configuration) adopt(entry.index, *entry.configuration);
+      if (entry.configuration) adopt_configuration(entry.index, *entry.configuration);
     }
     verified = entry.index;
   }
@@ -1770,21 +1774,21 @@ inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
                                      std::vector<NodeId> learners) {
   std::sort(voters.begin(), voters.end());
   std::sort(learners.begin(), learners.end());
-  const Configuration& now = configuration();
+  const Configuration& current = configuration();
   if (role_ != Role::kLeader) return {ProposeStatus::kNotLeader, {}, {}};
   if (leadership_transfer_) return {ProposeStatus::kTransferring, {}, {}};
   if (log_memory_is_full()) return {ProposeStatus::kLogFull, {}, {}};
   // Allow one change at a time, and only after an entry of this term has committed. Until then, an
   // earlier leader's change that is missing from our log could still commit.
-  if (commit_index_ < std::max(term_start_index_, configuration_index()) || now.is_joint()) {
+  if (commit_index_ < std::max(term_start_index_, configuration_index()) || current.is_joint()) {
     return {ProposeStatus::kChanging, {}, {}};
   }
   Configuration next{std::move(voters), {}, std::move(learners)};
-  const bool recorded = configuration_index() != Index{};
-  if (next.voters.empty() || (recorded && next == now)) {
+  const bool has_logged_configuration = configuration_index() != Index{};
+  if (next.voters.empty() || (has_logged_configuration && next == current)) {
     return {ProposeStatus::kUnchanged, {}, {}};
   }
-  if (next.voters != now.voters) next.outgoing = now.voters;
+  if (next.voters != current.voters) next.outgoing = current.voters;
   append_configuration(std::move(next));
   return {ProposeStatus::kAccepted, current_term_, log_.last_index()};
 }
@@ -1794,7 +1798,7 @@ inline void Raft::append_configuration(Configuration configuration) {
   const auto shared = std::make_shared<const Configuration>(std::move(configuration));
   log_.append(
       Entry{current_term_, log_.last_index() + 1, EntryType::kConfigChange, nullptr, shared});
-  adopt(log_.last_index(), *shared);
+  adopt_configuration(log_.last_index(), *shared);
 }
 
 inline void Raft::append_as_leader(EntryType type, Payload data) {
@@ -1812,7 +1816,7 @@ inline void Raft::heartbeat(std::uint64_t now_ms) {
     // A peer that is being probed may be down: it receives entries only after it answers.
     if (peer.is_pipelining) replicate(peer);
   }
-  count_round(now_ms);
+  count_heartbeat_acks(now_ms);
 }
 
 // Sends `peer` an AppendEntries without entries. Its prev_log_index is next_index - 1, so the reply
@@ -1941,7 +1945,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
     peer.acked_round = reply.round;
     peer.withhold_ms = reply.withhold_ms;
   }
-  count_round(now_ms);
+  count_heartbeat_acks(now_ms);
   if (reply.success) {
     advance_match(peer, reply);
   } else if (proves_lost_entries(peer, reply)) {
@@ -2015,24 +2019,24 @@ inline void Raft::probe(Peer& peer, Index next_index) {
   peer.prev_term = {};
 }
 
-// Returns the highest value that a majority of the voters has reached. `own` is this node's value,
+// Returns the highest value that a majority of the voters has reached. `own_value` is this node's value,
 // and `reached(peer)` is a peer's. A joint configuration needs a majority of both the old and the
 // new voters (§6).
 template <class Reached>
-std::uint64_t Raft::reached_by_majority(std::uint64_t own, Reached reached) {
-  const Configuration& now = configuration();
-  const std::uint64_t number = reached_by_majority_of(now.voters, own, reached);
-  if (!now.is_joint()) return number;
-  return std::min(number, reached_by_majority_of(now.outgoing, own, reached));
+std::uint64_t Raft::reached_by_majority(std::uint64_t own_value, Reached reached) {
+  const Configuration& current = configuration();
+  const std::uint64_t number = reached_by_majority_of(current.voters, own_value, reached);
+  if (!current.is_joint()) return number;
+  return std::min(number, reached_by_majority_of(current.outgoing, own_value, reached));
 }
 
 template <class Reached>
-std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters, std::uint64_t own,
-                                           Reached reached) {
+std::uint64_t Raft::reached_by_majority_of(const std::vector<NodeId>& voters,
+                                           std::uint64_t own_value, Reached reached) {
   if (voters.empty()) return 0;
   majority_sort_buffer_.clear();
   for (const NodeId voter : voters) {
-    majority_sort_buffer_.push_back(voter == config_.id ? own : reached(*find_peer(voter)));
+    majority_sort_buffer_.push_back(voter == config_.id ? own_value : reached(*find_peer(voter)));
   }
   std::sort(majority_sort_buffer_.begin(), majority_sort_buffer_.end(), std::greater<>());
   return majority_sort_buffer_[voters.size() / 2];
@@ -2065,7 +2069,7 @@ inline void Raft::unreachable(std::uint64_t now_ms, NodeId peer_id) {
 // ---- Members ------------------------------------------------------------------------------------
 
 // Switches to the configuration of the entry `index`, which was just appended (§6).
-inline void Raft::adopt(Index index, Configuration configuration) {
+inline void Raft::adopt_configuration(Index index, Configuration configuration) {
   // A committed configuration can't be truncated, so older ones are not needed any more.
   while (configurations_.size() > 1 && configurations_[1].index <= commit_index_) {
     configurations_.pop_front();
@@ -2082,9 +2086,10 @@ inline void Raft::forget_configurations_from(Index from) {
 
 // Makes peers_ match the current configuration. Remaining peers keep their progress.
 inline void Raft::update_peers() {
-  const Configuration& now = configuration();
-  std::erase_if(peers_, [&](const Peer& peer) { return !now.has(peer.id); });
-  for (const std::vector<NodeId>* members : {&now.voters, &now.outgoing, &now.learners}) {
+  const Configuration& current = configuration();
+  std::erase_if(peers_, [&](const Peer& peer) { return !current.has(peer.id); });
+  for (const std::vector<NodeId>* members :
+       {&current.voters, &current.outgoing, &current.learners}) {
     for (const NodeId member : *members) {
       if (member == config_.id || find_peer(member) != nullptr) continue;
       Peer& peer = peers_.emplace_back();
@@ -2225,8 +2230,8 @@ inline void Raft::ask_for_snapshot(Index prev_log_index) {
 // before probing began, because the peer may have installed a snapshot since.
 inline void Raft::request_snapshot_for_empty_peer(Peer& peer, const AppendEntriesReply& reply) {
   if (peer.needs_snapshot || reply.round < peer.probe_round) return;
-  const bool is_added = last_applied_ >= configuration_index();
-  if (is_added || configuration().is_voter(peer.id)) request_snapshot(peer);
+  const bool is_configuration_applied = last_applied_ >= configuration_index();
+  if (is_configuration_applied || configuration().is_voter(peer.id)) request_snapshot(peer);
 }
 
 // ---- Members that have forgotten entries --------------------------------------------------------
@@ -2379,7 +2384,7 @@ inline void Raft::start_read_round(std::uint64_t now_ms) {
 
 // Renews the lease and confirms reads if a majority has answered a new heartbeat round. The lease
 // starts when that round was SENT (thesis 6.4.1).
-inline void Raft::count_round(std::uint64_t now_ms) {
+inline void Raft::count_heartbeat_acks(std::uint64_t now_ms) {
   const std::uint64_t round =
       reached_by_majority(last_sent_round_, [](const Peer& peer) { return peer.acked_round; });
   std::uint64_t withhold_ms = config_.vote_withhold_ms;
@@ -2393,7 +2398,7 @@ inline void Raft::count_round(std::uint64_t now_ms) {
   unconfirmed_rounds_.pop_front();
   lease_until_ms_ =
       confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, withhold_ms * 85 / 100);
-  election_since_ms_ = timer_ms(now_ms);
+  election_timer_started_at_ms_ = timer_ms(now_ms);
   confirm_reads(now_ms, round);
 }
 

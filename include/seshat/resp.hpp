@@ -684,8 +684,8 @@ inline bool RequestParser::parse_inline_argument(std::string_view line, std::siz
 inline void RequestParser::append_quoted_char(std::string_view line, std::size_t& at, char quote) {
   constexpr std::string_view escape_letters = "nrtba";
   constexpr std::string_view bytes = "\n\r\t\b\a";
-  const bool escapes = line[at] == '\\' && at + 1 < line.size();
-  if (!escapes || (quote == '\'' && line[at + 1] != '\'')) {
+  const bool is_escape = line[at] == '\\' && at + 1 < line.size();
+  if (!is_escape || (quote == '\'' && line[at + 1] != '\'')) {
     unquoted_text_ += line[at];
     return;
   }

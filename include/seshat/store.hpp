@@ -133,7 +133,7 @@ class Store final : public Storage {
     return database_.persist_node_origin(origin);
   }
   // Queues a durable write of the cluster's founding members and initial number of shards.
-  void set_founded(NodeOrigin origin, std::uint32_t shards) override {
+  void set_founding_config(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shards = shards;
     work_queue_.add(identity_);
@@ -156,11 +156,11 @@ class Store final : public Storage {
     work_queue_.add(identity_);
   }
   // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
-  void set_stops_on_corruption(bool ends) override { is_corruption_fatal_ = ends; }
+  void set_stops_on_corruption(bool is_fatal) override { is_corruption_fatal_ = is_fatal; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
   // Returns a message for the operator: the text of `why`, plus advice. If marking failed, the
   // message includes that error.
-  [[nodiscard]] std::string reject_data(const std::string& why) override {
+  [[nodiscard]] std::string mark_data_unusable(const std::string& why) override {
     return database_.mark_data_dir_unusable(why);
   }
   // Opens or creates the `groups` that are not open yet. Blocks on the disk; any thread may call
@@ -179,14 +179,14 @@ class Store final : public Storage {
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override {
     return group_by_id(group).data;
   }
-  // Runs `work` with the group's applied data, on a thread that may wait for the disk. `how` says
+  // Runs `work` with the group's applied data, on a thread that may wait for the disk. `read_kind` says
   // which consistency the read needs. If the store can't provide that consistency, all lookups of
   // `work` fail.
-  void read_from_disk(GroupId group, DiskReadKind how,
+  void read_from_disk(GroupId group, DiskReadKind read_kind,
                       std::function<void(const OrderedMap&)> work) override;
   // Calls `done` on a pool thread with an immutable view of the group's applied data, or with
   // nullptr if the store has failed. Destroy the view before the store.
-  void freeze(GroupId group, const FreezeCallback& done) override;
+  void open_point_in_time_view(GroupId group, const ViewCallback& done) override;
   // Frees the disk space of all deleted data, then calls `done` on another thread. `done` gets an
   // Error if the store fails or stops first.
   void compact(const CompactCallback& done) override;
@@ -210,8 +210,8 @@ class Store final : public Storage {
   void append(GroupId id, raft::Write write) override {
     work_queue_.add(LogWrite{&group_by_id(id), std::move(write)});
   }
-  // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.
-  void hold_appends(bool holds) override { work_queue_.set_writes_deferred(holds); }
+  // Delays queued log writes while `should_hold` is true, so that the writes of all groups share a sync.
+  void hold_appends(bool should_hold) override { work_queue_.set_writes_deferred(should_hold); }
   // Queues a read of log entries that Raft no longer has in memory. The store passes them to
   // on_entries_fetched().
   void fetch(GroupId id, raft::Fetch fetch) override;
@@ -325,33 +325,34 @@ class Store final : public Storage {
   // The storage thread
   void run_storage_thread() {
     name_this_thread("seshat-storage");
-    WorkBatch round;
-    while (work_queue_.wait_and_take_batch(round, next_wakeup_at_)) {
+    WorkBatch work_batch;
+    while (work_queue_.wait_and_take_batch(work_batch, next_wakeup_at_)) {
       next_wakeup_at_ = SteadyClock::now() + WriteBehindFlusher::kIdleWakeInterval;
-      if (!has_failed()) process_queued_work(round);  // a failed store discards its work
+      if (!has_failed()) process_queued_work(work_batch);  // a failed store discards its work
     }
     if (!has_failed()) write_synced_sequence_file(synced_sequence_to_write_);
     if (!has_failed() && !pending_log_compactions_.empty()) compact_logs_at_shutdown();
   }
-  void process_queued_work(WorkBatch& round);
-  [[nodiscard]] bool write_log_batch(WorkBatch& round);
+  void process_queued_work(WorkBatch& work_batch);
+  [[nodiscard]] bool write_log_batch(WorkBatch& work_batch);
   // Marks the store as failed after a write error. Waits for any running sync first, because a
   // failed sync may be the real cause of the write error. The sync's error is then reported
   // instead.
   void fail_after_write_error(const std::string& what) {
-    const std::lock_guard after_the_sync(wal_sync_mutex_);
+    const std::lock_guard lock(wal_sync_mutex_);
     report_fatal_error(what);
   }
-  // Adds the log compactions in `round` to `batch`. Deleting the entries is safe, because the
+  // Adds the log compactions in `work_batch` to `batch`. Deleting the entries is safe, because the
   // changes that they made were written to RocksDB before `batch`. The sync that makes `batch`
   // durable therefore makes those changes durable, too.
-  [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& round, rocksdb::WriteBatch& batch) {
-    for (LogCompaction& cut : round.log_compactions) {
-      Group& group = *cut.group;
-      const Result<bool> was_cut = group.log.compact_through(cut.last_index, batch);
-      if (!was_cut)
-        return Error{"group " + std::to_string(group.id.value) + ": " + was_cut.error().text};
-      cut.last_index = group.log.first_index() - 1;
+  [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& work_batch,
+                                                   rocksdb::WriteBatch& batch) {
+    for (LogCompaction& compaction : work_batch.log_compactions) {
+      Group& group = *compaction.group;
+      const Result<bool> compacted = group.log.compact_through(compaction.last_index, batch);
+      if (!compacted)
+        return Error{"group " + std::to_string(group.id.value) + ": " + compacted.error().text};
+      compaction.last_index = group.log.first_index() - 1;
     }
     return {};
   }
@@ -364,26 +365,28 @@ class Store final : public Storage {
       if (!status.ok())
         return fail_after_write_error("applied changes could not be written: " + status.ToString());
     }
-    WorkBatch round;
-    round.log_compactions = take_ready_log_compactions({});
-    if (write_log_batch(round)) write_synced_sequence_file(sync_wal_and_report_durable(round));
+    WorkBatch work_batch;
+    work_batch.log_compactions = take_ready_log_compactions({});
+    if (write_log_batch(work_batch))
+      write_synced_sequence_file(sync_wal_and_report_durable(work_batch));
   }
   // Queues `new_compactions`, then dequeues and returns all log compactions that are ready. A
   // compaction is ready when RocksDB holds the effects of all log entries that it would delete.
   [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
       std::vector<LogCompaction> new_compactions) {
-    for (LogCompaction& cut : new_compactions) {
-      cut.last_index = std::min(cut.last_index, Index{cut.group->applied_index});
-      pending_log_compactions_.push_back(cut);
+    for (LogCompaction& compaction : new_compactions) {
+      compaction.last_index =
+          std::min(compaction.last_index, Index{compaction.group->applied_index});
+      pending_log_compactions_.push_back(compaction);
     }
-    const auto waits = [](const LogCompaction& cut) {
-      return cut.last_index > Index{cut.group->flushed_applied_index};
+    const auto is_awaiting_flush = [](const LogCompaction& compaction) {
+      return compaction.last_index > Index{compaction.group->flushed_applied_index};
     };
     const auto ready = std::stable_partition(pending_log_compactions_.begin(),
-                                             pending_log_compactions_.end(), waits);
-    std::vector<LogCompaction> cuts(ready, pending_log_compactions_.end());
+                                             pending_log_compactions_.end(), is_awaiting_flush);
+    std::vector<LogCompaction> ready_compactions(ready, pending_log_compactions_.end());
     pending_log_compactions_.erase(ready, pending_log_compactions_.end());
-    return cuts;
+    return ready_compactions;
   }
   // Replaces a group's data by a received snapshot.
   void switch_to_snapshot(SnapshotInstall& work);
@@ -427,21 +430,21 @@ class Store final : public Storage {
 
   // Syncing, mainly on the storage thread (log writes) and the housekeeping thread (applied data)
 
-  // Syncs RocksDB's WAL and reports the writes in `round` as durable. Returns the RocksDB sequence
+  // Syncs RocksDB's WAL and reports the writes in `work_batch` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
-  [[nodiscard]] std::uint64_t sync_wal_and_report_durable(const WorkBatch& round);
+  [[nodiscard]] std::uint64_t sync_wal_and_report_durable(const WorkBatch& work_batch);
   // Writes `sequence` to the synced sequence file. That file records how far RocksDB is synced, so
   // that the next start can detect lost data. An outdated number in the file is harmless, so
   // on_synced need not wait for this write.
   void write_synced_sequence_file(std::uint64_t sequence) {
     if (sequence == 0) return;
-    const std::lock_guard one_at_a_time(wal_sync_mutex_);
+    const std::lock_guard lock(wal_sync_mutex_);
     if (Result<void> advanced = database_.synced_sequence_file().advance_to(sequence); !advanced) {
       report_fatal_error(advanced.error().text);
     }
   }
   [[nodiscard]] bool sync_wal() {
-    const std::lock_guard one_at_a_time(wal_sync_mutex_);
+    const std::lock_guard lock(wal_sync_mutex_);
     return sync_wal_locked();
   }
   // Syncs RocksDB's WAL, and returns whether that succeeded. The caller holds wal_sync_mutex_.
@@ -457,13 +460,13 @@ class Store final : public Storage {
     return status.ok();
   }
   // Reports that a log compaction is durable, and queues the freeing of its disk space.
-  void finish_log_compaction(const LogCompaction& cut) {
-    const Index first = cut.last_index + 1;
-    cut.group->log.on_compaction_durable(first);
+  void finish_log_compaction(const LogCompaction& compaction) {
+    const Index first = compaction.last_index + 1;
+    compaction.group->log.on_compaction_durable(first);
     counters_.increment(&StoreStats::log_compactions);
     event_dispatcher_.dispatch(
-        [&](StoreEvents& events) { events.on_log_compacted(cut.group->id, first); });
-    queue_log_space_reclaim(*cut.group);
+        [&](StoreEvents& events) { events.on_log_compacted(compaction.group->id, first); });
+    queue_log_space_reclaim(*compaction.group);
   }
   // Queues a job that frees the disk space of compacted log entries. At most one job per group is
   // queued, so that these jobs do not hold up snapshot builds on the same thread.
@@ -495,7 +498,7 @@ class Store final : public Storage {
   }
   // Syncs the file that records up to which sequence number RocksDB's data is durable.
   void fsync_synced_sequence_file() {
-    const std::lock_guard one_at_a_time(wal_sync_mutex_);
+    const std::lock_guard lock(wal_sync_mutex_);
     if (Result<void> synced = database_.synced_sequence_file().sync(); !synced)
       report_fatal_error(synced.error().text);
   }
@@ -614,7 +617,7 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
 }
 
 inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
-  const std::lock_guard one_at_a_time(open_groups_mutex_);
+  const std::lock_guard lock(open_groups_mutex_);
   if (is_stopping_) return Error{"the storage is stopping"};
   std::vector<GroupId> missing;
   std::size_t shards = 0;
@@ -629,14 +632,15 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
                WriteBehindFlusher::flush_threshold_for_budget(options.write_behind_size_bytes /
                                                               database_.shard_count())));
   if (!missing.empty()) {
-    const std::lock_guard no_sync(wal_sync_mutex_);
-    if (Result<void> marked = database_.synced_sequence_file().upgrade_to_sharded_format(); !marked)
-      return marked;
+    const std::lock_guard sync_lock(wal_sync_mutex_);
+    if (Result<void> upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
+        !upgraded)
+      return upgraded;
     if (Result<void> created = database_.create_groups(missing); !created) return created;
   }
   for (const GroupInfo& info : groups) {
-    if (Group* open = groups_.find(info.id)) {
-      open->resize_row_cache(info);
+    if (Group* open_group = groups_.find(info.id)) {
+      open_group->resize_row_cache(info);
       continue;
     }
     auto group = std::make_unique<Group>(
@@ -733,31 +737,31 @@ inline std::optional<std::vector<Outcome>> Store::apply_now(GroupId id,
   return outcomes;
 }
 
-inline void Store::read_from_disk(GroupId id, DiskReadKind how,
+inline void Store::read_from_disk(GroupId id, DiskReadKind read_kind,
                                   std::function<void(const OrderedMap&)> work) {
-  if (how == DiskReadKind::kSnapshotScan) {
-    return freeze(id, [work = std::move(work)](const auto& map) {
+  if (read_kind == DiskReadKind::kSnapshotScan) {
+    return open_point_in_time_view(id, [work = std::move(work)](const auto& map) {
       map ? work(*map) : work(AlwaysFailingMap());
     });
   }
-  (how == DiskReadKind::kFewLookups ? key_lookup_pool_ : io_pool_)
-      .post([this, &group = group_by_id(id), how, work = std::move(work)] {
-        if (how == DiskReadKind::kScan && !write_behind_flusher_.flush_and_wait(group))
+  (read_kind == DiskReadKind::kFewLookups ? key_lookup_pool_ : io_pool_)
+      .post([this, &group = group_by_id(id), read_kind, work = std::move(work)] {
+        if (read_kind == DiskReadKind::kScan && !write_behind_flusher_.flush_and_wait(group))
           return work(AlwaysFailingMap());
         const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
         work(generation->blocking_disk_view());
       });
 }
 
-inline void Store::freeze(GroupId id, const FreezeCallback& done) {
+inline void Store::open_point_in_time_view(GroupId id, const ViewCallback& done) {
   io_pool_.post([this, &group = group_by_id(id), done] {
-    std::shared_ptr<const OrderedMap> frozen;
+    std::shared_ptr<const OrderedMap> view;
     const bool is_written = write_behind_flusher_.flush_and_wait(group, [&] {
-      frozen = point_in_time_view(
+      view = point_in_time_view(
           db(), group.data.current_generation(),
           database_.column_families_of(group.id).emptied_database_tracker->pause_row_cleanup());
     });
-    done(is_written && !has_failed() ? std::move(frozen) : nullptr);
+    done(is_written && !has_failed() ? std::move(view) : nullptr);
   });
 }
 
@@ -777,14 +781,17 @@ inline void Store::compact(const CompactCallback& done) {
 
 // ---- The storage thread -------------------------------------------------------------------------
 
-inline void Store::process_queued_work(WorkBatch& round) {
-  round.log_compactions = take_ready_log_compactions(std::move(round.log_compactions));
-  if (!round.log_writes.empty() || !round.log_compactions.empty() || round.identity_to_write) {
-    synced_sequence_to_write_ = write_log_batch(round) ? sync_wal_and_report_durable(round) : 0;
-    if (!round.log_writes.empty())
-      event_dispatcher_.end_event_batch(!round.snapshot_install && work_queue_.is_idle());
+inline void Store::process_queued_work(WorkBatch& work_batch) {
+  work_batch.log_compactions = take_ready_log_compactions(std::move(work_batch.log_compactions));
+  if (!work_batch.log_writes.empty() || !work_batch.log_compactions.empty() ||
+      work_batch.identity_to_write) {
+    synced_sequence_to_write_ =
+        write_log_batch(work_batch) ? sync_wal_and_report_durable(work_batch) : 0;
+    if (!work_batch.log_writes.empty())
+      event_dispatcher_.end_event_batch(!work_batch.snapshot_install && work_queue_.is_idle());
   }
-  if (round.snapshot_install && !has_failed()) switch_to_snapshot(*round.snapshot_install);
+  if (work_batch.snapshot_install && !has_failed())
+    switch_to_snapshot(*work_batch.snapshot_install);
   if (!has_failed()) next_wakeup_at_ = write_behind_flusher_.start_due_flushes(database_, groups_);
   if (synced_sequence_to_write_ == 0) return;
   if (const auto now = SteadyClock::now(); now >= next_sequence_file_write_at_) {
@@ -795,27 +802,28 @@ inline void Store::process_queued_work(WorkBatch& round) {
   }
 }
 
-// Writes the queued work in `round` as one RocksDB batch, without a sync. Returns false on failure.
-inline bool Store::write_log_batch(WorkBatch& round) {
-  for (const LogWrite& work : round.log_writes) {
+// Writes the queued work in `work_batch` as one RocksDB batch, without a sync. Returns false on failure.
+inline bool Store::write_log_batch(WorkBatch& work_batch) {
+  for (const LogWrite& work : work_batch.log_writes) {
     for (const raft::Entry& entry : work.write.entries)
       cache_resizer_.make_room_for_write(entry.size_bytes(), kRequestMemoryFactor);
   }
-  rocksdb::WriteBatch batch(round.size_bytes());
+  rocksdb::WriteBatch batch(work_batch.size_bytes());
   rocksdb::Status status;
-  if (Result<void> cut = stage_log_compactions(round, batch); !cut) {
-    report_fatal_error(cut.error().text);
+  if (Result<void> staged = stage_log_compactions(work_batch, batch); !staged) {
+    report_fatal_error(staged.error().text);
     return false;
   }
   // Record the start time of this write, unless an older write is still unsynced.
   std::uint64_t none = 0;
   oldest_unsynced_write_at_ms_.compare_exchange_strong(none, BootClock().now_ms());
-  for (const LogWrite& work : round.log_writes) {
+  for (const LogWrite& work : work_batch.log_writes) {
     if (status.ok()) status = work.group->log.append(work.write, batch);
   }
-  if (status.ok() && round.identity_to_write) {
-    status = batch.Put(&database_.shared_family(store_detail::kDefault),
-                       StoreDatabase::kNodeIdentityKey, codec::encode(*round.identity_to_write));
+  if (status.ok() && work_batch.identity_to_write) {
+    status =
+        batch.Put(&database_.shared_family(store_detail::kDefault), StoreDatabase::kNodeIdentityKey,
+                  codec::encode(*work_batch.identity_to_write));
   }
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;  // entries are in key order
@@ -861,26 +869,28 @@ inline void Store::switch_to_snapshot(SnapshotInstall& work) {
 
 // ---- Syncing ------------------------------------------------------------------------------------
 
-inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& round) {
-  const std::lock_guard one_at_a_time(wal_sync_mutex_);
+inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work_batch) {
+  const std::lock_guard lock(wal_sync_mutex_);
   // Everything written before this point is included in the sync.
   has_unsynced_data_ = false;
   const std::uint64_t sequence = db().GetLatestSequenceNumber();
   std::array<std::uint64_t, kMaxGroups> applied{};
   for (const Group& group : groups_) applied[group.id.value] = group.flushed_applied_index;
   if (!sync_wal_locked()) return 0;
-  if (!round.log_writes.empty() || !round.log_compactions.empty()) oldest_unsynced_write_at_ms_ = 0;
+  if (!work_batch.log_writes.empty() || !work_batch.log_compactions.empty())
+    oldest_unsynced_write_at_ms_ = 0;
   counters_.increment(&StoreStats::wal_syncs);
   for (Group& group : groups_) {
     if (applied[group.id.value] > group.durable_applied_index)
       group.durable_applied_index = applied[group.id.value];
   }
-  if (!round.log_writes.empty()) is_new_ = false;
-  for (const auto& last : round.last_write_ids()) {
+  if (!work_batch.log_writes.empty()) is_new_ = false;
+  for (const auto& last : work_batch.last_write_ids()) {
     event_dispatcher_.dispatch(
         [&](StoreEvents& events) { events.on_synced(last.first, last.second); });
   }
-  for (const LogCompaction& cut : round.log_compactions) finish_log_compaction(cut);
+  for (const LogCompaction& compaction : work_batch.log_compactions)
+    finish_log_compaction(compaction);
   return sequence;
 }
 

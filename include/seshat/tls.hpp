@@ -136,11 +136,11 @@ class Session {
     kFailed,  // the session has failed; failure_reason() says why
   };
 
-  // Decrypts the received bytes `sealed`. Writes the plain text to `plain` at offset `end`, and
-  // advances `end`. `plain` is a buffer such as std::string, and grows if necessary. `sealed` may
-  // point into `plain`. A client begins the handshake by passing an empty `sealed`.
+  // Decrypts the received bytes `encrypted`. Writes the plain text to `plain` at offset `end`, and
+  // advances `end`. `plain` is a buffer such as std::string, and grows if necessary. `encrypted` may
+  // point into `plain`. A client begins the handshake by passing an empty `encrypted`.
   template <class Bytes>
-  [[nodiscard]] Status decrypt(std::string_view sealed, Bytes& plain, std::size_t& end);
+  [[nodiscard]] Status decrypt(std::string_view encrypted, Bytes& plain, std::size_t& end);
   // Replaces `bytes` by what must be sent: any pending_output(), followed by the encrypted `bytes`.
   // Requires is_established(). Returns false if the session has failed.
   [[nodiscard]] bool encrypt(std::string& bytes);
@@ -294,22 +294,22 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
     return PemFileProblem{
         certificate, "must be a certificate in PEM format (" + detail::last_openssl_error() + ")"};
   }
-  const X509* own = SSL_CTX_get0_certificate(context);
-  if (auto why = detail::why_outside_validity_period(own)) {
+  const X509* own_certificate = SSL_CTX_get0_certificate(context);
+  if (auto why = detail::why_outside_validity_period(own_certificate)) {
     return PemFileProblem{certificate, *why};
   }
   int days = 0;
   int secs = 0;
-  if (ASN1_TIME_diff(&days, &secs, nullptr, X509_get0_notAfter(own)) == 1) {
+  if (ASN1_TIME_diff(&days, &secs, nullptr, X509_get0_notAfter(own_certificate)) == 1) {
     certificate_expires_at_secs_ = std::time(nullptr) + std::int64_t{days} * 86'400 + secs;
   }
   std::time_t warn_if_expires_before =
       std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
-  if (X509_cmp_time(X509_get0_notAfter(own), &warn_if_expires_before) < 0) {
-    expiry_warning_ =
-        PemFileProblem{certificate, "the certificate expires on " +
-                                        detail::format_utc_time(X509_get0_notAfter(own)) +
-                                        "; replace it, and send SIGHUP to this node"};
+  if (X509_cmp_time(X509_get0_notAfter(own_certificate), &warn_if_expires_before) < 0) {
+    expiry_warning_ = PemFileProblem{
+        certificate, "the certificate expires on " +
+                         detail::format_utc_time(X509_get0_notAfter(own_certificate)) +
+                         "; replace it, and send SIGHUP to this node"};
   }
   ERR_clear_error();
   const bool is_loaded =
@@ -367,24 +367,24 @@ inline std::optional<std::string> Context::why_not_signed_by_authority() const {
 struct SessionBio {
   static Session& session_of(BIO* bio) { return *static_cast<Session*>(BIO_get_data(bio)); }
 
-  static int read(BIO* bio, char* into, std::size_t size, std::size_t* taken) {
+  static int read(BIO* bio, char* into, std::size_t size, std::size_t* bytes_read) {
     Session& owner = session_of(bio);
     BIO_clear_retry_flags(bio);
-    *taken = std::min(size, owner.encrypted_input_.size() - owner.input_offset_);
-    if (*taken == 0) {
+    *bytes_read = std::min(size, owner.encrypted_input_.size() - owner.input_offset_);
+    if (*bytes_read == 0) {
       BIO_set_retry_read(bio);
       return 0;
     }
-    std::memcpy(into, owner.encrypted_input_.data() + owner.input_offset_, *taken);
-    owner.input_offset_ += *taken;
+    std::memcpy(into, owner.encrypted_input_.data() + owner.input_offset_, *bytes_read);
+    owner.input_offset_ += *bytes_read;
     return 1;
   }
 
   // Implements OpenSSL's BIO write callback: appends the bytes to the session's output.
-  static int write(BIO* bio, const char* from, std::size_t size, std::size_t* taken) {
+  static int write(BIO* bio, const char* from, std::size_t size, std::size_t* bytes_written) {
     BIO_clear_retry_flags(bio);
     session_of(bio).pending_output_.append(from, size);
-    *taken = size;
+    *bytes_written = size;
     return 1;
   }
 
@@ -395,14 +395,14 @@ struct SessionBio {
 
   // Returns the OpenSSL BIO type that calls read(), write() and handle_control_request() above.
   static const BIO_METHOD* bio_method() {
-    static const std::unique_ptr<BIO_METHOD, void (*)(BIO_METHOD*)> made = [] {
+    static const std::unique_ptr<BIO_METHOD, void (*)(BIO_METHOD*)> shared_method = [] {
       BIO_METHOD* method = BIO_meth_new(BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "seshat");
       BIO_meth_set_read_ex(method, &read);
       BIO_meth_set_write_ex(method, &write);
       BIO_meth_set_ctrl(method, &handle_control_request);
       return std::unique_ptr<BIO_METHOD, void (*)(BIO_METHOD*)>(method, BIO_meth_free);
     }();
-    return made.get();
+    return shared_method.get();
   }
 };
 
@@ -433,9 +433,9 @@ inline Session::Session(const Context& context, const std::string& host)
 inline Session::~Session() = default;
 
 template <class Bytes>
-Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::size_t& end) {
+Session::Status Session::decrypt(std::string_view encrypted, Bytes& plain, std::size_t& end) {
   if (has_failed_) return Status::kFailed;
-  encrypted_input_.assign(sealed);
+  encrypted_input_.assign(encrypted);
   input_offset_ = 0;
   const bool was_established = is_established();
   bool is_ok = was_established || continue_handshake();
@@ -443,13 +443,13 @@ Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::siz
     if (end == plain.size()) plain.resize(end + kMaxRecordPlaintextBytes);
     std::size_t size = 0;
     ERR_clear_error();
-    const int done =
+    const int result =
         SSL_read_ex(native_handle_.get(), plain.data() + end, plain.size() - end, &size);
-    if (done == 1) {
+    if (result == 1) {
       end += size;
       continue;
     }
-    const int why = SSL_get_error(native_handle_.get(), done);
+    const int why = SSL_get_error(native_handle_.get(), result);
     is_closed_by_peer_ = why == SSL_ERROR_ZERO_RETURN;
     is_ok = is_closed_by_peer_ || why == SSL_ERROR_WANT_READ;
     if (!is_ok) fail_with_openssl_error();
@@ -469,12 +469,12 @@ Session::Status Session::decrypt(std::string_view sealed, Bytes& plain, std::siz
 
 inline bool Session::continue_handshake() {
   ERR_clear_error();
-  const int done = SSL_do_handshake(native_handle_.get());
-  if (done == 1) {
+  const int result = SSL_do_handshake(native_handle_.get());
+  if (result == 1) {
     is_established_ = true;
     return true;
   }
-  if (SSL_get_error(native_handle_.get(), done) == SSL_ERROR_WANT_READ) return true;
+  if (SSL_get_error(native_handle_.get(), result) == SSL_ERROR_WANT_READ) return true;
   fail_with_openssl_error();
   return false;
 }
@@ -492,12 +492,12 @@ inline bool Session::encrypt(std::string& bytes) {
                           (bytes.size() / kMaxRecordPlaintextBytes + 1) * 32);
   std::size_t written = 0;
   ERR_clear_error();
-  const bool done = bytes.empty() ||
-                    SSL_write_ex(native_handle_.get(), bytes.data(), bytes.size(), &written) == 1;
-  if (!done) fail_with_openssl_error();
+  const bool is_ok = bytes.empty() ||
+                     SSL_write_ex(native_handle_.get(), bytes.data(), bytes.size(), &written) == 1;
+  if (!is_ok) fail_with_openssl_error();
   bytes.clear();
   std::swap(bytes, pending_output_);
-  return done;
+  return is_ok;
 }
 
 namespace detail {

@@ -61,7 +61,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   [[nodiscard]] bool is_new() const override { return is_new_; }
   [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override;
-  void set_founded(NodeOrigin origin, std::uint32_t shards) override {
+  void set_founding_config(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shards = shards;
     identity_waits_ = true;
@@ -75,7 +75,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>&) override { return {}; }
   void set_stops_on_corruption(bool /*ends*/) override {}
   // The run ends here: see Cluster::failed().
-  [[nodiscard]] std::string reject_data(const std::string& why) override { return why; }
+  [[nodiscard]] std::string mark_data_unusable(const std::string& why) override { return why; }
 
   [[nodiscard]] Result<raft::Restored> restore(GroupId group, StateMachine& machine) override;
   void start(StoreEvents& events) override { events_ = &events; }
@@ -86,7 +86,7 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] const OrderedMap& cached(GroupId group) const override { return cached_.at(group); }
   void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override;
-  void freeze(GroupId group, const FreezeCallback& done) override {
+  void open_point_in_time_view(GroupId group, const ViewCallback& done) override {
     struct Copy {
       explicit Copy(Records from) : records(std::move(from)) {}
       Records records;
@@ -397,10 +397,10 @@ inline std::optional<std::vector<Outcome>> SimulatedStorage::apply_to_machine(
     GroupId group, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
   const Records& records = written(group).records;
   std::function<bool()> misses;
-  if (options.is_urgent) misses = [this] { return random_.chance(10); };
+  if (options.must_finish_quickly) misses = [this] { return random_.chance(10); };
   ChangeBatch batch(records, std::move(misses));
   Result<std::vector<Outcome>> outcomes = machines_.at(group)->apply(batch, entries, options);
-  if (!outcomes && options.is_urgent) return std::nullopt;
+  if (!outcomes && options.must_finish_quickly) return std::nullopt;
   must(bool(outcomes), "apply", outcomes ? "" : outcomes.error().text);
   const Index last = entries[outcomes->size() - 1].index;
   Mutation mutation;

@@ -11,7 +11,7 @@ TEST_CASE("the shares of files never exceed the limit, and the store is served f
   Config config;
   config.node.threads = 1;
   config.node.internal_addr = GENERATE("", "127.0.0.1:7379");
-  const std::size_t program = file_shares_detail::base_descriptor_count(config);
+  const std::size_t program = open_file_budget_detail::base_descriptor_count(config);
   for (std::size_t limit = program + 66; limit < 20'000; limit += 1 + limit / 100) {
     INFO(limit);
     const OpenFileBudget shares = open_file_budget(config, limit);

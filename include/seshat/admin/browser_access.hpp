@@ -79,8 +79,10 @@ inline bool AccessTokens::is_valid(std::string_view token, const std::string& pa
   const std::size_t dot = token.find('.');
   if (dot == std::string_view::npos || !try_derive_signing_key(password)) return false;
   const std::string_view expiry = token.substr(0, dot);
-  const std::string wanted = signature(expiry);
-  if (wanted.empty() || !constant_time_equals(token.substr(dot + 1), wanted)) return false;
+  const std::string expected_signature = signature(expiry);
+  if (expected_signature.empty() ||
+      !constant_time_equals(token.substr(dot + 1), expected_signature))
+    return false;
   const auto expires_at_secs = parse_number<std::uint64_t>(expiry);
   return expires_at_secs && now_secs <= *expires_at_secs + kMaxClockSkewSecs;
 }

@@ -78,10 +78,10 @@ class EventStreams {
   using Clock = std::chrono::steady_clock;
   static constexpr std::size_t kMaxStreams = 100;
 
-  // `listen` is called with true to start the flow of events into feed(), and with false to stop
+  // `set_events_enabled` is called with true to start the flow of events into feed(), and with false to stop
   // it.
-  explicit EventStreams(std::function<void(bool)> listen)
-      : set_events_enabled_(std::move(listen)) {}
+  explicit EventStreams(std::function<void(bool)> set_events_enabled)
+      : set_events_enabled_(std::move(set_events_enabled)) {}
   EventStreams(const EventStreams&) = delete;
   EventStreams& operator=(const EventStreams&) = delete;
 
@@ -398,10 +398,10 @@ class HttpServer final : public HttpEndpoint {
     MHD_UNSIGNED_LONG_LONG wait_ms = kMaxWaitMs;
     (void)MHD_get_timeout(daemon_, &wait_ms);  // leaves `wait_ms` unchanged if there is no timeout
     const auto limit_wait_to = [&](Clock::time_point deadline) {
-      const auto left =
+      const auto left_ms =
           std::chrono::ceil<std::chrono::milliseconds>(deadline - Clock::now()).count();
-      wait_ms =
-          std::min(wait_ms, static_cast<MHD_UNSIGNED_LONG_LONG>(std::max<std::int64_t>(left, 0)));
+      wait_ms = std::min(wait_ms,
+                         static_cast<MHD_UNSIGNED_LONG_LONG>(std::max<std::int64_t>(left_ms, 0)));
     };
     for (const Client& client : clients_) limit_wait_to(client.deadline);
     if (const auto deadline = streams_.next_delivery_time()) limit_wait_to(*deadline);
@@ -543,9 +543,9 @@ class HttpServer final : public HttpEndpoint {
     const MHD_ConnectionInfo* info =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
     if (info == nullptr || info->tls_session == nullptr) return false;
-    unsigned problems = 0;
+    unsigned verify_status = 0;
     auto* session = static_cast<gnutls_session_t>(info->tls_session);
-    return gnutls_certificate_verify_peers2(session, &problems) == 0 && problems == 0;
+    return gnutls_certificate_verify_peers2(session, &verify_status) == 0 && verify_status == 0;
   }
 
   // Queues the response to `request`, or suspends the connection until fresh metrics arrive.
@@ -606,49 +606,49 @@ class HttpServer final : public HttpEndpoint {
   // Returns the response for a page that needs metrics. The response is cached until new metrics
   // arrive.
   [[nodiscard]] const Response& render_with_metrics(const Page& page, bool has_metrics) {
-    PageContext view;
-    view.metrics = has_metrics ? latest_metrics_.metrics.get() : nullptr;
-    view.has_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
+    PageContext context;
+    context.metrics = has_metrics ? latest_metrics_.metrics.get() : nullptr;
+    context.has_loop_started = last_loop_activity_at_ms_.load(std::memory_order_relaxed) != 0;
     if (!has_metrics) {
-      return no_metrics_response_ = make_response(page.render(view), page.content_type);
+      return no_metrics_response_ = make_response(page.render(context), page.content_type);
     }
     Response& response = cached_responses_[&page];
     if (response.response == nullptr) {
-      response = make_response(page.render(view), page.content_type);
+      response = make_response(page.render(context), page.content_type);
     }
     return response;
   }
 
   [[nodiscard]] Response render_without_metrics(const Page& page, const HttpAccessRules& access) {
-    PageContext view;
+    PageContext context;
     const std::uint64_t loop_ran_at_ms = last_loop_activity_at_ms_.load(std::memory_order_relaxed);
-    view.has_loop_started = loop_ran_at_ms != 0;
-    view.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
+    context.has_loop_started = loop_ran_at_ms != 0;
+    context.loop_inactive_ms = clock_.now_ms() - std::min(loop_ran_at_ms, clock_.now_ms());
     if (page.required_input == Page::RequiredInput::kToken && !access.password.empty()) {
-      view.token = access_tokens_.issue(access.password, now_secs());
+      context.token = access_tokens_.issue(access.password, now_secs());
     }
     if (page.required_input == Page::RequiredInput::kClusterPage) {
-      view.cluster_page = kRaftPage;
-      view.content_security_policy = content_security_policy(
+      context.cluster_page = kRaftPage;
+      context.content_security_policy = content_security_policy(
           script_hashes_, access.member_addresses, !tls_files_.certificate.empty());
     }
-    return make_response(page.render(view), page.content_type);
+    return make_response(page.render(context), page.content_type);
   }
 
   [[nodiscard]] static std::uint64_t now_secs() { return wall_clock_us() / 1'000'000; }
 
   [[nodiscard]] static Response make_response(const PageResponse& answer, std::string_view type) {
     std::string body = answer.body;
-    Response made{answer.status, {}};
-    made.response.reset(
+    Response response{answer.status, {}};
+    response.response.reset(
         MHD_create_response_from_buffer(body.size(), body.data(), MHD_RESPMEM_MUST_COPY));
-    add_common_headers(made, answer.status == 200 ? type : pages::kTextContentType);
-    if (answer.status == 401) add_header(made, "WWW-Authenticate", "Basic realm=\"seshat\"");
-    if (answer.status == 405) add_header(made, "Allow", "GET");
+    add_common_headers(response, answer.status == 200 ? type : pages::kTextContentType);
+    if (answer.status == 401) add_header(response, "WWW-Authenticate", "Basic realm=\"seshat\"");
+    if (answer.status == 405) add_header(response, "Allow", "GET");
     if (!answer.content_security_policy.empty()) {
-      add_header(made, "Content-Security-Policy", answer.content_security_policy);
+      add_header(response, "Content-Security-Policy", answer.content_security_policy);
     }
-    return made;
+    return response;
   }
 
   static void add_header(const Response& response, const char* name, std::string_view value) {

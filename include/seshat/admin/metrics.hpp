@@ -349,14 +349,15 @@ class MetricsPageWriter {
                   node_metrics_.digest_mismatch_count);
     std::vector<LabeledMetrics<Histogram>> peers;
     peers.reserve(node_metrics_.round_trip_times.size());
-    for (const auto& [peer, times] : node_metrics_.round_trip_times) {
-      peers.push_back({std::to_string(peer.value), times});
+    for (const auto& [peer, durations] : node_metrics_.round_trip_times) {
+      peers.push_back({std::to_string(peer.value), durations});
     }
     peers = keep_busiest_and_sum_rest(std::move(peers), kMaxLabeledPeers,
                                       [](const Histogram& h) { return h.count(); });
     writer_.begin_metric("seshat_peer_round_trip_time_seconds", "histogram",
                          "From a heartbeat of this leader to the reply of a peer");
-    for (const auto& [label, times] : peers) writer_.write_histogram({{"to", label}}, times);
+    for (const auto& [label, durations] : peers)
+      writer_.write_histogram({{"to", label}}, durations);
   }
 
   void write_proposal_metrics() {
@@ -386,16 +387,16 @@ class MetricsPageWriter {
     writer_.begin_metric("storage_db_size_bytes", "gauge",
                          "The size of all data, logs and snapshots");
     writer_.write_sample({{"node_id", node_id_label_}}, store.size_bytes);
-    const auto histogram = [&](std::string_view name, std::string_view help,
-                               const Histogram& times) {
+    const auto write_histogram = [&](std::string_view name, std::string_view help,
+                                     const Histogram& durations) {
       writer_.begin_metric(name, "histogram", help);
-      writer_.write_histogram({}, times);
+      writer_.write_histogram({}, durations);
     };
-    histogram("storage_snapshot_duration_seconds", "Building a snapshot",
-              store.snapshot_build_times);
-    histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log", store.sync_times);
-    histogram("seshat_apply_duration_seconds", "Applying a batch of committed entries",
-              store.apply_times);
+    write_histogram("storage_snapshot_duration_seconds", "Building a snapshot",
+                    store.snapshot_build_times);
+    write_histogram("seshat_wal_fsync_duration_seconds", "An fsync of the log", store.sync_times);
+    write_histogram("seshat_apply_duration_seconds", "Applying a batch of committed entries",
+                    store.apply_times);
     write_gauge("seshat_live_bytes", "The estimated disk space of current data", store.live_bytes);
     write_gauge("seshat_dead_bytes", "The estimated disk space of deleted and overwritten data",
                 store.dead_bytes);
@@ -490,12 +491,12 @@ class MetricsPageWriter {
                 metrics_.started_at_secs);
     writer_.begin_metric("seshat_certificate_expiry_timestamp_seconds", "gauge",
                          "When a certificate of this node expires, since 1970");
-    const auto certificate = [&](std::string_view use, std::int64_t expires_at_secs) {
+    const auto write_certificate_expiry = [&](std::string_view use, std::int64_t expires_at_secs) {
       if (expires_at_secs == 0) return;
       writer_.write_sample({{"use", use}}, static_cast<std::uint64_t>(expires_at_secs));
     };
-    certificate("clients", metrics_.client_certificate_expires_at_secs);
-    certificate("peers", metrics_.peer_certificate_expires_at_secs);
+    write_certificate_expiry("clients", metrics_.client_certificate_expires_at_secs);
+    write_certificate_expiry("peers", metrics_.peer_certificate_expires_at_secs);
     writer_.begin_metric("seshat_build_info", "gauge", "Always 1; the label is the version");
     writer_.write_sample({{"version", kVersion}}, std::uint64_t{1});
   }

@@ -99,7 +99,7 @@ struct Page {
   Audience audience;
   RequiredInput required_input;  // the part of PageContext that this page needs
   std::string_view content_type;
-  PageResponse (*render)(const PageContext& view);  // null for an event stream
+  PageResponse (*render)(const PageContext& context);  // null for an event stream
 
   [[nodiscard]] bool is_event_stream() const { return render == nullptr; }
 };
@@ -126,35 +126,36 @@ inline constexpr std::string_view kEventStreamContentType = "text/event-stream";
 
 inline PageResponse unavailable_response(const std::string& why) { return {503, why + "\n"}; }
 
-inline PageResponse no_metrics_response(const PageContext& view) {
-  return unavailable_response(view.has_loop_started ? "the event loop of this node does not answer"
-                                                    : "this node is starting");
+inline PageResponse no_metrics_response(const PageContext& context) {
+  return unavailable_response(context.has_loop_started
+                                  ? "the event loop of this node does not answer"
+                                  : "this node is starting");
 }
 
 // Answers /live: 503 if the event loop hangs. A starting node counts as alive, because loading its
 // data may take long and a restart would not help.
-inline PageResponse render_liveness(const PageContext& view) {
-  if (!view.has_loop_started || view.loop_inactive_ms < kEventLoopHangTimeoutMs)
+inline PageResponse render_liveness(const PageContext& context) {
+  if (!context.has_loop_started || context.loop_inactive_ms < kEventLoopHangTimeoutMs)
     return {200, "alive\n"};
   return unavailable_response("the event loop of this node has not run for " +
-                              std::to_string(view.loop_inactive_ms / 1000) + " s");
+                              std::to_string(context.loop_inactive_ms / 1000) + " s");
 }
 
 // Answers /health: succeeds if this node can reach a majority.
-inline PageResponse render_health(const PageContext& view) {
-  if (view.metrics == nullptr) return no_metrics_response(view);
-  const std::string& reason = view.metrics->node.no_majority_reason;
+inline PageResponse render_health(const PageContext& context) {
+  if (context.metrics == nullptr) return no_metrics_response(context);
+  const std::string& reason = context.metrics->node.no_majority_reason;
   return reason.empty() ? PageResponse{200, "a majority is reachable\n"}
                         : unavailable_response(reason);
 }
 
 // Answers /ready: reports whether this node can serve clients now.
-inline PageResponse render_readiness(const PageContext& view) {
-  if (view.metrics == nullptr) return no_metrics_response(view);
-  const NodeMetrics& node = view.metrics->node;
-  if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
+inline PageResponse render_readiness(const PageContext& context) {
+  if (context.metrics == nullptr) return no_metrics_response(context);
+  const NodeMetrics& node = context.metrics->node;
+  if (context.metrics->is_stopping) return unavailable_response("this node is stopping");
   if (!node.not_serving_reason.empty()) return unavailable_response(node.not_serving_reason);
-  const auto& sql = view.metrics->sql;
+  const auto& sql = context.metrics->sql;
   if (sql && !sql->restart_blocked_reason.empty())
     return unavailable_response(sql->restart_blocked_reason);
   const std::string behind = std::to_string(node.unapplied_entry_count) + " entries behind";
@@ -164,27 +165,27 @@ inline PageResponse render_readiness(const PageContext& view) {
 
 // Answers /sql: 200 if this node can serve SQL clients. The response omits the details of a
 // failure, because this page needs no password. `seshat sql status` shows the details.
-inline PageResponse render_sql_readiness(const PageContext& view) {
-  if (view.metrics == nullptr) return no_metrics_response(view);
-  if (view.metrics->is_stopping) return unavailable_response("this node is stopping");
-  const auto& sql = view.metrics->sql;
+inline PageResponse render_sql_readiness(const PageContext& context) {
+  if (context.metrics == nullptr) return no_metrics_response(context);
+  if (context.metrics->is_stopping) return unavailable_response("this node is stopping");
+  const auto& sql = context.metrics->sql;
   if (!sql) return unavailable_response("sql.enabled is not set");
   if (!sql->not_serving_reason.empty())
     return unavailable_response("no primary; see seshat sql status");
   return {200, sql->is_primary ? "ready, primary\n" : "ready\n"};
 }
 
-inline PageResponse render_metrics(const PageContext& view) {
-  if (view.metrics == nullptr) return no_metrics_response(view);
-  return {200, render_metrics_page(*view.metrics)};
+inline PageResponse render_metrics(const PageContext& context) {
+  if (context.metrics == nullptr) return no_metrics_response(context);
+  return {200, render_metrics_page(*context.metrics)};
 }
 
-inline PageResponse render_cluster_page(const PageContext& view) {
-  return {200, std::string(view.cluster_page), view.content_security_policy};
+inline PageResponse render_cluster_page(const PageContext& context) {
+  return {200, std::string(context.cluster_page), context.content_security_policy};
 }
 
-inline PageResponse render_access_token(const PageContext& view) {
-  return {200, "{\"token\":\"" + view.token +
+inline PageResponse render_access_token(const PageContext& context) {
+  return {200, "{\"token\":\"" + context.token +
                    "\",\"seconds\":" + std::to_string(kTokenLifetimeSecs) + "}\n"};
 }
 
@@ -236,15 +237,16 @@ inline bool is_allowed_host_header(std::string_view header, const std::vector<st
 
 // Returns whether `origin` names `host`. The scheme, such as "http://", is ignored.
 inline bool is_same_origin(std::string_view origin, std::string_view host) {
-  const std::size_t scheme = origin.find("://");
-  return scheme != std::string_view::npos && equals_ignoring_case(origin.substr(scheme + 3), host);
+  const std::size_t scheme_end = origin.find("://");
+  return scheme_end != std::string_view::npos &&
+         equals_ignoring_case(origin.substr(scheme_end + 3), host);
 }
 
 // Parses an origin such as "http://host:port". The port defaults to 80, or 443 for HTTPS.
 inline std::optional<HostPort> parse_origin(std::string_view origin) {
-  const std::size_t scheme = origin.find("://");
-  if (scheme == std::string_view::npos) return std::nullopt;
-  const std::string address(origin.substr(scheme + 3));
+  const std::size_t scheme_end = origin.find("://");
+  if (scheme_end == std::string_view::npos) return std::nullopt;
+  const std::string address(origin.substr(scheme_end + 3));
   if (auto complete = split_host_port(address)) return complete;
   return split_host_port(address + (origin.starts_with("https:") ? ":443" : ":80"));
 }
@@ -277,15 +279,15 @@ inline std::string decode_basic_auth(std::string_view header) {
   if (!equals_ignoring_case(header.substr(0, kScheme.size()), kScheme)) return {};
   std::string text;
   std::uint32_t bits = 0;
-  int count = 0;
+  int bit_count = 0;
   for (const char c : header.substr(kScheme.size())) {
     const std::size_t digit = kBase64Alphabet.find(c);
     if (digit == std::string_view::npos) break;  // base64 padding
     bits = bits << 6 | static_cast<std::uint32_t>(digit);
-    count += 6;
-    if (count < 8) continue;
-    count -= 8;
-    text += static_cast<char>(bits >> count & 0xff);
+    bit_count += 6;
+    if (bit_count < 8) continue;
+    bit_count -= 8;
+    text += static_cast<char>(bits >> bit_count & 0xff);
   }
   return text;
 }
@@ -313,11 +315,12 @@ inline std::string decode_basic_auth(std::string_view header) {
                         "the request names a host that is not known as this node: use its address, "
                         "or the host of node.advertise_addr or node.advertise_client_addr\n"};
   }
-  const bool may_be_member = page != nullptr && page->audience == Page::Audience::kMembers;
-  const bool is_allowed =
-      request.origin.empty() || admin_detail::is_same_origin(request.origin, request.host) ||
-      (may_be_member && admin_detail::is_member_origin(request.origin, access.member_addresses));
-  if (!is_allowed || (may_be_member && admin_detail::is_cross_site_without_cors(request))) {
+  const bool allows_member_origins = page != nullptr && page->audience == Page::Audience::kMembers;
+  const bool is_allowed = request.origin.empty() ||
+                          admin_detail::is_same_origin(request.origin, request.host) ||
+                          (allows_member_origins &&
+                           admin_detail::is_member_origin(request.origin, access.member_addresses));
+  if (!is_allowed || (allows_member_origins && admin_detail::is_cross_site_without_cors(request))) {
     return PageResponse{403, "pages of other web sites may not use this endpoint\n"};
   }
   if (page == nullptr) {

@@ -101,11 +101,11 @@ inline Error file_error(const std::string& name, std::string_view what) {
                                                     const std::string& name) {
   std::size_t got = 0;
   while (got < size) {
-    const ssize_t more = ::read(fd, into + got, size - got);
-    if (more < 0 && errno == EINTR) continue;
-    if (more < 0) return detail::file_error(name, "can't be read");
-    if (more == 0) break;
-    got += static_cast<std::size_t>(more);
+    const ssize_t chunk_bytes = ::read(fd, into + got, size - got);
+    if (chunk_bytes < 0 && errno == EINTR) continue;
+    if (chunk_bytes < 0) return detail::file_error(name, "can't be read");
+    if (chunk_bytes == 0) break;
+    got += static_cast<std::size_t>(chunk_bytes);
   }
   return got;
 }
@@ -148,11 +148,11 @@ inline Error file_error(const std::string& name, std::string_view what) {
 // the file if it still has the temporary name.
 class AtomicFile {
  public:
-  // Creates the file under the temporary name `partial` (default: path + ".partial"). Both paths
+  // Creates the file under the temporary name `temporary_path` (default: path + ".partial"). Both paths
   // must be in the same directory. A file lock keeps two programs from writing the file at once. A
   // temporary file left by a killed program is overwritten.
   [[nodiscard]] static Result<AtomicFile> create(const std::string& path,
-                                                 std::string partial = {}) {
+                                                 std::string temporary_path = {}) {
     std::error_code ignored;
     if (std::filesystem::is_directory(path, ignored)) {
       return Error{path + " is a directory: name a file in it"};
@@ -166,21 +166,23 @@ class AtomicFile {
                    "output"};
     }
     AtomicFile created(path);
-    if (partial.empty()) partial = path + ".partial";
-    created.file_ =
-        FileHandle(::open(partial.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600));
+    if (temporary_path.empty()) temporary_path = path + ".partial";
+    created.file_ = FileHandle(
+        ::open(temporary_path.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600));
     const int fd = created.file_.fd();
-    if (fd < 0) return detail::file_error(partial, "can't be created");
+    if (fd < 0) return detail::file_error(temporary_path, "can't be created");
     // Lock the file, and check that it still has the temporary name. Another program may have
     // renamed the file between open() and flock().
-    struct ::stat opened{};
-    struct ::stat named{};
-    const bool is_locked = ::flock(fd, LOCK_EX | LOCK_NB) == 0 && ::fstat(fd, &opened) == 0 &&
-                           ::stat(partial.c_str(), &named) == 0 && opened.st_ino == named.st_ino;
+    struct ::stat open_file_stat{};
+    struct ::stat path_stat{};
+    const bool is_locked = ::flock(fd, LOCK_EX | LOCK_NB) == 0 &&
+                           ::fstat(fd, &open_file_stat) == 0 &&
+                           ::stat(temporary_path.c_str(), &path_stat) == 0 &&
+                           open_file_stat.st_ino == path_stat.st_ino;
     if (!is_locked) {
-      return Error{partial + " is in use: another backup to the same file is under way"};
+      return Error{temporary_path + " is in use: another backup to the same file is under way"};
     }
-    created.temporary_path_ = std::move(partial);
+    created.temporary_path_ = std::move(temporary_path);
     (void)::fchmod(fd, 0600);  // a leftover file may have had other permissions
     if (::ftruncate(fd, 0) != 0)
       return detail::file_error(created.temporary_path_, "can't be written");

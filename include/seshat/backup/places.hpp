@@ -107,9 +107,9 @@ class InputFile {
 class OutputFile {
  public:
   // Opens `location` for writing. A local file is written under the temporary name
-  // `partial` until commit().
+  // `temporary_path` until commit().
   [[nodiscard]] static Result<OutputFile> create(const std::string& location,
-                                                 const std::string& partial) {
+                                                 const std::string& temporary_path) {
     OutputFile output;
     output.location_ = location;
     if (is_url(location)) {
@@ -118,7 +118,7 @@ class OutputFile {
       output.rclone_ = *std::move(rclone);
     } else if (location != "-") {
       if (Result<void> checked = check_destination_path(location); !checked) return checked.error();
-      Result<AtomicFile> file = AtomicFile::create(location, partial);
+      Result<AtomicFile> file = AtomicFile::create(location, temporary_path);
       if (!file) return file.error();
       output.file_.emplace(*std::move(file));
     }

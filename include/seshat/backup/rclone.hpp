@@ -62,21 +62,22 @@ class Rclone {
     words.insert(words.begin(), {"sh", "-c", kLaunchScript, "sh"});
     std::vector<char*> arguments(words.size() + 1);
     std::ranges::transform(words, arguments.begin(), [](std::string& word) { return word.data(); });
-    Result<FileHandle> errors = create_temporary_file();
-    if (!errors) return errors.error();
-    std::array<int, 2> ends{};
-    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
+    Result<FileHandle> stderr_file = create_temporary_file();
+    if (!stderr_file) return stderr_file.error();
+    std::array<int, 2> socket_fds{};
+    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return detail::file_error("rclone", "can't be started");
-    auto rclone = std::make_unique<Rclone>(FileHandle(ends[0]), *std::move(errors));
-    const FileHandle child_socket(ends[1]);
-    ::fcntl(ends[0], F_SETFD, FD_CLOEXEC);
-    posix_spawn_file_actions_t files{};
-    ::posix_spawn_file_actions_init(&files);
+    auto rclone = std::make_unique<Rclone>(FileHandle(socket_fds[0]), *std::move(stderr_file));
+    const FileHandle child_socket(socket_fds[1]);
+    ::fcntl(socket_fds[0], F_SETFD, FD_CLOEXEC);
+    posix_spawn_file_actions_t file_actions{};
+    ::posix_spawn_file_actions_init(&file_actions);
     for (const int fd : {0, 1, 2})
-      ::posix_spawn_file_actions_adddup2(&files, fd == 2 ? rclone->stderr_file_.fd() : ends[1], fd);
+      ::posix_spawn_file_actions_adddup2(&file_actions,
+                                         fd == 2 ? rclone->stderr_file_.fd() : socket_fds[1], fd);
     const int error =
-        ::posix_spawn(&rclone->pid_, "/bin/sh", &files, nullptr, arguments.data(), environ);
-    ::posix_spawn_file_actions_destroy(&files);
+        ::posix_spawn(&rclone->pid_, "/bin/sh", &file_actions, nullptr, arguments.data(), environ);
+    ::posix_spawn_file_actions_destroy(&file_actions);
     if (error != 0)
       return Error{"rclone can't be started: " + std::generic_category().message(error)};
     return rclone;
@@ -96,8 +97,8 @@ class Rclone {
     }
   }
 
-  Rclone(FileHandle socket, FileHandle errors)
-      : socket_(std::move(socket)), stderr_file_(std::move(errors)) {}
+  Rclone(FileHandle socket, FileHandle stderr_file)
+      : socket_(std::move(socket)), stderr_file_(std::move(stderr_file)) {}
   Rclone(const Rclone&) = delete;
   Rclone& operator=(const Rclone&) = delete;
   ~Rclone() {

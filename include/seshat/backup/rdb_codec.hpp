@@ -152,9 +152,9 @@ inline std::string read_ziplist_element(Unpacker& in) {
 inline void unpack_ziplist(Unpacker& in, std::vector<std::string>& out) {
   (void)in.read_bytes(10);
   while (!in.is_damaged()) {
-    const std::uint8_t before = in.read_byte();
-    if (before == kPackedEndMarker) return;
-    if (before == 0xfe) (void)in.read_bytes(4);
+    const std::uint8_t previous_size_byte = in.read_byte();
+    if (previous_size_byte == kPackedEndMarker) return;
+    if (previous_size_byte == 0xfe) (void)in.read_bytes(4);
     out.push_back(read_ziplist_element(in));
   }
 }
@@ -176,7 +176,7 @@ inline void unpack_zipmap(Unpacker& in, std::vector<std::string>& out) {
 class ListpackBuilder {
  public:
   void add_string(std::string_view string) {
-    const std::size_t before = encoded_elements_.size();
+    const std::size_t element_offset = encoded_elements_.size();
     const std::size_t size = string.size();
     if (size < 64) {
       encoded_elements_ += static_cast<char>(0x80 | size);
@@ -188,18 +188,18 @@ class ListpackBuilder {
       append_little_endian(encoded_elements_, size, 4);
     }
     encoded_elements_ += string;
-    append_backlen(encoded_elements_.size() - before);
+    append_backlen(encoded_elements_.size() - element_offset);
   }
 
   void add_integer(std::int64_t number) {
-    const std::size_t before = encoded_elements_.size();
+    const std::size_t element_offset = encoded_elements_.size();
     if (number >= 0 && number < 128) {
       encoded_elements_ += static_cast<char>(number);
     } else {
       encoded_elements_ += '\xf4';
       append_little_endian(encoded_elements_, static_cast<std::uint64_t>(number), 8);
     }
-    append_backlen(encoded_elements_.size() - before);
+    append_backlen(encoded_elements_.size() - element_offset);
   }
 
   // Appends all elements of `other`.
@@ -323,13 +323,13 @@ class RdbInput {
     if (used_work_units_ > max_work_units_) fail(Error{"it takes too long to read"});
   }
   [[nodiscard]] std::uint64_t used_work_units() const { return used_work_units_; }
-  // Decodes `packed` (a listpack, ziplist, intset or zipmap) with `format`, and appends its
+  // Decodes `packed` (a listpack, ziplist, intset or zipmap) with `unpack`, and appends its
   // elements to `out`. Returns false if `packed` is damaged or the work limit is exceeded.
-  [[nodiscard]] bool unpack_elements(void (*format)(Unpacker&, std::vector<std::string>&),
+  [[nodiscard]] bool unpack_elements(void (*unpack)(Unpacker&, std::vector<std::string>&),
                                      std::string_view packed, std::vector<std::string>& out) {
     if (!is_valid()) return false;
     Unpacker in(packed, (max_work_units_ - used_work_units_) / kWorkPerElement);
-    format(in, out);
+    unpack(in, out);
     charge_work(kWorkPerElement * in.number_of_reads());
     return !in.is_damaged() && in.is_at_end();
   }
@@ -399,8 +399,8 @@ class RdbInput {
 
   // Returns the CRC-64 of everything that was read so far.
   [[nodiscard]] std::uint64_t checksum() {
-    const std::string_view taken = std::string_view(buffer_).substr(0, consumed_bytes_);
-    checksum_ = crc64(taken.substr(checksummed_bytes_), checksum_);
+    const std::string_view consumed = std::string_view(buffer_).substr(0, consumed_bytes_);
+    checksum_ = crc64(consumed.substr(checksummed_bytes_), checksum_);
     checksummed_bytes_ = consumed_bytes_;
     return checksum_;
   }
@@ -444,9 +444,9 @@ class RdbInput {
     }
   }
 
-  // Consumes and returns 1 to `at_most` bytes, or none after an error. The returned view is valid
+  // Consumes and returns 1 to `max_bytes` bytes, or none after an error. The returned view is valid
   // until the next read from this input.
-  [[nodiscard]] std::string_view read_chunk(std::uint64_t at_most) {
+  [[nodiscard]] std::string_view read_chunk(std::uint64_t max_bytes) {
     constexpr std::uint64_t kWorkPerRead = 20;
     charge_work(kWorkPerRead);
     if (is_valid() && consumed_bytes_ == buffer_.size()) refill_buffer();
@@ -456,7 +456,7 @@ class RdbInput {
                  " bytes; use another copy of it, or make a new dump"});
     }
     if (!is_valid()) return {};
-    const std::string_view chunk = std::string_view(buffer_).substr(consumed_bytes_, at_most);
+    const std::string_view chunk = std::string_view(buffer_).substr(consumed_bytes_, max_bytes);
     consumed_bytes_ += chunk.size();
     return chunk;
   }

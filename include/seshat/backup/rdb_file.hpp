@@ -297,13 +297,13 @@ class RdbReader final : public RecordSource {
   // Sets `record` to the next elements of the current key. Returns false if there are no more.
   // Empty collections are skipped, as in Redis.
   [[nodiscard]] bool read_element_batch(Record& record) {
-    const std::uint64_t before = element_reader_->elements_read();
+    const std::uint64_t elements_read_before = element_reader_->elements_read();
     const bool has_more = element_reader_->encode_next_batch(current_value_);
-    const bool has_any = element_reader_->elements_read() != before;
+    const bool has_elements = element_reader_->elements_read() != elements_read_before;
     record = {database_, element_reader_->type(), current_key_, current_value_,
               collection_expires_at_ms_};
     if (!has_more) element_reader_.reset();
-    return input_.is_valid() && has_any;
+    return input_.is_valid() && has_elements;
   }
 
   void skip_unsupported_value(std::uint8_t type) {

@@ -227,19 +227,19 @@ class RdbStreamReader {
     has_read_metadata_ = true;
     const std::uint64_t length = input_.read_length();
     const StreamEntryId last_id = read_entry_id();
-    std::string deleted_id = "0-0";
-    std::uint64_t added = length;
+    std::string max_deleted_id = "0-0";
+    std::uint64_t entries_added = length;
     if (rdb_type_ != kRdbTypeStreamRedis5) {
       (void)read_entry_id();  // skip the id of the first entry
-      deleted_id = format_entry_id(read_entry_id());
-      added = input_.read_length();
+      max_deleted_id = format_entry_id(read_entry_id());
+      entries_added = input_.read_length();
     }
     groups_left_ = input_.read_length();
     if (!input_.is_valid()) return;
     if (length != entry_count_ || last_id < last_id_) return report_corruption();
     if (length == 0) enqueue_stream_part(make_part_for_empty_stream());
-    enqueue_stream_part(
-        make_stream_metadata_part(format_entry_id(last_id), std::to_string(added), deleted_id));
+    enqueue_stream_part(make_stream_metadata_part(format_entry_id(last_id),
+                                                  std::to_string(entries_added), max_deleted_id));
   }
 
   // Reads a consumer group: its name, position, pending entries and number of consumers.
@@ -406,13 +406,13 @@ class RdbStreamWriter {
     if (!id || part.size() % 2 != 0 || entry_count_ == stream_length_ || last_id_) return false;
     if (entry_count_ == 0) first_id_ = *id;
     if (node_entry_count_ == 0) node_first_id_ = *id;
-    const std::uint64_t fields = part.size() / 2 - 1;
+    const std::uint64_t field_count = part.size() / 2 - 1;
     node_listpack_.add_integer(0);  // flags
     node_listpack_.add_integer(static_cast<std::int64_t>(id->time_ms - node_first_id_.time_ms));
     node_listpack_.add_integer(static_cast<std::int64_t>(id->sequence - node_first_id_.sequence));
-    node_listpack_.add_integer(static_cast<std::int64_t>(fields));
+    node_listpack_.add_integer(static_cast<std::int64_t>(field_count));
     for (std::size_t i = 2; i < part.size(); ++i) node_listpack_.add_string(part[i]);
-    node_listpack_.add_integer(static_cast<std::int64_t>(4 + 2 * fields));
+    node_listpack_.add_integer(static_cast<std::int64_t>(4 + 2 * field_count));
     ++entry_count_;
     if (++node_entry_count_ == kEntriesPerNode || entry_count_ == stream_length_)
       write_stream_node(out);
@@ -436,11 +436,11 @@ class RdbStreamWriter {
   [[nodiscard]] bool parse_metadata_part(const StreamPart& part) {
     if (part.size() != 6 || entry_count_ != stream_length_) return false;
     last_id_ = parse_entry_id(part[1]);
-    const auto added = parse_number<std::uint64_t>(part[3]);
-    const auto deleted_id = parse_entry_id(part[5]);
-    entries_added_ = added.value_or(0);
-    max_deleted_id_ = deleted_id.value_or(StreamEntryId{});
-    return last_id_ && added && deleted_id;
+    const auto entries_added = parse_number<std::uint64_t>(part[3]);
+    const auto max_deleted_id = parse_entry_id(part[5]);
+    entries_added_ = entries_added.value_or(0);
+    max_deleted_id_ = max_deleted_id.value_or(StreamEntryId{});
+    return last_id_ && entries_added && max_deleted_id;
   }
 
   // Adds a consumer group, a consumer or a pending entry. Returns false if `part` is invalid.
@@ -462,9 +462,9 @@ class RdbStreamWriter {
     if (part.size() != 11) return false;
     const auto id = parse_entry_id(part[4]);
     const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
-    const auto deliveries = parse_number<std::uint64_t>(part[8]);
-    if (!id || !delivered_ms || !deliveries) return false;
-    group->second.pending_entries[*id] = {*delivered_ms, *deliveries};
+    const auto delivery_count = parse_number<std::uint64_t>(part[8]);
+    if (!id || !delivered_ms || !delivery_count) return false;
+    group->second.pending_entries[*id] = {*delivered_ms, *delivery_count};
     ids.push_back(*id);
     return true;
   }
@@ -575,12 +575,12 @@ class RdbElementReader {
   }
 
   // Returns the collection type for an RDB type byte, or nullopt for strings and unknown types.
-  [[nodiscard]] static std::optional<RecordType> collection_type_of(std::uint8_t number,
+  [[nodiscard]] static std::optional<RecordType> collection_type_of(std::uint8_t type_byte,
                                                                     std::uint64_t version) {
-    if (version >= kFirstValkeyRdbVersion && number > kLastTypeSharedWithValkey &&
-        number != kRdbTypeHashWithFieldTtls)
+    if (version >= kFirstValkeyRdbVersion && type_byte > kLastTypeSharedWithValkey &&
+        type_byte != kRdbTypeHashWithFieldTtls)
       return std::nullopt;
-    const std::optional<RdbEncoding> encoding = find_encoding(number);
+    const std::optional<RdbEncoding> encoding = find_encoding(type_byte);
     return encoding ? std::optional(encoding->type) : std::nullopt;
   }
 
@@ -595,18 +595,19 @@ class RdbElementReader {
       element.is_stream_part = true;
       return true;
     }
-    const bool has_time = type() == RecordType::kExpiringHash;
-    const bool is_time_first = has_time && encoding_.unpack == nullptr && !is_valkey_format_;
-    const std::uint64_t after_base_ms =
-        is_time_first && elements_or_containers_left_ > 0 ? input_.read_length() : 0;
+    const bool has_field_expiry = type() == RecordType::kExpiringHash;
+    const bool is_expiry_first =
+        has_field_expiry && encoding_.unpack == nullptr && !is_valkey_format_;
+    const std::uint64_t expiry_offset_ms =
+        is_expiry_first && elements_or_containers_left_ > 0 ? input_.read_length() : 0;
     if (!next_string(element_name_)) return false;
     element = {element_name_};
     if (is_hash(type())) {
       if (!next_string(element_value_)) report_corruption();
       element.value = element_value_;
     }
-    if (after_base_ms != 0) element.expires_at_ms = expiry_base_ms_ + after_base_ms - 1;
-    if (has_time && !is_time_first) element.expires_at_ms = read_field_expiry_ms();
+    if (expiry_offset_ms != 0) element.expires_at_ms = expiry_base_ms_ + expiry_offset_ms - 1;
+    if (has_field_expiry && !is_expiry_first) element.expires_at_ms = read_field_expiry_ms();
     if (type() == RecordType::kSortedSet) element.score = next_score();
     if (std::isnan(element.score)) report_corruption();
     return input_.is_valid();
@@ -628,8 +629,8 @@ class RdbElementReader {
   [[nodiscard]] std::uint64_t elements_read() const { return elements_read_; }
 
  private:
-  [[nodiscard]] static std::optional<RdbEncoding> find_encoding(std::uint8_t number) {
-    const auto found = std::ranges::find(kRdbEncodings, number, &RdbEncoding::type_byte);
+  [[nodiscard]] static std::optional<RdbEncoding> find_encoding(std::uint8_t type_byte) {
+    const auto found = std::ranges::find(kRdbEncodings, type_byte, &RdbEncoding::type_byte);
     return found == kRdbEncodings.end() ? std::nullopt : std::optional(*found);
   }
   // Reads the collection's next string into `out`. Returns false at the end or after an error.
@@ -682,8 +683,8 @@ class RdbElementReader {
     }
     double score = 0;
     const char* const end = element_value_.data() + element_value_.size();
-    const auto [stopped, error] = read_double(element_value_, score);
-    if (error != std::errc() || stopped != end) report_corruption();
+    const auto [parsed_end, error] = read_double(element_value_, score);
+    if (error != std::errc() || parsed_end != end) report_corruption();
     return score;
   }
 
@@ -693,10 +694,10 @@ class RdbElementReader {
     next_unpacked_index_ = 0;
     unpacked_elements_.clear();
     constexpr std::uint64_t kPlainQuicklistNode = 1;
-    const bool is_single =
+    const bool is_plain_node =
         encoding_.type_byte == kRdbTypeQuicklist2 && input_.read_length() == kPlainQuicklistNode;
     input_.read_string(element_value_);
-    if (is_single) return unpacked_elements_.push_back(element_value_);
+    if (is_plain_node) return unpacked_elements_.push_back(element_value_);
     if (!input_.unpack_elements(encoding_.unpack, element_value_, unpacked_elements_))
       report_corruption();
   }

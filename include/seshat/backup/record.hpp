@@ -291,9 +291,9 @@ using StreamPart = std::vector<std::string_view>;
   return {"XADD", "MAXLEN", "0", "0-1", "", ""};
 }
 [[nodiscard]] inline StreamPart make_stream_metadata_part(std::string_view last_id,
-                                                          std::string_view added,
-                                                          std::string_view deleted_id) {
-  return {"XSETID", last_id, "ENTRIESADDED", added, "MAXDELETEDID", deleted_id};
+                                                          std::string_view entries_added,
+                                                          std::string_view max_deleted_id) {
+  return {"XSETID", last_id, "ENTRIESADDED", entries_added, "MAXDELETEDID", max_deleted_id};
 }
 [[nodiscard]] inline StreamPart make_consumer_group_part(std::string_view group,
                                                          std::string_view last_id,
@@ -311,9 +311,9 @@ using StreamPart = std::vector<std::string_view>;
                                                         std::string_view consumer,
                                                         std::string_view id,
                                                         std::string_view delivered_ms,
-                                                        std::string_view deliveries) {
-  return {"XCLAIM",     group,        consumer,   "0",     id,      "TIME",
-          delivered_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID"};
+                                                        std::string_view delivery_count) {
+  return {"XCLAIM",     group,        consumer,       "0",     id,      "TIME",
+          delivered_ms, "RETRYCOUNT", delivery_count, "FORCE", "JUSTID"};
 }
 
 [[nodiscard]] inline std::string serialize_stream_part(const StreamPart& part) {
@@ -386,10 +386,11 @@ struct Element {
   friend bool operator==(const Element&, const Element&) = default;
 };
 
-// Appends the header that precedes the elements in a record. `before` is how many elements of the
+// Appends the header that precedes the elements in a record. `first_element_index` is how many elements of the
 // collection were in earlier records. `total` is the size of the collection, or 0 if unknown.
-inline void append_elements_header(std::uint64_t before, std::uint64_t total, std::string& out) {
-  append_varint(before, out);
+inline void append_elements_header(std::uint64_t first_element_index, std::uint64_t total,
+                                   std::string& out) {
+  append_varint(first_element_index, out);
   append_varint(total, out);
 }
 
@@ -499,20 +500,20 @@ struct RecordStats {
   std::size_t longest_stream_record_bytes = 0;
 };
 
-inline void add_to_record_stats(const Record& record, RecordStats& contents) {
+inline void add_to_record_stats(const Record& record, RecordStats& stats) {
   if (record.type == RecordType::kUser) {
-    ++contents.user_count;
+    ++stats.user_count;
     return;
   }
   if (record.type == RecordType::kStream)
-    contents.longest_stream_record_bytes =
-        std::max(contents.longest_stream_record_bytes, record.value.size());
+    stats.longest_stream_record_bytes =
+        std::max(stats.longest_stream_record_bytes, record.value.size());
   if (record.type == RecordType::kLibrary) {
-    contents.longest_library_bytes = std::max(contents.longest_library_bytes, record.value.size());
+    stats.longest_library_bytes = std::max(stats.longest_library_bytes, record.value.size());
     return;
   }
-  contents.longest_key_bytes = std::max(contents.longest_key_bytes, record.key.size());
-  contents.highest_database = std::max(contents.highest_database, record.database);
+  stats.longest_key_bytes = std::max(stats.longest_key_bytes, record.key.size());
+  stats.highest_database = std::max(stats.highest_database, record.database);
   std::size_t longest_bytes = record.value.size();
   if (is_collection(record.type)) {
     ElementReader elements(record);
@@ -521,8 +522,8 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
       longest_bytes = std::max(longest_bytes, element.longest_argument_bytes());
     }
   }
-  contents.longest_value_bytes = std::max(contents.longest_value_bytes, longest_bytes);
-  if (record.is_first_record_of_key()) ++contents.key_count;
+  stats.longest_value_bytes = std::max(stats.longest_value_bytes, longest_bytes);
+  if (record.is_first_record_of_key()) ++stats.key_count;
 }
 
 // Reads all records and returns their statistics. Use this to validate a backup before restoring
@@ -530,13 +531,13 @@ inline void add_to_record_stats(const Record& record, RecordStats& contents) {
 // is called after each record, with the number of keys so far.
 [[nodiscard]] inline Result<RecordStats> collect_record_stats(
     RecordSource& source, const std::function<void(std::uint64_t)>& on_record = nullptr) {
-  RecordStats contents;
+  RecordStats stats;
   for (Record record;;) {
     const Result<bool> more = source.next(record);
     if (!more) return more.error();
-    if (!*more) return contents;
-    add_to_record_stats(record, contents);
-    if (on_record) on_record(contents.key_count);
+    if (!*more) return stats;
+    add_to_record_stats(record, stats);
+    if (on_record) on_record(stats.key_count);
   }
 }
 

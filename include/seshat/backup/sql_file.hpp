@@ -64,19 +64,20 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 }
 
 // Returns the fixed-size trailer of an SQL backup file. The trailer holds the file's checksum and
-// the time of the matching key-value backup (`keys`).
-[[nodiscard]] inline std::string sql_file_trailer(const BackupInfo& keys, std::uint32_t checksum) {
-  const std::string text = "keys taken at " + std::to_string(keys.taken_at_ms) + " ms, crc32c " +
-                           std::to_string(checksum) + "\n";
+// the time of the matching key-value backup (`key_backup`).
+[[nodiscard]] inline std::string sql_file_trailer(const BackupInfo& key_backup,
+                                                  std::uint32_t checksum) {
+  const std::string text = "keys taken at " + std::to_string(key_backup.taken_at_ms) +
+                           " ms, crc32c " + std::to_string(checksum) + "\n";
   return encode_tar_member(kSqlTrailerFileName, text) + std::string(1024, '\0');
 }
 
 // Reads a whole SQL backup file, and passes its bytes to `write`. Returns an error if the file is
-// damaged, or does not belong to the key-value backup that `keys` describes.
+// damaged, or does not belong to the key-value backup that `key_backup` describes.
 [[nodiscard]] inline Result<void> read_sql_file(
-    InputFile& file, const BackupInfo& keys,
+    InputFile& file, const BackupInfo& key_backup,
     const std::function<Result<void>(std::string_view)>& write) {
-  const std::size_t trailer_bytes = sql_file_trailer(keys, 0).size();
+  const std::size_t trailer_bytes = sql_file_trailer(key_backup, 0).size();
   std::uint32_t checksum = 0;
   std::string bytes;
   for (bool is_trailer = false; !is_trailer;) {
@@ -90,7 +91,7 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
     if (!is_trailer) checksum = crc32c(bytes, checksum);
     if (Result<void> written = write(bytes); !written) return written;
   }
-  if (bytes == sql_file_trailer(keys, checksum)) return {};
+  if (bytes == sql_file_trailer(key_backup, checksum)) return {};
   return Error{file.name() + " is damaged or incomplete, or it belongs to another backup"};
 }
 

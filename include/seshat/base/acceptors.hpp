@@ -86,9 +86,10 @@ class Acceptors {
   [[nodiscard]] asio::io_context& io_context() { return io_context_; }
 
   // Converts the local_endpoint() or remote_endpoint() of a TCP socket to a TCP endpoint.
-  [[nodiscard]] static asio::ip::tcp::endpoint to_tcp_endpoint(const Protocol::endpoint& any) {
+  [[nodiscard]] static asio::ip::tcp::endpoint to_tcp_endpoint(const Protocol::endpoint& endpoint) {
     asio::ip::tcp::endpoint tcp;
-    if (any.size() <= tcp.capacity()) std::memcpy(tcp.data(), any.data(), any.size());
+    if (endpoint.size() <= tcp.capacity())
+      std::memcpy(tcp.data(), endpoint.data(), endpoint.size());
     return tcp;
   }
 
@@ -124,17 +125,17 @@ inline Result<std::uint16_t> Acceptors::listen_tcp(const std::string& host, cons
                                                    const OnAccept& on_accept) {
   asio::error_code error = asio::error::host_not_found;
   asio::ip::tcp::resolver resolver(io_context_);
-  std::uint16_t number = 0;
+  std::uint16_t bound_port = 0;
   std::list<asio::ip::tcp::endpoint> tried;
   for (const auto& found : resolver.resolve(host, port, asio::ip::tcp::resolver::passive, error)) {
     if (std::find(tried.begin(), tried.end(), found.endpoint()) != tried.end()) continue;
     error = listen(tried.emplace_back(found.endpoint()), on_accept);
     if (error == asio::error::address_in_use) return Error{error.message()};
-    if (error || number != 0) continue;
-    number = to_tcp_endpoint(listeners_.back().acceptor.local_endpoint(error)).port();
+    if (error || bound_port != 0) continue;
+    bound_port = to_tcp_endpoint(listeners_.back().acceptor.local_endpoint(error)).port();
   }
-  if (number == 0) return Error{error.message()};
-  return number;
+  if (bound_port == 0) return Error{error.message()};
+  return bound_port;
 }
 
 inline asio::error_code Acceptors::listen(const Protocol::endpoint& address,

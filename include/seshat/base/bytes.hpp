@@ -114,10 +114,10 @@ class InputBuffer {
     if (size == 0) {
       bytes_.reset();
     } else {
-      void* moved = std::realloc(bytes_.get(), size);
-      if (moved == nullptr) throw std::bad_alloc();
+      void* resized = std::realloc(bytes_.get(), size);
+      if (resized == nullptr) throw std::bad_alloc();
       std::ignore = bytes_.release();
-      bytes_.reset(static_cast<char*>(moved));
+      bytes_.reset(static_cast<char*>(resized));
     }
     size_ = size;
   }

@@ -36,9 +36,9 @@ namespace seshat {
   }
   bool ok = true;
   const auto skip = [&](std::string_view part) {
-    const bool has = text.starts_with(part);
-    if (has) text.remove_prefix(part.size());
-    return has;
+    const bool is_present = text.starts_with(part);
+    if (is_present) text.remove_prefix(part.size());
+    return is_present;
   };
   const auto has_digit = [&] { return !text.empty() && text[0] >= '0' && text[0] <= '9'; };
   const auto take = [&](std::size_t digits, unsigned max_value) {

@@ -42,15 +42,15 @@ template <std::size_t kWords>
   return digest_to_hex(sha256(bytes));
 }
 
-// Returns whether `given` equals `wanted`. The running time depends only on the length of `given`,
+// Returns whether `given` equals `secret`. The running time depends only on the length of `given`,
 // so it reveals nothing about the secret.
-[[nodiscard]] inline bool constant_time_equals(std::string_view given, std::string_view wanted) {
-  std::size_t difference = given.size() ^ wanted.size();
-  const std::string_view against = wanted.empty() ? std::string_view("\0", 1) : wanted;
+[[nodiscard]] inline bool constant_time_equals(std::string_view given, std::string_view secret) {
+  std::size_t difference = given.size() ^ secret.size();
+  const std::string_view padded_secret = secret.empty() ? std::string_view("\0", 1) : secret;
   std::size_t at = 0;
   for (const char byte : given) {
-    difference |= static_cast<unsigned char>(byte) ^ static_cast<unsigned char>(against[at]);
-    at = at + 1 == against.size() ? 0 : at + 1;
+    difference |= static_cast<unsigned char>(byte) ^ static_cast<unsigned char>(padded_secret[at]);
+    at = at + 1 == padded_secret.size() ? 0 : at + 1;
   }
   return difference == 0;
 }

@@ -146,11 +146,11 @@ inline std::string Decimal::to_string() const {
                                             double_value_, std::chars_format::fixed);
     return {buffer.data(), end};
   }
-  FixedPoint left = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
+  FixedPoint remaining = fixed_point_value_ < 0 ? -fixed_point_value_ : fixed_point_value_;
   std::string digits;  // the output, built in reverse order
-  for (int place = 0; place <= kDecimalPlaces || left > 0; ++place, left /= 10) {
+  for (int place = 0; place <= kDecimalPlaces || remaining > 0; ++place, remaining /= 10) {
     if (place == kDecimalPlaces) digits += '.';
-    digits += static_cast<char>('0' + static_cast<int>(left % 10));
+    digits += static_cast<char>('0' + static_cast<int>(remaining % 10));
   }
   const std::size_t last = digits.find_first_not_of('0');
   digits.erase(0, digits[last] == '.' ? last + 1 : last);

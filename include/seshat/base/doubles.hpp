@@ -28,28 +28,28 @@ namespace seshat {
 [[nodiscard]] inline std::from_chars_result read_double_by_strtod(std::string_view text,
                                                                   double& number, bool is_hex) {
   static const locale_t kLocale = ::newlocale(LC_ALL_MASK, "C", nullptr);
-  const std::size_t sign = text.starts_with('-') ? 1 : 0;
-  const std::string_view rest = text.substr(sign);
+  const std::size_t sign_length = text.starts_with('-') ? 1 : 0;
+  const std::string_view rest = text.substr(sign_length);
   const std::size_t start =
       rest.find_first_of(is_hex ? "iInN.0123456789abcdefABCDEF" : "iInN.0123456789");
   if (start != 0) return {text.data(), std::errc::invalid_argument};
-  const bool is_word = std::string_view("iInN").find(rest.front()) != std::string_view::npos;
-  const std::size_t size = rest.find_first_not_of(is_word  ? "infatyINFATY"
-                                                  : is_hex ? ".0123456789abcdefABCDEFpP+-"
-                                                           : ".0123456789eE+-");
-  const std::string prefix = is_hex && !is_word ? "0x" : "";
+  const bool is_inf_or_nan = std::string_view("iInN").find(rest.front()) != std::string_view::npos;
+  const std::size_t size = rest.find_first_not_of(is_inf_or_nan ? "infatyINFATY"
+                                                  : is_hex      ? ".0123456789abcdefABCDEFpP+-"
+                                                                : ".0123456789eE+-");
+  const std::string prefix = is_hex && !is_inf_or_nan ? "0x" : "";
   const std::string digits = prefix + std::string(rest.substr(0, size));
   char* end = nullptr;
   errno = 0;
-  const double found = ::strtod_l(digits.c_str(), &end, kLocale);
-  const auto taken = static_cast<std::size_t>(end - digits.c_str());
-  if (taken <= prefix.size()) return {text.data(), std::errc::invalid_argument};
-  const char* const stop = rest.data() + (taken - prefix.size());
-  if (errno == ERANGE && (found == 0 || std::isinf(found))) {
-    return {stop, std::errc::result_out_of_range};
+  const double magnitude = ::strtod_l(digits.c_str(), &end, kLocale);
+  const auto parsed_length = static_cast<std::size_t>(end - digits.c_str());
+  if (parsed_length <= prefix.size()) return {text.data(), std::errc::invalid_argument};
+  const char* const parsed_end = rest.data() + (parsed_length - prefix.size());
+  if (errno == ERANGE && (magnitude == 0 || std::isinf(magnitude))) {
+    return {parsed_end, std::errc::result_out_of_range};
   }
-  number = sign == 0 ? found : -found;
-  return {stop, std::errc()};
+  number = sign_length == 0 ? magnitude : -magnitude;
+  return {parsed_end, std::errc()};
 }
 
 // Parses the number at the beginning of `text`, as std::from_chars does. With `is_hex`, the digits

@@ -125,29 +125,29 @@ constexpr bool GlobMatcher::matches(std::string_view pattern, std::string_view t
   constexpr std::size_t kNoStar = std::string_view::npos;
   std::size_t at = 0;
   std::size_t i = 0;
-  std::size_t star = kNoStar;  // pattern position after the last star seen
-  std::size_t star_i = 0;      // end of the text that the last star matches
+  std::size_t after_star = kNoStar;  // pattern position after the last star seen
+  std::size_t star_match_end = 0;    // end of the text that the last star matches
   steps_used_ += kSetupStepsPerMatch;
   while (!is_over_step_limit()) {
     if (at < pattern.size() && pattern[at] == '*') {
-      star = ++at;
-      star_i = i;
+      after_star = ++at;
+      star_match_end = i;
       if (at == pattern.size()) return true;
       ++steps_used_;
       continue;
     }
     if (i == text.size()) return at == pattern.size();
     const std::size_t from = at;
-    const bool is_same = at < pattern.size() &&
-                         glob_detail::pattern_element_matches(pattern, at, text[i], letter_case);
+    const bool is_match = at < pattern.size() &&
+                          glob_detail::pattern_element_matches(pattern, at, text[i], letter_case);
     steps_used_ += at - from;
-    if (is_same) {
+    if (is_match) {
       ++i;
-    } else if (star == kNoStar) {
+    } else if (after_star == kNoStar) {
       return false;
     } else {
-      at = star;
-      i = ++star_i;
+      at = after_star;
+      i = ++star_match_end;
     }
   }
   return false;

@@ -56,32 +56,33 @@ inline constexpr std::uint64_t kFnv1aOffsetBasis = 0xcbf29ce484222325;
   constexpr std::uint64_t kMixingConstant2 = 0x8bb84b93962eacc9;
   const auto word_at = [](const char* at) { return load_little_endian<std::uint64_t>(at); };
   const char* at = bytes.data();
-  std::size_t left = bytes.size();
+  std::size_t bytes_left = bytes.size();
   // Mix in the size. Otherwise, inputs such as "aaaa" and "aaaaa" would have the same hash.
   hash = (hash ^ kMixingConstant2) + bytes.size() * kMixingConstant1;
-  if (left > 16) {
+  if (bytes_left > 16) {
     using Words = std::uint64_t __attribute__((vector_size(16)));  // a SIMD pair of words
     Words sum{};
-    Words sums{};
+    Words weighted_sum{};
     const auto add = [&](const char* words) {
       sum += Words{word_at(words), word_at(words + 8)};
-      sums += sum;
+      weighted_sum += sum;
     };
-    for (; left > 64; left -= 64, at += 64) add(at), add(at + 16), add(at + 32), add(at + 48);
-    for (; left > 16; left -= 16, at += 16) add(at);
+    for (; bytes_left > 64; bytes_left -= 64, at += 64)
+      add(at), add(at + 16), add(at + 32), add(at + 48);
+    for (; bytes_left > 16; bytes_left -= 16, at += 16) add(at);
     hash = folded_multiply(sum[0] ^ kMixingConstant1, sum[1] ^ hash);
-    hash = folded_multiply(sums[0] ^ kMixingConstant1, sums[1] ^ hash);
+    hash = folded_multiply(weighted_sum[0] ^ kMixingConstant1, weighted_sum[1] ^ hash);
   }
   std::uint64_t low = 0;
   std::uint64_t high = 0;
-  if (left >= 8) {
+  if (bytes_left >= 8) {
     low = word_at(at);
-    high = word_at(at + left - 8);
-  } else if (left >= 4) {
+    high = word_at(at + bytes_left - 8);
+  } else if (bytes_left >= 4) {
     low = load_little_endian<std::uint32_t>(at);
-    high = load_little_endian<std::uint32_t>(at + left - 4);
+    high = load_little_endian<std::uint32_t>(at + bytes_left - 4);
   } else {
-    low = read_big_endian({at, left});
+    low = read_big_endian({at, bytes_left});
   }
   return folded_multiply(low ^ kMixingConstant1, high ^ hash);
 }

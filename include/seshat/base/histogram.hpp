@@ -45,11 +45,11 @@ class Histogram {
   // Returns this histogram minus `earlier`, an older copy of it. If `earlier` has the higher count,
   // assumes a reset in between and subtracts nothing.
   [[nodiscard]] Histogram delta_since(const Histogram& earlier) const {
-    Histogram newer = *this;
-    if (count() < earlier.count()) return newer;
-    for (std::size_t i = 0; i < kBucketCount; ++i) newer.buckets_[i] -= earlier.buckets_[i];
-    newer.sum_us_ -= earlier.sum_us_;
-    return newer;
+    Histogram delta = *this;
+    if (count() < earlier.count()) return delta;
+    for (std::size_t i = 0; i < kBucketCount; ++i) delta.buckets_[i] -= earlier.buckets_[i];
+    delta.sum_us_ -= earlier.sum_us_;
+    return delta;
   }
 
   // Returns how many durations were shorter than 2^exponent µs.
@@ -66,10 +66,11 @@ class Histogram {
   [[nodiscard]] std::uint64_t percentile_us(std::uint64_t per_mille) const {
     const std::uint64_t total = count();
     if (total == 0) return 0;
-    std::uint64_t shorter = 0;
+    std::uint64_t cumulative_count = 0;
     for (std::size_t exponent = 0; exponent < kBucketCount; ++exponent) {
-      shorter += buckets_[exponent];
-      if (shorter > 0 && shorter * 1000 >= total * per_mille) return std::uint64_t{1} << exponent;
+      cumulative_count += buckets_[exponent];
+      if (cumulative_count > 0 && cumulative_count * 1000 >= total * per_mille)
+        return std::uint64_t{1} << exponent;
     }
     return std::uint64_t{1} << (kBucketCount - 1);
   }

@@ -227,11 +227,13 @@ namespace log_detail {
   if (within(first, 0xC2, 0xDF)) return within(byte(1), 0x80, 0xBF) ? 2 : 0;
   if (!within(byte(2), 0x80, 0xBF)) return 0;
   if (within(first, 0xE0, 0xEF)) {
-    const bool second = within(byte(1), first == 0xE0 ? 0xA0 : 0x80, first == 0xED ? 0x9F : 0xBF);
-    return second ? 3 : 0;
+    const bool is_second_byte_valid =
+        within(byte(1), first == 0xE0 ? 0xA0 : 0x80, first == 0xED ? 0x9F : 0xBF);
+    return is_second_byte_valid ? 3 : 0;
   }
-  const bool second = within(byte(1), first == 0xF0 ? 0x90 : 0x80, first == 0xF4 ? 0x8F : 0xBF);
-  return within(first, 0xF0, 0xF4) && second && within(byte(3), 0x80, 0xBF) ? 4 : 0;
+  const bool is_second_byte_valid =
+      within(byte(1), first == 0xF0 ? 0x90 : 0x80, first == 0xF4 ? 0x8F : 0xBF);
+  return within(first, 0xF0, 0xF4) && is_second_byte_valid && within(byte(3), 0x80, 0xBF) ? 4 : 0;
 }
 
 // Returns the code point if `sequence` (valid UTF-8) is a control character, otherwise -1.
@@ -247,9 +249,9 @@ namespace log_detail {
 // Appends the JSON escape sequence for the control character `code`.
 inline void append_control_escape(std::string& out, int code) {
   constexpr std::string_view kCharsWithShortEscape = "\n\r\t";
-  const std::size_t named = kCharsWithShortEscape.find(static_cast<char>(code));
-  if (named != kCharsWithShortEscape.npos) {
-    out += {'\\', "nrt"[named]};
+  const std::size_t escape_index = kCharsWithShortEscape.find(static_cast<char>(code));
+  if (escape_index != kCharsWithShortEscape.npos) {
+    out += {'\\', "nrt"[escape_index]};
   } else {
     append_hex(out += "\\u00", static_cast<std::uint64_t>(code), 2);
   }
@@ -268,8 +270,8 @@ inline void append_escaped(std::string& out, std::string_view text, QuoteEscapin
     } else if (const int control = control_character_code(sequence); control >= 0) {
       append_control_escape(out, control);
     } else {
-      const bool special = sequence == "\"" || sequence == "\\";
-      if (special && quotes == QuoteEscaping::kEscaped) out += '\\';
+      const bool is_quote_or_backslash = sequence == "\"" || sequence == "\\";
+      if (is_quote_or_backslash && quotes == QuoteEscaping::kEscaped) out += '\\';
       out += sequence;
     }
   }
@@ -356,14 +358,14 @@ inline void Logger::report_suppressed_lines() const {
   using std::chrono::steady_clock;
   const std::int64_t second =
       std::chrono::floor<std::chrono::seconds>(steady_clock::now().time_since_epoch()).count();
-  std::map<std::string, RepeatCounts, std::less<>> ended;
+  std::map<std::string, RepeatCounts, std::less<>> previous_repeats;
   {
     const std::lock_guard lock(shared_state_->mutex);
     if (shared_state_->current_second == second) return;
     shared_state_->current_second = second;
-    ended.swap(shared_state_->repeats);
+    previous_repeats.swap(shared_state_->repeats);
   }
-  for (const auto& [message, repeats] : ended) {
+  for (const auto& [message, repeats] : previous_repeats) {
     if (repeats.suppressed_lines == 0) continue;
     write_line(repeats.level, repeats.component, "repeated lines were left out",
                {{"event", message}, {"lines", repeats.suppressed_lines}});
@@ -389,17 +391,17 @@ inline bool Logger::check_rate_limit(LogLevel level, std::string_view message) c
 inline void Logger::write_line(LogLevel level, LogComponent component, std::string_view message,
                                LogFields fields) const {
   const auto now = std::chrono::system_clock::now();
-  const bool json = format_ == LogFormat::kJson;
+  const bool is_json = format_ == LogFormat::kJson;
   std::string line;
   line.reserve(128);
-  if (json) {
+  if (is_json) {
     log_detail::append_json_line_start(line, now, level, component, message);
   } else {
     log_detail::append_text_line_start(line, now, level, message);
   }
   line += preformatted_fields_;
   log_detail::append_fields(line, fields, format_);
-  line += json ? "}\n" : "\n";
+  line += is_json ? "}\n" : "\n";
   sink_(line);
 }
 

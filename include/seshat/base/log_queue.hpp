@@ -129,17 +129,17 @@ void reserve_standard_fds();
 
 namespace log_detail {
 
-// Writes `text` to the descriptor `file`, and returns the number of bytes written. Blocks until the
+// Writes `text` to the descriptor `fd`, and returns the number of bytes written. Blocks until the
 // descriptor is writable, even if another process has made it non-blocking.
-inline std::size_t write_to_file(int file, std::string_view text) {
+inline std::size_t write_to_file(int fd, std::string_view text) {
   std::size_t written = 0;
   while (written < text.size()) {
-    const ssize_t size = ::write(file, text.data() + written, text.size() - written);
+    const ssize_t size = ::write(fd, text.data() + written, text.size() - written);
     if (size > 0) {
       written += static_cast<std::size_t>(size);
     } else if (size < 0 && errno == EAGAIN) {
-      pollfd room{file, POLLOUT, 0};
-      (void)::poll(&room, 1, -1);
+      pollfd writable{fd, POLLOUT, 0};
+      (void)::poll(&writable, 1, -1);
     } else if (size == 0 || errno != EINTR) {
       break;
     }
@@ -160,16 +160,16 @@ struct CrashHandlerState {
 // Returns the crash handler's global state. The state is never destroyed, because a process may
 // crash during exit.
 inline CrashHandlerState& crash_handler_state() {
-  static auto& handling = *new CrashHandlerState;  // NOLINT(cppcoreguidelines-owning-memory)
-  return handling;
+  static auto& crash_state = *new CrashHandlerState;  // NOLINT(cppcoreguidelines-owning-memory)
+  return crash_state;
 }
 
 }  // namespace log_detail
 
 inline LogQueue::LogQueue(LogFormat format)
     // Duplicate stderr, because make_stderr_nonblocking() may replace the original.
-    : LogQueue(format, [file = ::fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 3)](std::string_view text) {
-        return log_detail::write_to_file(file, text);
+    : LogQueue(format, [fd = ::fcntl(STDERR_FILENO, F_DUPFD_CLOEXEC, 3)](std::string_view text) {
+        return log_detail::write_to_file(fd, text);
       }) {}
 
 inline void LogQueue::push(SharedState& state, std::string_view line) {
@@ -192,7 +192,7 @@ inline void LogQueue::push(SharedState& state, std::string_view line) {
 // warning before the next line.
 inline void LogQueue::run_writer_thread(SharedState& state) {
   name_this_thread("seshat-log");
-  std::uint64_t lost = 0;
+  std::uint64_t lost_lines = 0;
   bool ended_mid_line = false;
   std::string lines;
   const Logger loss_logger(LogLevel::kWarn, state.format,
@@ -202,29 +202,31 @@ inline void LogQueue::run_writer_thread(SharedState& state) {
     state.queue_changed.wait(lock, [&] { return !state.queued_lines.empty() || state.is_closing; });
     if (state.queued_lines.empty()) return;
     lines.assign(ended_mid_line ? 1 : 0, '\n');
-    if (lost != 0) loss_logger.warn("log lines were lost", {{"lines", lost}});
-    const std::size_t head = lines.size();
+    if (lost_lines != 0) loss_logger.warn("log lines were lost", {{"lines", lost_lines}});
+    const std::size_t notice_bytes = lines.size();
     lines += state.queued_lines;
     state.queued_lines.clear();
     const std::uint64_t dropped_lines = std::exchange(state.dropped_lines, 0);
     lock.unlock();
     const std::size_t written = state.write(lines);
     if (written != 0) ended_mid_line = lines[written - 1] != '\n';
-    lost = dropped_lines + (written < head ? lost : 0) +
-           log_detail::count_lines(std::string_view(lines).substr(std::max(written, head)));
+    lost_lines =
+        dropped_lines + (written < notice_bytes ? lost_lines : 0) +
+        log_detail::count_lines(std::string_view(lines).substr(std::max(written, notice_bytes)));
     lock.lock();
     state.is_idle = state.queued_lines.empty();
   }
 }
 
 inline void LogQueue::install_crash_flush_handler() const {
-  log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
-  handling.queue = shared_state_;
+  log_detail::CrashHandlerState& crash_state = log_detail::crash_handler_state();
+  crash_state.queue = shared_state_;
   struct sigaction action{};
   action.sa_sigaction = &handle_crash;
   action.sa_flags = SA_SIGINFO;
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
-    (void)::sigaction(log_detail::kCrashSignals.at(i), &action, &handling.previous_actions.at(i));
+    (void)::sigaction(log_detail::kCrashSignals.at(i), &action,
+                      &crash_state.previous_actions.at(i));
   }
 }
 
@@ -232,10 +234,11 @@ inline void LogQueue::install_crash_flush_handler() const {
 // signal from kill() or abort() is raised again. A hardware fault needs no raise(), because the
 // faulting instruction runs again when this handler returns.
 inline void LogQueue::handle_crash(int signal, siginfo_t* info, void*) {
-  log_detail::CrashHandlerState& handling = log_detail::crash_handler_state();
-  (void)wait_until_idle(*static_cast<const SharedState*>(handling.queue.get()));
+  log_detail::CrashHandlerState& crash_state = log_detail::crash_handler_state();
+  (void)wait_until_idle(*static_cast<const SharedState*>(crash_state.queue.get()));
   for (std::size_t i = 0; i < log_detail::kCrashSignals.size(); ++i) {
-    (void)::sigaction(log_detail::kCrashSignals.at(i), &handling.previous_actions.at(i), nullptr);
+    (void)::sigaction(log_detail::kCrashSignals.at(i), &crash_state.previous_actions.at(i),
+                      nullptr);
   }
   if (info->si_code <= 0) (void)::raise(signal);
 }
@@ -253,9 +256,9 @@ inline void make_stderr_nonblocking() {
 }
 
 inline void reserve_standard_fds() {
-  for (const int file : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
-    // If `file` is closed, /dev/null takes its number: open() uses the lowest free descriptor.
-    if (::fcntl(file, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);
+  for (const int fd : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
+    // If `fd` is closed, /dev/null takes its number: open() uses the lowest free descriptor.
+    if (::fcntl(fd, F_GETFD) < 0) (void)::open("/dev/null", O_RDONLY);
   }
 }
 

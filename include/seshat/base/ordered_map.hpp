@@ -124,29 +124,30 @@ struct ChangedRow {
 using FindFirstChange = std::function<std::optional<ChangedRow>(std::string_view key)>;
 // Scans the underlying map as if a batch's changes were already applied. Batches use this
 // function to implement scan_with_skips().
-[[nodiscard]] inline Lookup scan_with_changes_applied(const OrderedMap& below,
+[[nodiscard]] inline Lookup scan_with_changes_applied(const OrderedMap& underlying,
                                                       const FindFirstChange& first_change,
                                                       std::string_view from, std::string_view to,
                                                       const OrderedMap::VisitOrSkip& visit) {
   std::string next(from);  // all rows before this key were visited or skipped
   bool should_continue = true;
   std::optional<ChangedRow> change = first_change(next);
-  const auto take = [&](ChangedRow row) {
+  const auto visit_and_advance = [&](ChangedRow row) {
     next.clear();
     should_continue = !row.value || visit(row.key, *row.value, next);
     if (next.empty()) next.assign(row.key) += '\0';
     if (change && change->key < next) change = first_change(next);
   };
-  const Lookup lookup = below.scan_with_skips(
+  const Lookup lookup = underlying.scan_with_skips(
       from, to, [&](std::string_view key, std::string_view value, std::string& skip_to) {
-        while (should_continue && change && change->key <= key) take(*change);
-        if (should_continue && next <= key) take({key, value});
+        while (should_continue && change && change->key <= key) visit_and_advance(*change);
+        if (should_continue && next <= key) visit_and_advance({key, value});
         const bool is_adjacent =
             next.size() == key.size() + 1 && next.starts_with(key) && next.back() == '\0';
         if (!is_adjacent) skip_to = next;
         return should_continue;
       });
-  while (lookup == Lookup::kFound && should_continue && change && change->key < to) take(*change);
+  while (lookup == Lookup::kFound && should_continue && change && change->key < to)
+    visit_and_advance(*change);
   return lookup;
 }
 

@@ -115,8 +115,8 @@ struct ProcessMemoryUsage {
 #else
     constexpr std::uint64_t kUnitBytes = 1024;
 #endif
-    const auto largest_bytes = static_cast<std::uint64_t>(usage.ru_maxrss) * kUnitBytes;
-    return {largest_bytes, largest_bytes};
+    const auto peak_bytes = static_cast<std::uint64_t>(usage.ru_maxrss) * kUnitBytes;
+    return {peak_bytes, peak_bytes};
   }
 #endif
   return {};
@@ -226,12 +226,12 @@ struct CgroupMount {
     group = is_visible ? group.substr(mount.root_cgroup.size()) : "";
   }
   while (group.ends_with('/')) group.pop_back();
-  const std::string root_cgroup = root + mount.path;
-  std::uint64_t limit_bytes = read_hierarchical_memory_limit(root_cgroup + group + "/memory.stat");
+  const std::string mount_path = root + mount.path;
+  std::uint64_t limit_bytes = read_hierarchical_memory_limit(mount_path + group + "/memory.stat");
   while (true) {
     // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
     for (const char* name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
-      limit_bytes = std::min(limit_bytes, read_memory_limit(root_cgroup + group + name));
+      limit_bytes = std::min(limit_bytes, read_memory_limit(mount_path + group + name));
     }
     if (group.empty()) return limit_bytes;
     group.resize(group.rfind('/'));
@@ -294,11 +294,11 @@ class CpuContentionDetector {
     const std::optional<SchedulerTimes> times = read_scheduler_times();
     if (!times) return has_cpu_contention_ = false;
     if (last_sample_) {
-      const std::chrono::duration<double, std::nano> since = now - last_sample_->taken_at;
+      const std::chrono::duration<double, std::nano> elapsed = now - last_sample_->taken_at;
       const double waited_ns = times->waited_ns - last_sample_->times.waited_ns;
       const double runnable_ns = waited_ns + times->ran_ns - last_sample_->times.ran_ns;
       has_cpu_contention_ =
-          runnable_ns > kMinRunnableRatio * since.count() &&
+          runnable_ns > kMinRunnableRatio * elapsed.count() &&
           waited_ns > (has_cpu_contention_ ? kWaitRatioLowWatermark : kWaitRatioHighWatermark) *
                           runnable_ns;
     }

@@ -56,12 +56,12 @@ namespace seshat {
 
 [[nodiscard]] inline std::string join_strings(std::span<const std::string> texts,
                                               std::string_view separator) {
-  std::string all;
+  std::string joined;
   for (const std::string& text : texts) {
-    if (!all.empty()) all += separator;
-    all += text;
+    if (!joined.empty()) joined += separator;
+    joined += text;
   }
-  return all;
+  return joined;
 }
 
 // Parses all of `text` as a number. Returns nullopt if it is not a number or is out of range.
@@ -69,8 +69,8 @@ template <class Number>
 [[nodiscard]] std::optional<Number> parse_number(std::string_view text) {
   Number number{};
   const char* const end = text.data() + text.size();
-  const auto [stopped, error] = std::from_chars(text.data(), end, number);
-  return error == std::errc() && stopped == end ? std::optional(number) : std::nullopt;
+  const auto [parsed_end, error] = std::from_chars(text.data(), end, number);
+  return error == std::errc() && parsed_end == end ? std::optional(number) : std::nullopt;
 }
 
 }  // namespace seshat

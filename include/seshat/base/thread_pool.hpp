@@ -128,11 +128,11 @@ class PeriodicThread {
   PeriodicThread& operator=(const PeriodicThread&) = delete;
 
   // Starts the thread, whose `name` has at most 15 characters. Call this only once.
-  void start(const char* name, std::chrono::milliseconds pause, std::function<void()> work) {
-    thread_ = std::thread([this, name, pause, work = std::move(work)] {
+  void start(const char* name, std::chrono::milliseconds interval, std::function<void()> work) {
+    thread_ = std::thread([this, name, interval, work = std::move(work)] {
       name_this_thread(name);
       std::unique_lock lock(mutex_);
-      while (!stop_condition_.wait_for(lock, pause, [this] { return is_stopping_; })) work();
+      while (!stop_condition_.wait_for(lock, interval, [this] { return is_stopping_; })) work();
     });
   }
   // Stops the thread. A sleeping thread ends at once. If `work` is running, stop() waits until

@@ -28,9 +28,9 @@ struct ArchiveReport {
 
 namespace detail {
 
-// Checks the archived WAL of one PostgreSQL cluster, in the directory `history`. Adds the
+// Checks the archived WAL of one PostgreSQL cluster, in the directory `history_dir`. Adds the
 // restorable time ranges, gaps and damaged files to `report`.
-inline void check_wal_history(const std::string& history, postgres::WalArchiveReader& wal,
+inline void check_wal_history(const std::string& history_dir, postgres::WalArchiveReader& wal,
                               ArchiveReport& report) {
   for (auto first = wal.find_record_after(0); first;) {
     std::uint64_t from_us = 0;
@@ -47,7 +47,7 @@ inline void check_wal_history(const std::string& history, postgres::WalArchiveRe
     for (const std::string& file : wal.damaged_files(first->begin, end))
       report.problems.push_back(file + " is damaged; a restore uses the copy of another node");
     if (wal.has_wal_after(end))
-      report.problems.push_back(history + " has a gap: " + wal.segment_name_at(end) +
+      report.problems.push_back(history_dir + " has a gap: " + wal.segment_name_at(end) +
                                 " is missing or damaged in the folder of every node. Later times "
                                 "need a backup from after the gap");
     first = wal.find_record_after(end);
@@ -64,14 +64,14 @@ inline void check_wal_history(const std::string& history, postgres::WalArchiveRe
   ArchiveReport report;
   for (const std::string& name : *names) {
     if (name.find_first_not_of("0123456789-") != name.npos) continue;
-    const std::string history = backup::join_path(directory, name);
-    const auto folders = postgres::list_node_archive_folders(history);
+    const std::string history_dir = backup::join_path(directory, name);
+    const auto folders = postgres::list_node_archive_folders(history_dir);
     auto wal = folders ? postgres::WalArchiveReader::open(*folders) : folders.error();
     if (!wal) return wal.error();
     report.restorable_ranges_text += "history " + name + ": " + std::to_string(folders->size()) +
                                      (folders->size() == 1 ? " folder\n" : " folders\n");
-    if (!wal->find_record_after(0)) report.problems.push_back(history + " has no readable WAL");
-    detail::check_wal_history(history, *wal, report);
+    if (!wal->find_record_after(0)) report.problems.push_back(history_dir + " has no readable WAL");
+    detail::check_wal_history(history_dir, *wal, report);
   }
   return report;
 }

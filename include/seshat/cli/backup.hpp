@@ -288,11 +288,11 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
 inline int report_backup_result(const Options& options, const CommandOutcome& answer,
                                 const BackupSummary& summary, std::ostream& out,
                                 std::ostream& err) {
-  const bool out_has_backup =
+  const bool is_backup_on_stdout =
       options.subcommand->is_backup && !options.verify && options.positional_argument == "-";
-  std::ostream& to = out_has_backup ? err : out;
-  if (answer.exit_code != kDone) return report_failure(options, answer, to, err);
-  to << format_backup_summary(summary, options.json) << std::flush;
+  std::ostream& report_stream = is_backup_on_stdout ? err : out;
+  if (answer.exit_code != kDone) return report_failure(options, answer, report_stream, err);
+  report_stream << format_backup_summary(summary, options.json) << std::flush;
   return kDone;
 }
 

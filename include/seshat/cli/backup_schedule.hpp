@@ -28,13 +28,14 @@ namespace detail {
 using WallClock = std::chrono::system_clock;
 
 // Returns the file name for a scheduled backup. `at` is the backup's start time. The names sort by
-// time. `series` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
-inline std::string backup_file_name(WallClock::time_point at, const std::string& series = {}) {
+// time. `cluster_suffix` is a suffix that identifies the cluster; Seshat 1.0 wrote no suffix.
+inline std::string backup_file_name(WallClock::time_point at,
+                                    const std::string& cluster_suffix = {}) {
   const auto ms = std::chrono::duration_cast<std::chrono::milliseconds>(at.time_since_epoch());
   std::string time =
       format_iso8601_time(static_cast<std::uint64_t>(std::max<std::int64_t>(ms.count(), 1)));
   std::erase(time, ':');
-  return "seshat-" + time + series + ".backup";
+  return "seshat-" + time + cluster_suffix + ".backup";
 }
 
 inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name) {
@@ -46,11 +47,12 @@ inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name
 // computed from the cluster id inside the file.
 inline std::optional<std::string> read_backup_cluster_suffix(const std::string& folder,
                                                              const std::string& name) {
-  const std::size_t plain_bytes = backup_file_name({}).size();
-  if (name.size() < plain_bytes || !name.starts_with("seshat-") || !name.ends_with(".backup") ||
-      !parse_backup_time_us(name))
+  const std::size_t length_without_suffix = backup_file_name({}).size();
+  if (name.size() < length_without_suffix || !name.starts_with("seshat-") ||
+      !name.ends_with(".backup") || !parse_backup_time_us(name))
     return std::nullopt;
-  if (name.size() > plain_bytes) return name.substr(25, name.size() - plain_bytes);
+  if (name.size() > length_without_suffix)
+    return name.substr(25, name.size() - length_without_suffix);
   Result<backup::InputFile> file = backup::InputFile::open(backup::join_path(folder, name));
   const auto reader =
       file ? backup::Reader::open(std::bind_front(&backup::InputFile::read, &*file)) : file.error();
@@ -93,8 +95,9 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
     return location;
   std::map<std::string, std::string> newest;  // cluster suffix -> name of its newest backup
   for (const std::string& name : *names) {
-    const auto series = read_backup_cluster_suffix(location, name);
-    if (series && (!until_us || parse_backup_time_us(name) <= until_us)) newest[*series] = name;
+    const auto cluster_suffix = read_backup_cluster_suffix(location, name);
+    if (cluster_suffix && (!until_us || parse_backup_time_us(name) <= until_us))
+      newest[*cluster_suffix] = name;
   }
   if (newest.size() == 1) return backup::join_path(location, newest.begin()->second);
   if (backup::is_url(location) && names->empty())
@@ -104,20 +107,21 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
                  (until_us ? " from before that time" : "") + ": name a file"};
   std::string text =
       location + " has backups of several clusters or kinds. Name one of their newest:";
-  for (const auto& [series, name] : newest) text += "\n  " + backup::join_path(location, name);
+  for (const auto& [cluster_suffix, name] : newest)
+    text += "\n  " + backup::join_path(location, name);
   return Error{text};
 }
 
-// Deletes the archived PostgreSQL WAL segments that are older than the backup file `oldest`. WAL
+// Deletes the archived PostgreSQL WAL segments that are older than the backup file `oldest_kept`. WAL
 // that other clusters wrote to the same archive is kept.
-inline Result<void> prune_wal_archive(const std::string& archive, const std::string& oldest) {
-  Result<backup::InputFile> file = backup::InputFile::open(oldest);
+inline Result<void> prune_wal_archive(const std::string& archive, const std::string& oldest_kept) {
+  Result<backup::InputFile> file = backup::InputFile::open(oldest_kept);
   if (!file) return file.error();
   std::optional<postgres::BackupWalOrigin> origin;
   (void)backup::Reader::open(
-      std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first) {
-        if (first.starts_with(backup::kWalOriginFileName) && first.size() > 512)
-          origin = postgres::BackupWalOrigin::parse(first.substr(512));
+      std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first_chunk) {
+        if (first_chunk.starts_with(backup::kWalOriginFileName) && first_chunk.size() > 512)
+          origin = postgres::BackupWalOrigin::parse(first_chunk.substr(512));
         return Result<void>(Error{"the rest is not needed"});
       });
   if (!origin) return {};
@@ -249,7 +253,7 @@ class BackupScheduler {
     std::vector<std::string> old = detail::sorted_oldest_first(cluster_backup_names_, Clock::now());
     const auto first_kept = old.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
                                             options_.backups_to_keep, old.size()));
-    const std::string oldest = *std::min_element(first_kept, old.end());
+    const std::string oldest_kept = *std::min_element(first_kept, old.end());
     old.erase(first_kept, old.end());
     const std::string yesterday = detail::backup_file_name(Clock::now() - std::chrono::hours(24));
     for (const std::string& name : file_names_in_folder_) {
@@ -265,10 +269,10 @@ class BackupScheduler {
       if (!options_.json)
         out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
     }
-    if (options_.sql.archive_dir.empty() || oldest == wal_pruned_up_to_backup_) return {};
-    Result<void> pruned =
-        detail::prune_wal_archive(options_.sql.archive_dir, backup::join_path(folder_, oldest));
-    if (pruned) wal_pruned_up_to_backup_ = oldest;
+    if (options_.sql.archive_dir.empty() || oldest_kept == wal_pruned_up_to_backup_) return {};
+    Result<void> pruned = detail::prune_wal_archive(options_.sql.archive_dir,
+                                                    backup::join_path(folder_, oldest_kept));
+    if (pruned) wal_pruned_up_to_backup_ = oldest_kept;
     return pruned;
   }
 

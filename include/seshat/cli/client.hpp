@@ -178,10 +178,10 @@ class Client {
     if (greeting->kind != resp::Kind::kError) return {};
     constexpr std::array<std::string_view, 3> kAuthErrorPrefixes = {"NOAUTH ", "WRONGPASS ",
                                                                     "ERR invalid password"};
-    const bool wants_password = std::ranges::any_of(kAuthErrorPrefixes, [&](std::string_view code) {
+    const bool is_auth_error = std::ranges::any_of(kAuthErrorPrefixes, [&](std::string_view code) {
       return greeting->text.starts_with(code);
     });
-    if (!wants_password) return Error{greeting->text};
+    if (!is_auth_error) return Error{greeting->text};
     std::string problem = "the password is wrong";
     if (login.user != "default") problem = "the user name or the password is wrong";
     if (login.password.empty()) problem = "a password is required";
@@ -255,8 +255,8 @@ class Client {
   [[nodiscard]] Result<resp::Value> send_hello(const LoginOptions& login, Deadline deadline) {
     std::vector<std::string> hello = {"HELLO", "3"};
     // Any user other than "default" needs AUTH, even without a password.
-    const bool logs_in = !login.password.empty() || login.user != "default";
-    if (logs_in) hello.insert(hello.end(), {"AUTH", login.user, login.password});
+    const bool needs_auth = !login.password.empty() || login.user != "default";
+    if (needs_auth) hello.insert(hello.end(), {"AUTH", login.user, login.password});
     if (!login.client_name.empty()) hello.insert(hello.end(), {"SETNAME", login.client_name});
     Result<resp::Value> greeting = call(hello, deadline);
     const bool lacks_hello = greeting && greeting->kind == resp::Kind::kError &&
@@ -308,11 +308,12 @@ class Client {
     std::array<char, 65'536> bytes;
     std::size_t size = 0;
     const asio::error_code error = run_with_deadline(deadline, [&](auto handler) {
-      socket_.async_read_some(asio::buffer(bytes),
-                              [&size, handler](const asio::error_code& ended, std::size_t read) {
-                                size = read;
-                                handler(ended, read);
-                              });
+      socket_.async_read_some(
+          asio::buffer(bytes),
+          [&size, handler](const asio::error_code& read_error, std::size_t read) {
+            size = read;
+            handler(read_error, read);
+          });
     });
     if (error) return Error{detail::socket_error_text(error)};
     if (!tls_session_) {
@@ -472,11 +473,11 @@ inline HostPort replace_wildcard_with_loopback(HostPort address) {
 // Returns the TLS files for connecting to a node. They are taken from the node's [client] settings.
 // If the settings name no CA file, the node's own certificate is trusted instead.
 inline tls::PemFiles tls_files_from_config(const Config::Client& client) {
-  const std::string& authority =
+  const std::string& ca_file =
       client.tls_ca_file.empty() ? client.tls_cert_file : client.tls_ca_file;
   return {{"client.tls_cert_file", client.tls_cert_file},
           {"client.tls_key_file", client.tls_key_file},
-          {"client.tls_ca_file", authority}};
+          {"client.tls_ca_file", ca_file}};
 }
 
 // Returns the host name that the server's certificate must contain. For a loopback address, returns
@@ -500,13 +501,13 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
   if (options.subcommand != nullptr && !options.subcommand->takes_trailing_command) {
     login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
-  const Result<void> reached = client->connect(
+  const Result<void> connected = client->connect(
       options.address, deadline_after_ms(std::max<std::uint64_t>(options.retry_timeout_ms, 1000)),
       login);
-  if (reached) return {kDone};
+  if (connected) return {kDone};
   return {kNotReachable, "can't reach a node at " +
                              join_host_port(options.address.host, options.address.port) + ": " +
-                             reached.error().text + "; " +
+                             connected.error().text + "; " +
                              (options.targets_running_cluster ? "--into" : "--addr") +
                              " HOST:PORT names another node"};
 }

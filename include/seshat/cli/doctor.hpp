@@ -393,8 +393,8 @@ class Doctor {
       to.port = static_cast<std::uint16_t>(settings.tls_port);
     }
     const auto deadline = std::chrono::steady_clock::now() + kRequestTimeout;
-    if (Result<void> reached = client.connect(to, deadline, {settings.requirepass}); !reached) {
-      return reached.error();
+    if (Result<void> connected = client.connect(to, deadline, {settings.requirepass}); !connected) {
+      return connected.error();
     }
     // Send CLUSTER SLOTS first. Until a client has sent it, a node may present itself as a
     // standalone Redis, and refuse CLUSTER INFO.
@@ -462,9 +462,9 @@ class Doctor {
 [[nodiscard]] inline int run_doctor(const Arguments& arguments, const Environment& environment,
                                     std::ostream& out) {
   const Settings settings = load_server_settings(arguments, environment);
-  Doctor examiner(settings);
-  const Findings findings = examiner.run_checks();
-  out << format_doctor_report(findings, examiner.completed_checks());
+  Doctor doctor(settings);
+  const Findings findings = doctor.run_checks();
+  out << format_doctor_report(findings, doctor.completed_checks());
   const bool has_problem = std::ranges::any_of(
       findings, [](const Finding& finding) { return finding.severity == Severity::kProblem; });
   return has_problem ? kRefused : kDone;

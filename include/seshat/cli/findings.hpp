@@ -89,15 +89,16 @@ struct DiskProbeResult {
                      : "give it to the user that runs the node, or set node.data_dir"}};
   }
   Findings findings;
-  const std::string left =
+  const std::string free_space_text =
       "the disk of " + disk.dir + " has " + format_byte_size(disk.free_bytes) + " left";
   if (is_full) {
     findings.push_back(
         {Severity::kProblem,
-         left + "; below " + format_byte_size(needed_bytes) + ", nodes refuse new data",
+         free_space_text + "; below " + format_byte_size(needed_bytes) + ", nodes refuse new data",
          "free some space: delete keys, or enlarge the disk"});
   } else if (disk.free_bytes < std::max(2 * needed_bytes, disk.size_bytes / 10)) {
-    findings.push_back({Severity::kWarning, left + " of " + format_byte_size(disk.size_bytes),
+    findings.push_back({Severity::kWarning,
+                        free_space_text + " of " + format_byte_size(disk.size_bytes),
                         "free some space, or use a larger disk"});
   }
   if (disk.fsync_durations_us.empty()) return findings;
@@ -155,11 +156,11 @@ struct ClockProbeResult {
                         "run an NTP client, such as chrony: keys expire by the leader's clock"});
   }
   for (const ClockProbeResult::PeerClock& other : clock.peer_clocks) {
-    const std::int64_t apart_ms = std::abs(other.ahead_ms);
-    if (apart_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(other.uncertainty_ms)) continue;
+    const std::int64_t skew_ms = std::abs(other.ahead_ms);
+    if (skew_ms <= kMaxClockSkewMs + static_cast<std::int64_t>(other.uncertainty_ms)) continue;
     findings.push_back(
         {Severity::kWarning,
-         "the clock of the node at " + other.addr + " is " + std::to_string(apart_ms / 1000) +
+         "the clock of the node at " + other.addr + " is " + std::to_string(skew_ms / 1000) +
              " s " + (other.ahead_ms > 0 ? "ahead of" : "behind") +
              " this one: after a change of leader, keys expire earlier or later by that",
          "run an NTP client, such as chrony, on both machines"});
@@ -269,24 +270,24 @@ inline std::string describe_peer(const PeerProbeResult& peer) {
 inline std::optional<Finding> check_own_membership(const PeerProbeResult& peer,
                                                    const LocalNodeInfo& self) {
   if (!peer.local_node_entry || self.is_joining) return std::nullopt;
-  const std::string says = describe_peer(peer) + " says that ";
+  const std::string peer_says_prefix = describe_peer(peer) + " says that ";
   const std::string this_node = "node " + std::to_string(self.id.value);
   const std::string rejoin_advice =
       "start this node with an empty data directory, and let it join (seshat join)";
   if (peer.local_node_entry->state.empty()) {
-    return Finding{Severity::kProblem, says + this_node + " is not a member of its cluster",
-                   rejoin_advice};
+    return Finding{Severity::kProblem,
+                   peer_says_prefix + this_node + " is not a member of its cluster", rejoin_advice};
   }
   if (peer.local_node_entry->state == "removed") {
-    return Finding{Severity::kProblem, says + this_node + " was removed from the cluster",
-                   rejoin_advice};
+    return Finding{Severity::kProblem,
+                   peer_says_prefix + this_node + " was removed from the cluster", rejoin_advice};
   }
   const bool is_other_incarnation =
       self.incarnation != 0 && !peer.local_node_entry->incarnation.empty() &&
       peer.local_node_entry->incarnation != to_padded_hex(0) &&
       peer.local_node_entry->incarnation != to_padded_hex(self.incarnation);
   if (!is_other_incarnation) return std::nullopt;
-  return Finding{Severity::kProblem, says + this_node + " had another data directory",
+  return Finding{Severity::kProblem, peer_says_prefix + this_node + " had another data directory",
                  "put the old directory back (node.data_dir), or run `seshat leave " +
                      std::to_string(self.id.value) + "` and let it join again"};
 }

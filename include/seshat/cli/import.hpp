@@ -77,13 +77,13 @@ class ImportCheckpoint {
   [[nodiscard]] bool try_load() {
     std::string run_id;
     std::string cluster_id;
-    std::string at;
+    std::string saved_cursor;
     std::uint64_t count = 0;
     std::ifstream file(path_);
-    const bool is_same = file >> run_id >> cluster_id >> at >> count && run_id == source_run_id_ &&
-                         cluster_id == target_cluster_id_;
-    if (!is_same) return false;
-    scan_cursor = std::move(at);
+    const bool has_same_servers = file >> run_id >> cluster_id >> saved_cursor >> count &&
+                                  run_id == source_run_id_ && cluster_id == target_cluster_id_;
+    if (!has_same_servers) return false;
+    scan_cursor = std::move(saved_cursor);
     copied_key_count = count;
     return true;
   }
@@ -121,28 +121,29 @@ class ImportCheckpoint {
 
 // Copies the remaining keys to the cluster, and stores a checkpoint about every 10,000 keys.
 inline Result<void> copy_keys_with_checkpoints(ServerKeyScanner& keys, ClusterWriter& cluster,
-                                               ImportCheckpoint& position, ProgressLine& progress) {
+                                               ImportCheckpoint& checkpoint,
+                                               ProgressLine& progress) {
   constexpr std::uint64_t kKeysPerCheckpoint = 10'000;
-  std::uint64_t stored_count = position.copied_key_count;
+  std::uint64_t checkpointed_key_count = checkpoint.copied_key_count;
   std::uint64_t size_bytes = 0;
   for (backup::Record record;;) {
     const Result<bool> more = keys.next(record);
     if (!more) return more.error();
     if (!*more) return cluster.finish();
     if (Result<void> added = cluster.add(record); !added) return added;
-    if (record.is_first_record_of_key()) ++position.copied_key_count;
+    if (record.is_first_record_of_key()) ++checkpoint.copied_key_count;
     size_bytes += record.value.size();
     if (progress.is_redraw_due()) {
-      progress.redraw(position.copied_key_count, keys.info().key_count, position.copied_key_count,
-                      size_bytes);
+      progress.redraw(checkpoint.copied_key_count, keys.info().key_count,
+                      checkpoint.copied_key_count, size_bytes);
     }
-    const bool is_due = position.copied_key_count - stored_count >= kKeysPerCheckpoint;
+    const bool is_due = checkpoint.copied_key_count - checkpointed_key_count >= kKeysPerCheckpoint;
     if (!is_due || !keys.is_scan_page_exhausted()) continue;
     if (Result<void> written = cluster.finish(); !written) return written;
-    stored_count = position.copied_key_count;
+    checkpointed_key_count = checkpoint.copied_key_count;
     if (keys.scan_position().empty()) continue;  // no SCAN cursor to save at a database's end
-    position.scan_cursor = keys.scan_position();
-    if (Result<void> stored = position.save(); !stored) return stored;
+    checkpoint.scan_cursor = keys.scan_position();
+    if (Result<void> stored = checkpoint.save(); !stored) return stored;
   }
 }
 
@@ -152,37 +153,37 @@ inline CommandOutcome import_into_cluster(const Options& options, ServerKeyScann
   const std::string info =
       call_with_retries(options, {"INFO", "raft", "keyspace"}, client, err).reply.text;
   client.reset();
-  ImportCheckpoint position(options);
-  position.set_server_ids(keys.source_run_id(), parse_info_field(info, "raft_cluster_id"));
+  ImportCheckpoint checkpoint(options);
+  checkpoint.set_server_ids(keys.source_run_id(), parse_info_field(info, "raft_cluster_id"));
   // The options for writing to the target cluster.
-  Options into = options;
+  Options target_options = options;
   backup::RecordStats contents;
   ProgressLine progress(err);
-  if (!parse_keyspace_info(info).empty() && position.try_load()) {
-    err << "seshat: continuing after " << format_with_commas(position.copied_key_count)
+  if (!parse_keyspace_info(info).empty() && checkpoint.try_load()) {
+    err << "seshat: continuing after " << format_with_commas(checkpoint.copied_key_count)
         << " keys\n";
-    keys.resume_scan_at(position.scan_cursor);
+    keys.resume_scan_at(checkpoint.scan_cursor);
     contents.highest_database = keys.highest_database();
-    into.force = true;
+    target_options.force = true;
   } else {
     const Result<backup::RecordStats> scanned = keys.collect_key_stats(progress, err);
     if (!scanned) return make_refusal_outcome(scanned.error().text);
     contents = *scanned;
   }
-  ClusterWriter cluster(into, err);
+  ClusterWriter cluster(target_options, err);
   if (Result<void> ready = cluster.check_can_restore(contents); !ready)
     return make_refusal_outcome(ready.error().text);
-  if (Result<void> stored = position.save(); !stored)
+  if (Result<void> stored = checkpoint.save(); !stored)
     return make_refusal_outcome(stored.error().text);
-  const Result<void> copied = copy_keys_with_checkpoints(keys, cluster, position, progress);
-  key_count = position.copied_key_count;
+  const Result<void> copied = copy_keys_with_checkpoints(keys, cluster, checkpoint, progress);
+  key_count = checkpoint.copied_key_count;
   if (!copied) {
     return {cluster.may_have_written_keys() ? kInProgress : kRefused,
             copied.error().text +
                 ". Repeat the command to continue. If it then refuses a cluster that is not empty, "
                 "add --force"};
   }
-  position.remove();
+  checkpoint.remove();
   return {kDone};
 }
 
@@ -192,11 +193,11 @@ inline CommandOutcome import_into_directory(const Options& options, ServerKeySca
   const Result<backup::RecordStats> contents = keys.collect_key_stats(progress, err);
   if (!contents) return make_refusal_outcome(contents.error().text);
   auto cluster = NewClusterWriter::create(options.data_dir);
-  const Result<void> begun =
+  const Result<void> started =
       cluster ? (*cluster)->start_node_and_wait(
                     {options.node_id, std::max<std::uint64_t>(options.shard_count, 1)})
               : cluster.error();
-  if (!begun) return make_refusal_outcome(begun.error().text + "; nothing was written");
+  if (!started) return make_refusal_outcome(started.error().text + "; nothing was written");
   const Result<std::uint64_t> copied =
       backup::copy_records(keys, **cluster, [&](std::uint64_t count) {
         if (progress.is_redraw_due()) progress.redraw(count, contents->key_count, count, 0);
@@ -211,8 +212,8 @@ inline CommandOutcome import_into_directory(const Options& options, ServerKeySca
 inline CommandOutcome verify_import(const Options& options, std::ostream& err,
                                     std::uint64_t& key_count) {
   ServerKeyScanner source(options);
-  if (Result<void> begun = source.connect_to_masters(); !begun)
-    return make_refusal_outcome(begun.error().text);
+  if (Result<void> connected = source.connect_to_masters(); !connected)
+    return make_refusal_outcome(connected.error().text);
   KeyspaceComparison comparison;
   {
     ProgressLine progress(err);
@@ -220,9 +221,10 @@ inline CommandOutcome verify_import(const Options& options, std::ostream& err,
                                                             options.source.database, progress);
     if (!read) return make_refusal_outcome(read.error().text);
     std::unique_ptr<Client> client;
-    CommandOutcome begun = call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
-    if (begun.exit_code != kDone) return begun;
-    NodeBackupReader target(std::move(client), begun.reply, options);
+    CommandOutcome begin_reply =
+        call_with_retries(options, {"SESHAT.BACKUP", "BEGIN"}, client, err);
+    if (begin_reply.exit_code != kDone) return begin_reply;
+    NodeBackupReader target(std::move(client), begin_reply.reply, options);
     read = comparison.collect_digests(target, KeyspaceComparison::kTarget, options.target_database,
                                       progress);
     if (!read) return make_refusal_outcome(read.error().text);
@@ -241,20 +243,20 @@ inline CommandOutcome dispatch_import_mode(const Options& options, std::ostream&
                                            std::ostream& err, std::uint64_t& key_count) {
   // Test the connections first, so that a wrong address or password fails at once.
   if (!options.should_finish_import || !options.force) {
-    if (const auto reached = ImportSource(options).connect(options.source.address); !reached)
-      return reached.error();
+    if (const auto connected = ImportSource(options).connect(options.source.address); !connected)
+      return connected.error();
   }
   if (std::unique_ptr<Client> client; options.targets_running_cluster) {
-    if (CommandOutcome reached = connect(options, client); reached.exit_code != kDone)
-      return reached;
+    if (CommandOutcome connected = connect(options, client); connected.exit_code != kDone)
+      return connected;
   }
   const auto verify = [&] { return verify_import(options, err, key_count); };
   if (options.should_follow_source) return ContinuousImport(options, out, err).run();
   if (options.should_finish_import) return finish_import(options, err, verify);
   if (options.verify) return verify();
   ServerKeyScanner keys(options);
-  if (Result<void> begun = keys.connect_to_masters(); !begun)
-    return make_refusal_outcome(begun.error().text);
+  if (Result<void> connected = keys.connect_to_masters(); !connected)
+    return make_refusal_outcome(connected.error().text);
   if (!keys.function_list_error().empty())
     err << "seshat: functions are not copied: " << keys.function_list_error() << "\n";
   CommandOutcome answer = options.targets_running_cluster

@@ -242,9 +242,9 @@ inline Result<void> NewClusterWriter::start_node_and_wait(const NewClusterOption
     done = poll_until_reply_contains(
         {"INFO", "raft"}, "cluster_version:" + cluster_version_to_string(ClusterVersion::kNewest));
   if (done) done = poll_until_reply_contains({"DBSIZE"}, ":0\r\n");
-  const bool reshards =
+  const bool needs_reshard =
       options.shard_count == 1 ? options.has_databases_above_15 : options.is_database_0_unsharded;
-  if (!done || !reshards) return done;
+  if (!done || !needs_reshard) return done;
   return poll_until_reply_contains(
       {"SESHAT.RESHARD", std::to_string(options.shard_count), "KEEPDB0"},
       move_plans::kNothingToMoveMessage);
@@ -288,7 +288,7 @@ inline Result<void> NewClusterWriter::poll_until_reply_contains(const Words& wor
   resp::append_command(request, {"SESHAT.FORWARD"});
   resp::append_command(request, words);
   while (std::chrono::steady_clock::now() < deadline) {
-    if (Result<void> runs = wait_for_in_flight_batches(0); !runs) return runs;
+    if (Result<void> node_status = wait_for_in_flight_batches(0); !node_status) return node_status;
     const auto promise = std::make_shared<std::promise<std::string>>();
     std::future<std::string> reply = promise->get_future();
     server_->execute(request, [promise](const std::string& text) { promise->set_value(text); });

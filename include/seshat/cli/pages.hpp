@@ -105,9 +105,9 @@ inline void append_options_section(std::string& out) {
   for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
     append_list_item(out, flag.name, flag.description);
   }
-  for (const config::SettingDefinition& key : config::setting_definitions()) {
-    if (!key.flag.empty())
-      append_list_item(out, flag_with_argument(key.flag, "VALUE"), key.help_text);
+  for (const config::SettingDefinition& setting : config::setting_definitions()) {
+    if (!setting.flag.empty())
+      append_list_item(out, flag_with_argument(setting.flag, "VALUE"), setting.help_text);
   }
   append_list_item(out, config::kSettingFlagSyntax, "any setting of seshat.toml(5)");
   out += ".PP\n";
@@ -130,14 +130,14 @@ inline void append_subcommands_section(std::string& out) {
 
 // Returns whether the default of a setting is computed from the machine at startup. The manual must
 // not print such a default, because the printed value would fit only the build machine.
-inline bool default_depends_on_machine(const config::SettingDefinition& key) {
-  return key.section() == "storage" || key.path == "node.threads" ||
-         key.path == "limits.max_memory_per_raft_log_mb";
+inline bool default_depends_on_machine(const config::SettingDefinition& setting) {
+  return setting.section() == "storage" || setting.path == "node.threads" ||
+         setting.path == "limits.max_memory_per_raft_log_mb";
 }
 
-inline std::string default_value_text(const config::SettingDefinition& key) {
-  if (default_depends_on_machine(key)) return "depends on the machine";
-  const std::string value = config::format_value(key.get(Config{}));
+inline std::string default_value_text(const config::SettingDefinition& setting) {
+  if (default_depends_on_machine(setting)) return "depends on the machine";
+  const std::string value = config::format_value(setting.get(Config{}));
   return value.empty() || value == "\"\"" ? "not set" : value;
 }
 
@@ -171,11 +171,11 @@ inline std::string default_value_text(const config::SettingDefinition& key) {
   detail::append_paragraphs(out, config::kPrecedenceHelp);
   for (const std::string_view section : config::section_names()) {
     out += ".SH [" + detail::roff_escaped(section) + "]\n";
-    for (const config::SettingDefinition& key : config::setting_definitions()) {
-      if (key.section() != section) continue;
-      detail::append_list_item(out, key.name(), key.help_text);
-      out += ".br\nValue: " + detail::roff_escaped(config::describe_valid_values(key)) + "\n";
-      out += ".br\nDefault: " + detail::roff_escaped(detail::default_value_text(key)) + "\n";
+    for (const config::SettingDefinition& setting : config::setting_definitions()) {
+      if (setting.section() != section) continue;
+      detail::append_list_item(out, setting.name(), setting.help_text);
+      out += ".br\nValue: " + detail::roff_escaped(config::describe_valid_values(setting)) + "\n";
+      out += ".br\nDefault: " + detail::roff_escaped(detail::default_value_text(setting)) + "\n";
     }
   }
   return out + ".SH SEE ALSO\n.BR seshat (1)\n";
@@ -186,18 +186,18 @@ inline std::string default_value_text(const config::SettingDefinition& key) {
 namespace detail {
 
 // Returns a help text up to its first semicolon or line break.
-inline std::string shorten_help_text(std::string_view comment) {
-  return std::string(comment.substr(0, comment.find_first_of(";\n")));
+inline std::string shorten_help_text(std::string_view help_text) {
+  return std::string(help_text.substr(0, help_text.find_first_of(";\n")));
 }
 
-inline Flag flag_for_setting(const config::SettingDefinition& key, std::string_view name) {
-  Flag flag = {std::string(name), shorten_help_text(key.help_text), FlagValueKind::kOther};
-  if (key.type == config::SettingType::kBoolean) flag.choices = "true false";
-  for (const std::string_view choice : key.choices) {
+inline Flag flag_for_setting(const config::SettingDefinition& setting, std::string_view name) {
+  Flag flag = {std::string(name), shorten_help_text(setting.help_text), FlagValueKind::kOther};
+  if (setting.type == config::SettingType::kBoolean) flag.choices = "true false";
+  for (const std::string_view choice : setting.choices) {
     flag.choices.append(flag.choices.empty() ? "" : " ").append(choice);
   }
   if (!flag.choices.empty()) flag.value_kind = FlagValueKind::kChoice;
-  if (key.path.ends_with("_file") || key.path.ends_with("_dir"))
+  if (setting.path.ends_with("_file") || setting.path.ends_with("_dir"))
     flag.value_kind = FlagValueKind::kFile;
   return flag;
 }
@@ -220,9 +220,9 @@ inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_v
   for (const config::ValuelessFlag& flag : config::kValuelessFlags) {
     flags.push_back({std::string(flag.name), detail::shorten_help_text(flag.description)});
   }
-  for (const config::SettingDefinition& key : config::setting_definitions()) {
-    if (!key.flag.empty()) flags.push_back(detail::flag_for_setting(key, key.flag));
-    flags.push_back(detail::flag_for_setting(key, "--" + std::string(key.path)));
+  for (const config::SettingDefinition& setting : config::setting_definitions()) {
+    if (!setting.flag.empty()) flags.push_back(detail::flag_for_setting(setting, setting.flag));
+    flags.push_back(detail::flag_for_setting(setting, "--" + std::string(setting.path)));
   }
   return flags;
 }
@@ -272,11 +272,11 @@ inline std::vector<Flag> subcommand_completions() {
   return names;
 }
 
-// Returns `text` in single quotes. `quote` is the shell's escape sequence for a single quote.
-inline std::string shell_quoted(std::string_view text, std::string_view quote) {
+// Returns `text` in single quotes. `escaped_quote` is the shell's escape sequence for a single quote.
+inline std::string shell_quoted(std::string_view text, std::string_view escaped_quote) {
   std::string out = "'";
   for (const char c : text) {
-    c == '\'' ? out += quote : out += c;
+    c == '\'' ? out += escaped_quote : out += c;
   }
   return out + "'";
 }

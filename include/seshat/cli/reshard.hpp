@@ -77,7 +77,7 @@ inline std::vector<Options> fetch_member_connect_options(const Options& options,
 // Returns a warning that commands across slots or databases may fail after sharding. It includes
 // how many such commands the nodes have run so far.
 inline std::string build_cross_shard_warning(const std::vector<Options>& members,
-                                             bool divides_database_0) {
+                                             bool splits_database_0) {
   std::uint64_t cross_slot_count = 0;
   std::uint64_t cross_database_count = 0;
   std::size_t reply_count = 0;
@@ -97,33 +97,34 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& members
       "their start, " +
       std::to_string(reply_count) + " of " + std::to_string(members.size()) +
       " nodes have counted:\n\n";
-  if (divides_database_0)
+  if (splits_database_0)
     text += "  " + format_with_commas(cross_slot_count) +
             " commands that need keys of different slots in database 0 together (RENAME, SUNION, "
             "scripts ...)\n";
   text += "  " + format_with_commas(cross_database_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
           "...)\n\nTo do it anyway, add --force.";
-  if (divides_database_0 && members[0].subcommand->is_reshard)
+  if (splits_database_0 && members[0].subcommand->is_reshard)
     text +=
         " To keep database 0 in one shard, where all its commands work,\nadd --keep-database-0, "
         "too.";
   return text;
 }
 
-// Polls the cluster's nodes until the resharding with the id `plan` has ended. Returns the last
+// Polls the cluster's nodes until the resharding with the id `plan_id` has ended. Returns the last
 // reply of SESHAT.MOVES. Prints the progress every five seconds, and whenever the cluster starts to
 // copy another set of keys.
-inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, std::uint64_t plan,
-                                           std::uint64_t timeout_ms, std::ostream& err) {
+inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members,
+                                           std::uint64_t plan_id, std::uint64_t timeout_ms,
+                                           std::ostream& err) {
   Deadline deadline = deadline_after_ms(timeout_ms);
   Deadline next_report_at = deadline_after_ms(5'000);
-  std::string step;
+  std::string last_copy_step;
   for (std::size_t member_index = 0;; std::this_thread::sleep_for(kMinRetryDelay)) {
     std::unique_ptr<Client> client;
     CommandOutcome status =
         connect_and_call(members[member_index % members.size()], {"SESHAT.MOVES"}, client);
-    if (status.exit_code != kDone || field_as_number(status.reply, "plan") < plan) {
+    if (status.exit_code != kDone || field_as_number(status.reply, "plan") < plan_id) {
       if (++member_index >= members.size() && SteadyClock::now() > deadline)
         return {kInProgress,
                 "no node reports the progress. The change continues when the cluster runs; see "
@@ -131,14 +132,14 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
       continue;
     }
     deadline = deadline_after_ms(timeout_ms);
-    if (field_as_number(status.reply, "plan") > plan)
+    if (field_as_number(status.reply, "plan") > plan_id)
       return {kInProgress, "another change has begun since; see `seshat shards`"};
     if (field_as_text(status.reply, "state") != "active") return status;
     const std::string current_step = field_as_text(status.reply, "step");
-    const bool is_new = current_step.starts_with("copying") &&
-                        field_as_text(status.reply, "problem").empty() &&
-                        std::exchange(step, current_step) != current_step;
-    if (!is_new && SteadyClock::now() < next_report_at) continue;
+    const bool is_new_copy_step = current_step.starts_with("copying") &&
+                                  field_as_text(status.reply, "problem").empty() &&
+                                  std::exchange(last_copy_step, current_step) != current_step;
+    if (!is_new_copy_step && SteadyClock::now() < next_report_at) continue;
     next_report_at = deadline_after_ms(5'000);
     err << format_reshard_progress(status.reply) << "\n" << std::flush;
     // If the polled node reports a problem, it may be cut off from the others, so poll another node
@@ -165,17 +166,19 @@ inline CommandOutcome wait_for_reshard_end(const std::vector<Options>& members, 
   std::unique_ptr<Client> client;
   detail::CommandOutcome answer = detail::call_with_retries(
       options, detail::build_reshard_or_move_request(options), client, err);
-  const bool divides = answer.error_message.starts_with(move_plans::kSplitsDatabase0ErrorPrefix);
-  if (divides || answer.error_message.starts_with(move_plans::kSeparatesDatabasesErrorPrefix))
+  const bool splits_database_0 =
+      answer.error_message.starts_with(move_plans::kSplitsDatabase0ErrorPrefix);
+  if (splits_database_0 ||
+      answer.error_message.starts_with(move_plans::kSeparatesDatabasesErrorPrefix))
     answer.error_message = detail::build_cross_shard_warning(
-        detail::fetch_member_connect_options(options, *client), divides);
+        detail::fetch_member_connect_options(options, *client), splits_database_0);
   if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   std::string message = answer.reply.text;
-  if (const auto plan = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
+  if (const auto plan_id = parse_number<std::uint64_t>(message.substr(message.find(' ') + 1))) {
     if (!options.should_cancel_move)
       err << "The cluster continues by itself after Ctrl-C; --cancel stops it.\n";
     answer = detail::wait_for_reshard_end(detail::fetch_member_connect_options(options, *client),
-                                          *plan, options.retry_timeout_ms, err);
+                                          *plan_id, options.retry_timeout_ms, err);
     if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
     const bool is_cancelled = detail::field_as_text(answer.reply, "state") == "cancelled";
     message =

@@ -76,7 +76,7 @@ inline Result<void> copy_backup_to(backup::RecordSink& sink, backup::RecordSourc
 inline Result<backup::RecordStats> validate_backup_file(const Options& options,
                                                         backup::InputFile& file,
                                                         std::ostream& err) {
-  if (Result<void> begun = file.rewind(); !begun) return begun.error();
+  if (Result<void> rewound = file.rewind(); !rewound) return rewound.error();
   bool has_sql = false;
   const auto source = open_backup_source(options, file, [&](std::string_view) {
     has_sql = true;
@@ -89,7 +89,7 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
   if (contents && (has_sql || (*source)->info().has_sql_file || contents->user_count != 0))
     err << "seshat: --into restores only the keys and functions; users and the SQL database need "
            "--data-dir DIR\n";
-  if (Result<void> begun = file.rewind(); !begun) return begun.error();
+  if (Result<void> rewound = file.rewind(); !rewound) return rewound.error();
   return contents;
 }
 
@@ -101,7 +101,8 @@ inline CommandOutcome restore_into_running_cluster(const Options& options, backu
     return make_refusal_outcome(file.name() + ": " + source.error().text + "; nothing was written");
   // Test the connection first, so that a wrong address or password fails at once.
   std::unique_ptr<Client> client;
-  if (CommandOutcome reached = connect(options, client); reached.exit_code != kDone) return reached;
+  if (CommandOutcome connected = connect(options, client); connected.exit_code != kDone)
+    return connected;
   ClusterWriter cluster(options, err);
   Result<void> done = cluster.check_can_restore(*contents);
   if (done) done = copy_backup_to(cluster, **source, file, err, summary);
@@ -117,15 +118,15 @@ inline CommandOutcome restore_into_running_cluster(const Options& options, backu
 // Reads the SQL database of a backup made by Seshat 1.0. That release stored the database in a
 // separate file.
 inline Result<void> read_legacy_sql_file(const std::string& location,
-                                         const backup::BackupInfo& keys,
+                                         const backup::BackupInfo& backup_info,
                                          const backup::Writer::WriteCallback& on_sql) {
   Result<backup::InputFile> file =
       backup::InputFile::open(location + std::string(backup::kSqlBackupFileSuffix));
   if (!file)
     return Error{"its SQL database is in a second file, which is missing (" + file.error().text +
                  "); --without-sql restores only the keys"};
-  const Result<void> begun = file->rewind();
-  return begun ? backup::read_sql_file(*file, keys, on_sql) : begun;
+  const Result<void> rewound = file->rewind();
+  return rewound ? backup::read_sql_file(*file, backup_info, on_sql) : rewound;
 }
 
 // Returns whether the backup was made after the --until time. Users see a backup's time in whole
@@ -178,11 +179,11 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster, const Op
           : std::clamp<std::uint64_t>(info.shard_log_positions.size(), 1, kMaxShards);
   const bool has_databases_above_15 =
       info.has_databases_above_15 || info.shard_log_positions.size() == 1;
-  const Result<void> begun =
+  const Result<void> started =
       cluster.start_node_and_wait({options.node_id, shards, info.is_database_0_unsharded,
                                    has_databases_above_15, database.has_value()});
   UserCountingSink sink(cluster, summary);
-  return begun ? copy_backup_to(sink, **source, file, err, summary) : begun;
+  return started ? copy_backup_to(sink, **source, file, err, summary) : started;
 }
 
 inline CommandOutcome restore_from_file(const std::string& location, const Options& options,
@@ -192,28 +193,29 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
   summary.file = file->name();
   if (options.targets_running_cluster)
     return restore_into_running_cluster(options, *file, err, summary);
-  const std::string result = options.verify ? "" : "; nothing was written";
+  const std::string error_suffix = options.verify ? "" : "; nothing was written";
   const auto cluster = NewClusterWriter::create(options.data_dir);
-  if (!cluster) return make_refusal_outcome(cluster.error().text + result);
-  const Result<void> filled = restore_into_new_cluster(**cluster, options, *file, err, summary);
-  return filled ? CommandOutcome{kDone}
-                : make_refusal_outcome(file->name() + ": " + filled.error().text + result);
+  if (!cluster) return make_refusal_outcome(cluster.error().text + error_suffix);
+  const Result<void> restored = restore_into_new_cluster(**cluster, options, *file, err, summary);
+  return restored
+             ? CommandOutcome{kDone}
+             : make_refusal_outcome(file->name() + ": " + restored.error().text + error_suffix);
 }
 
 // Chooses a backup by the start time in its file name, and restores it. A backup that started
 // before --until may still contain later data. In that case, tries the next older backup.
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
-  for (std::optional<std::uint64_t> begun_by_us = options.sql_restore_until_us;;) {
+  for (std::optional<std::uint64_t> latest_start_us = options.sql_restore_until_us;;) {
     const Result<std::string> location =
-        choose_backup_to_restore(options.positional_argument, begun_by_us);
+        choose_backup_to_restore(options.positional_argument, latest_start_us);
     if (!location) return make_refusal_outcome(location.error().text);
     summary = {};
     CommandOutcome answer = restore_from_file(*location, options, err, summary);
     if (*location == options.positional_argument ||
         !is_backup_after_target_time(summary.info, options))
       return answer;
-    begun_by_us =
+    latest_start_us =
         parse_backup_time_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
   }
 }
@@ -228,8 +230,9 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
       return backup::detail::file_error(path, "can't be created (set TMPDIR)");
     backup::FileHandle lock(::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC));
     if (::flock(lock.fd(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) continue;
-    struct ::stat found{};
-    if (::fstat(lock.fd(), &found) == 0 && found.st_uid == ::geteuid() && found.st_nlink != 0)
+    struct ::stat file_status{};
+    if (::fstat(lock.fd(), &file_status) == 0 && file_status.st_uid == ::geteuid() &&
+        file_status.st_nlink != 0)
       return std::pair(path, std::move(lock));
   }
 }

@@ -343,21 +343,21 @@ class ClusterWriter final : public backup::RecordSink {
 
   [[nodiscard]] detail::CommandOutcome check_empty(std::uint32_t database,
                                                    const std::string& advice) {
-    detail::CommandOutcome size = check_database_exists(database);
-    if (size.exit_code == kDone) size = call_once({"SELECT", std::to_string(database)});
-    if (size.exit_code == kDone) size = call_once({"DBSIZE"});
-    if (size.exit_code != kDone) return size;
-    if (size.reply.integer == 0) return call_once({"SELECT", "0"});
+    detail::CommandOutcome answer = check_database_exists(database);
+    if (answer.exit_code == kDone) answer = call_once({"SELECT", std::to_string(database)});
+    if (answer.exit_code == kDone) answer = call_once({"DBSIZE"});
+    if (answer.exit_code != kDone) return answer;
+    if (answer.reply.integer == 0) return call_once({"SELECT", "0"});
     return {kRefused, "database " + std::to_string(database) + " is not empty: it has " +
-                          std::to_string(size.reply.integer) + " keys. " + advice};
+                          std::to_string(answer.reply.integer) + " keys. " + advice};
   }
   [[nodiscard]] detail::CommandOutcome check_empty(const std::string& advice) {
     if (options_.target_database) return check_empty(*options_.target_database, advice);
-    detail::CommandOutcome size = call_once({"DBSIZE"});
-    if (size.exit_code != kDone) return size;
+    detail::CommandOutcome dbsize = call_once({"DBSIZE"});
+    if (dbsize.exit_code != kDone) return dbsize;
     detail::CommandOutcome keyspace = call_once({"INFO", "keyspace"});
     if (keyspace.exit_code == kNotReachable) return keyspace;
-    auto key_count = static_cast<std::uint64_t>(size.reply.integer);
+    auto key_count = static_cast<std::uint64_t>(dbsize.reply.integer);
     for (const detail::DatabaseSize& found : detail::parse_keyspace_info(keyspace.reply.text)) {
       if (found.database != 0) key_count += found.key_count;
     }
@@ -427,8 +427,8 @@ class ClusterWriter final : public backup::RecordSink {
         "NOQUORUM ", "ERR timeout", "ERR busy", "ERR outcome unknown", "ERR partly done"};
     const bool is_retryable =
         detail::is_temporary_failure(error) ||
-        std::ranges::any_of(kRetryableErrorPrefixes, [&](std::string_view beginning) {
-          return error.text.starts_with(beginning);
+        std::ranges::any_of(kRetryableErrorPrefixes, [&](std::string_view prefix) {
+          return error.text.starts_with(prefix);
         });
     return {is_retryable ? kInProgress : kRefused,
             "the node at " + address +

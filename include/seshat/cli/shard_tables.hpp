@@ -73,13 +73,13 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
     std::string replicas = detail::format_integer_list(shard, "replicas", 9);
     const std::string wanted = detail::format_integer_list(shard, "wanted-replicas", 9);
     if (wanted != replicas) replicas += "->" + wanted;
-    const bool is_known = detail::field_as_number(shard, "keys").has_value();
+    const bool has_stats = detail::field_as_number(shard, "keys").has_value();
     table.add_row({field_as_text(shard, "shard"), detail::format_slot_ranges(shard),
                    detail::format_integer_list(shard, "databases", 4),
                    field_as_text(shard, "leader"), field_as_text(shard, "preferred-leader"),
-                   replicas, is_known ? format_with_commas(number("keys")) : "-",
-                   is_known ? format_byte_size(number("bytes")) : "-",
-                   is_known ? format_with_commas(number("writes-per-sec")) : "-"});
+                   replicas, has_stats ? format_with_commas(number("keys")) : "-",
+                   has_stats ? format_byte_size(number("bytes")) : "-",
+                   has_stats ? format_with_commas(number("writes-per-sec")) : "-"});
   }
   return table.text();
 }
@@ -108,9 +108,9 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
     if (node.state != "restoring") node.state = detail::field_as_text(row, "state");
     if (!detail::is_shard_row(row)) continue;
     ++node.shard_count;
-    const bool leads = detail::field_as_text(row, "role") == "leader";
-    node.led_shard_count += leads ? 1 : 0;
-    has_leader_by_shard[*detail::field_as_number(row, "group")] |= leads;
+    const bool is_leader = detail::field_as_text(row, "role") == "leader";
+    node.led_shard_count += is_leader ? 1 : 0;
+    has_leader_by_shard[*detail::field_as_number(row, "group")] |= is_leader;
     node.lag += detail::field_as_number(row, "lag").value_or(0);
     node.log_bytes += detail::field_as_number(row, "log-bytes").value_or(0);
   }

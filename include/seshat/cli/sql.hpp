@@ -72,9 +72,9 @@ namespace seshat::cli {
   for (const std::string_view usage : kActionUsages) {
     const std::vector<std::string_view> parts = split(usage, " ");
     if (parts[0] != words[0]) continue;
-    const bool fits =
+    const bool has_right_word_count =
         words.size() == parts.size() || (usage.ends_with(']') && words.size() + 1 == parts.size());
-    return fits ? "" : "say: seshat sql " + std::string(usage);
+    return has_right_word_count ? "" : "say: seshat sql " + std::string(usage);
   }
   return "'" + words[0] + "' is not an action";
 }

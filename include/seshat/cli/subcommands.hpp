@@ -436,14 +436,14 @@ inline constexpr std::string_view kSubcommandUsage =
 
 namespace detail {
 
-// Appends one option and its description to a help text. Continuation lines of `comment` are
+// Appends one option and its description to a help text. Continuation lines of `help_text` are
 // aligned with its first line.
 inline void append_option_help(std::string& out, std::string_view option,
-                               std::string_view comment) {
+                               std::string_view help_text) {
   constexpr std::size_t kOptionColumnWidth = 22;
   out.append("  ").append(option).append(
       kOptionColumnWidth - std::min(option.size(), kOptionColumnWidth - 1), ' ');
-  for (const char c : comment) {
+  for (const char c : help_text) {
     out += c;
     if (c == '\n') out.append(2 + kOptionColumnWidth, ' ');
   }

@@ -132,12 +132,13 @@ class Table {
   if (then_ms == 0) return {};
   if (then_ms > now_ms + 1000) return "in the future: check the clocks";
   const std::uint64_t seconds = now_ms > then_ms ? (now_ms - then_ms) / 1000 : 0;
-  const auto count = [](std::uint64_t number, const char* unit) {
+  const auto format_ago = [](std::uint64_t number, const char* unit) {
     return std::to_string(number) + " " + unit + (number == 1 ? "" : "s") + " ago";
   };
-  if (seconds < 120) return count(seconds, "second");
-  if (seconds < 2 * 3600) return count(seconds / 60, "minute");
-  return seconds < 48 * 3600 ? count(seconds / 3600, "hour") : count(seconds / 86400, "day");
+  if (seconds < 120) return format_ago(seconds, "second");
+  if (seconds < 2 * 3600) return format_ago(seconds / 60, "minute");
+  return seconds < 48 * 3600 ? format_ago(seconds / 3600, "hour")
+                             : format_ago(seconds / 86400, "day");
 }
 
 // ---- JSON ---------------------------------------------------------------------------------------
@@ -193,7 +194,7 @@ inline void append_json(std::string& out, const resp::Value& value) {
     line += line.empty() ? "{" : ", ";
     append_json_string(line, name);
     line += ": ";
-    if (const auto* truth = std::get_if<bool>(&value)) line += *truth ? "true" : "false";
+    if (const auto* boolean = std::get_if<bool>(&value)) line += *boolean ? "true" : "false";
     if (const auto* number = std::get_if<std::uint64_t>(&value)) line += std::to_string(*number);
     if (const auto* text = std::get_if<std::string>(&value)) append_json_string(line, *text);
     if (const auto* reply = std::get_if<const resp::Value*>(&value)) append_json(line, **reply);

@@ -89,10 +89,10 @@ struct CallStats {
       seen += calls;
       if (seen == 0 || seen * 100 < all * percent) continue;
       if (limit_us < 1000) return "<" + std::to_string(limit_us) + "us";
-      const bool is_long = limit_us >= 1'000'000;
-      const std::uint64_t tenths = (limit_us - 1) / (is_long ? 100'000 : 100) + 1;
+      const bool shows_seconds = limit_us >= 1'000'000;
+      const std::uint64_t tenths = (limit_us - 1) / (shows_seconds ? 100'000 : 100) + 1;
       return "<" + std::to_string(tenths / 10) + "." + std::to_string(tenths % 10) +
-             (is_long ? "s" : "ms");
+             (shows_seconds ? "s" : "ms");
     }
     return {};
   }
@@ -105,12 +105,13 @@ inline CallsByCommand parse_latency_histograms(const resp::Value& reply) {
   for (std::size_t i = 0; i + 1 < reply.elements.size(); i += 2) {
     CallStats& calls = commands[reply.elements[i].text];
     calls.count = detail::field_as_number(reply.elements[i + 1], "calls").value_or(0);
-    const resp::Value* limits = detail::find_field(reply.elements[i + 1], "histogram_usec");
-    std::uint64_t lower = 0;
-    for (std::size_t j = 0; limits != nullptr && j + 1 < limits->elements.size(); j += 2) {
-      const auto below = static_cast<std::uint64_t>(limits->elements[j + 1].integer);
-      calls.histogram_us[static_cast<std::uint64_t>(limits->elements[j].integer)] = below - lower;
-      lower = below;
+    const resp::Value* buckets = detail::find_field(reply.elements[i + 1], "histogram_usec");
+    std::uint64_t previous_cumulative = 0;
+    for (std::size_t j = 0; buckets != nullptr && j + 1 < buckets->elements.size(); j += 2) {
+      const auto cumulative = static_cast<std::uint64_t>(buckets->elements[j + 1].integer);
+      calls.histogram_us[static_cast<std::uint64_t>(buckets->elements[j].integer)] =
+          cumulative - previous_cumulative;
+      previous_cumulative = cumulative;
     }
   }
   return commands;
@@ -139,8 +140,8 @@ class NodePoller {
   [[nodiscard]] std::vector<resp::Value> send_pipeline(
       const std::string& name, const std::vector<std::vector<std::string>>& requests) {
     if (client_ == nullptr) {
-      const detail::CommandOutcome reached = detail::connect(options_, client_);
-      if (reached.exit_code != kDone) return disconnect_with_error(reached.error_message);
+      const detail::CommandOutcome connected = detail::connect(options_, client_);
+      if (connected.exit_code != kDone) return disconnect_with_error(connected.error_message);
     }
     std::string bytes;
     for (const std::vector<std::string>& words : requests) {
@@ -375,10 +376,10 @@ class ScreenBuilder {
     // Query the leader before the followers. Otherwise, writes committed between the queries would
     // make the followers appear to lag.
     std::map<std::uint64_t, std::vector<std::string>> rows;
-    for (const bool leads : {true, false}) {
+    for (const bool is_leader_pass : {true, false}) {
       for (const resp::Value& row : status->elements) {
         if (detail::field_as_number(row, "group") != kFirstDataGroup.value) continue;
-        if ((detail::field_as_text(row, "role") == "leader") != leads) continue;
+        if ((detail::field_as_text(row, "role") == "leader") != is_leader_pass) continue;
         const std::uint64_t id = detail::field_as_number(row, "node").value_or(0);
         std::vector<std::string>& cells = rows[id] = fetch_node_table_row(row);
         if (has_shards && cells[2] != "down") cells[2] = format_led_shard_count(*status, id);
@@ -529,10 +530,10 @@ class RawTerminal {
   // Draws `page` over the old screen contents. Clearing the screen first would cause flicker.
   static void draw_screen(std::string_view page, std::ostream& out) {
     winsize size{};
-    const bool is_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
-    const std::size_t columns = is_known ? size.ws_col : page.size();
+    const bool is_size_known = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row != 0;
+    const std::size_t columns = is_size_known ? size.ws_col : page.size();
     std::string text = "\x1b[H";
-    for (std::size_t row = 1; !page.empty() && (!is_known || row < size.ws_row); ++row) {
+    for (std::size_t row = 1; !page.empty() && (!is_size_known || row < size.ws_row); ++row) {
       const std::size_t end = std::min(page.find('\n'), page.size() - 1);
       text.append("\x1b[K").append(page.substr(0, std::min(end, columns))) += '\n';
       page.remove_prefix(end + 1);
@@ -544,8 +545,8 @@ class RawTerminal {
   [[nodiscard]] bool wait_for_refresh_or_quit() const {
     sigset_t pending;
     if (::sigpending(&pending) == 0 && sigismember(&pending, SIGTERM) == 1) return false;
-    pollfd keys{is_stdin_terminal_ ? STDIN_FILENO : -1, POLLIN, 0};
-    if (::poll(&keys, 1, static_cast<int>(kRefreshIntervalMs)) <= 0) return true;
+    pollfd stdin_poll{is_stdin_terminal_ ? STDIN_FILENO : -1, POLLIN, 0};
+    if (::poll(&stdin_poll, 1, static_cast<int>(kRefreshIntervalMs)) <= 0) return true;
     char key = 0;
     constexpr std::string_view kQuitKeys = "qQ\x03\x04";  // q, Q, Ctrl-C and Ctrl-D
     return ::read(STDIN_FILENO, &key, 1) == 1 && kQuitKeys.find(key) == std::string_view::npos;
@@ -565,17 +566,17 @@ inline int run_top_subcommand(const Options& options, std::ostream& out, std::os
       detail::call_with_retries(options, {"SESHAT.STATUS"}, client, err);
   if (answer.exit_code != kDone) return detail::report_failure(options, answer, out, err);
   client.reset();
-  top_detail::ScreenBuilder pages(options);
+  top_detail::ScreenBuilder screen_builder(options);
   if (::isatty(STDOUT_FILENO) != 1) {
-    (void)pages.build_next_screen();
+    (void)screen_builder.build_next_screen();
     std::this_thread::sleep_for(std::chrono::milliseconds(top_detail::kRefreshIntervalMs));
-    out << pages.build_next_screen();
+    out << screen_builder.build_next_screen();
     return kDone;
   }
   const top_detail::RawTerminal terminal;
   do {
     top_detail::RawTerminal::draw_screen(
-        "seshat top: press q to quit\n\n" + pages.build_next_screen(), out);
+        "seshat top: press q to quit\n\n" + screen_builder.build_next_screen(), out);
   } while (out.good() && terminal.wait_for_refresh_or_quit());
   return kDone;
 }

@@ -52,9 +52,9 @@ struct TracedReply {
     Result<resp::Value> traces = client.call(get, deadline);
     if (!traces) return traces.error();
     if (!traces->elements.empty()) return TracedReply{*std::move(reply), traces->elements.front()};
-    const bool is_over =
+    const bool should_give_up =
         traces->kind == resp::Kind::kNull || std::chrono::steady_clock::now() >= give_up_at;
-    if (is_over) return TracedReply{*std::move(reply), {}};
+    if (should_give_up) return TracedReply{*std::move(reply), {}};
     std::this_thread::sleep_for(kPollInterval);
   }
 }

@@ -73,9 +73,9 @@ class FoundingDecider {
       return;
     }
     if (other.is_undecided) nodes_without_cluster_[other.id] = other.incarnation;
-    const auto listed = other.incarnations.find(own_report_.id);
+    const auto own_entry = other.incarnations.find(own_report_.id);
     const bool is_listed =
-        listed != other.incarnations.end() && listed->second == own_report_.incarnation;
+        own_entry != other.incarnations.end() && own_entry->second == own_report_.incarnation;
     if (is_listed && own_report_.is_undecided && !has_reported_no_cluster_)
       become_founder(other.incarnations);
   }

@@ -172,12 +172,12 @@ class ClusterChangeCoordinator {
     if (request.action == AdminAction::kLeave) return state == MemberState::kRemoved;
     return state == MemberState::kActive && is_cluster_wide_voter(request.node);
   }
-  // Queues a request about `target_node`. Every tick calls `progress` to get the request's stage.
+  // Queues a request about `target_node`. Every tick calls `poll_stage` to get the request's stage.
   // `answer` is called when the request has succeeded, failed or timed out.
-  void add_pending_request(NodeId target_node, std::function<RequestStage()> progress,
+  void add_pending_request(NodeId target_node, std::function<RequestStage()> poll_stage,
                            ReplyCallback answer) {
     pending_requests_.push_back({target_node, clock_.now_ms() + options_.answer_timeout_ms,
-                                 std::move(progress), std::move(answer)});
+                                 std::move(poll_stage), std::move(answer)});
   }
   // Drops the requested changes for `node` that are not recorded yet. Otherwise they could take
   // effect long after their request has timed out.
@@ -221,13 +221,13 @@ class ClusterChangeCoordinator {
   // Returns an error text if no majority of `voters` is reachable, otherwise nullopt.
   [[nodiscard]] std::optional<std::string> why_no_reachable_majority(
       const std::vector<NodeId>& voters) const {
-    const auto live = std::count_if(voters.begin(), voters.end(), [&](NodeId voter) {
+    const auto reachable_count = std::count_if(voters.begin(), voters.end(), [&](NodeId voter) {
       return voter == membership_.self().node_id || other_nodes_.is_connected(voter);
     });
     const std::size_t needed = raft::majority_of(voters.size());
-    if (static_cast<std::size_t>(live) >= needed) return std::nullopt;
+    if (static_cast<std::size_t>(reachable_count) >= needed) return std::nullopt;
     return "of the " + std::to_string(voters.size()) + " voters after it only " +
-           std::to_string(live) + " can be reached, too few for a majority (" +
+           std::to_string(reachable_count) + " can be reached, too few for a majority (" +
            std::to_string(needed) + " are needed): start other nodes first, or use FORCE";
   }
   void handle_key_move_request(const AdminRequest& request, ReplyCallback answer);
@@ -235,13 +235,14 @@ class ClusterChangeCoordinator {
   void record_backup_time(std::uint64_t at_ms, ReplyCallback answer);
   void handle_prefer_leader_request(const AdminRequest& request, ReplyCallback answer);
   // Makes `request.node` the leader of the cluster-wide groups that this node leads. If
-  // `everywhere` is set, also asks the leaders of the other cluster-wide groups to transfer their
+  // `includes_all_groups` is set, also asks the leaders of the other cluster-wide groups to transfer their
   // leadership.
-  void transfer_leadership(const AdminRequest& request, bool everywhere, ReplyCallback answer);
+  void transfer_leadership(const AdminRequest& request, bool includes_all_groups,
+                           ReplyCallback answer);
   // Advances the transfer of one group's leadership to node `to`. If another node leads the group,
-  // that node is asked to transfer only if `everywhere` is set.
+  // that node is asked to transfer only if `includes_all_groups` is set.
   [[nodiscard]] RequestStage advance_leadership_transfer(Replica& replica, NodeId to,
-                                                         bool everywhere,
+                                                         bool includes_all_groups,
                                                          LeadershipTransfer& transfer);
   // Asks `leader` to transfer leadership to `to`, and ignores the reply.
   void ask_leader_to_transfer(NodeId leader, NodeId to) {
@@ -256,12 +257,12 @@ class ClusterChangeCoordinator {
   [[nodiscard]] bool has_heard_from_system_leader(GroupId group, const raft::Raft& raft) {
     const raft::Raft& system_raft = system_replica().raft();
     if (system_raft.is_leader()) return true;
-    SystemViewAtElection& start = system_views_at_election_[group];
-    if (start.term != raft.current_term()) {
-      start = {raft.current_term(), system_raft.current_term(), system_raft.round_received()};
+    SystemViewAtElection& at_election = system_views_at_election_[group];
+    if (at_election.term != raft.current_term()) {
+      at_election = {raft.current_term(), system_raft.current_term(), system_raft.round_received()};
     }
-    return system_raft.current_term() > start.system_term ||
-           system_raft.round_received() > start.system_round;
+    return system_raft.current_term() > at_election.system_term ||
+           system_raft.round_received() > at_election.system_round;
   }
   // Transfers leadership to the most up-to-date voter that is not leaving the cluster.
   void transfer_leadership_away(Replica& replica) {
@@ -486,10 +487,10 @@ inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& req
                                                           ReplyCallback answer) {
   if (!leads_system_group()) return answer(not_leader_reply());
   const Hello& hello = request.hello;
-  CallReply verdict = membership_.make_join_reply(hello);
-  if (verdict.status != CallStatus::kAccepted) return answer(std::move(verdict));
-  const bool recorded = !membership_.record_with_new_member(hello, 0).has_value();
-  if (recorded) return answer(std::move(verdict));
+  CallReply reply = membership_.make_join_reply(hello);
+  if (reply.status != CallStatus::kAccepted) return answer(std::move(reply));
+  const bool is_recorded = !membership_.record_with_new_member(hello, 0).has_value();
+  if (is_recorded) return answer(std::move(reply));
   pending_joins_[hello.node_id] = hello;
   add_pending_request(
       hello.node_id,
@@ -499,9 +500,9 @@ inline void ClusterChangeCoordinator::handle_join_request(const JoinRequest& req
       },
       // Check the join again before replying: another node with this id may have joined first.
       [this, hello, answer = std::move(answer)](CallReply outcome) {
-        const bool recorded = outcome.status == CallStatus::kAccepted;
-        if (!recorded) outcome.status = CallStatus::kNotReady;  // makes the joining node retry
-        answer(recorded ? membership_.make_join_reply(hello) : std::move(outcome));
+        const bool is_recorded = outcome.status == CallStatus::kAccepted;
+        if (!is_recorded) outcome.status = CallStatus::kNotReady;  // makes the joining node retry
+        answer(is_recorded ? membership_.make_join_reply(hello) : std::move(outcome));
       });
 }
 
@@ -515,30 +516,30 @@ inline void ClusterChangeCoordinator::handle_admin_request(const AdminRequest& r
     return handle_key_move_request(request, std::move(answer));
   if (request.action == AdminAction::kRecordBackup)
     return record_backup_time(request.backup_ms, std::move(answer));
-  const bool leave = request.action == AdminAction::kLeave;
-  if (!leave && request.action != AdminAction::kPromote) {
+  const bool is_leave = request.action == AdminAction::kLeave;
+  if (!is_leave && request.action != AdminAction::kPromote) {
     return answer({CallStatus::kRefused, "this action can't be sent to another node"});
   }
-  if (!leave && is_draining(node)) {
+  if (!is_leave && is_draining(node)) {
     return answer({CallStatus::kRefused, "it is leaving, and can join again when it has left"});
   }
   if (has_taken_effect(request)) {
     return answer(
-        {CallStatus::kAccepted, leave ? "it was already removed" : "it is already a voter"});
+        {CallStatus::kAccepted, is_leave ? "it was already removed" : "it is already a voter"});
   }
   const auto why =
-      leave ? why_cannot_leave(node, request.force) : why_cannot_promote(node, request.force);
+      is_leave ? why_cannot_leave(node, request.force) : why_cannot_promote(node, request.force);
   if (why) return answer({CallStatus::kRefused, *why});
-  const MemberState wanted = leave ? MemberState::kLeaving : MemberState::kActive;
+  const MemberState wanted = is_leave ? MemberState::kLeaving : MemberState::kActive;
   RequestedMemberState& pending =
       requested_member_states_.try_emplace(node, RequestedMemberState{wanted}).first->second;
   if (pending.state != wanted) {
     return answer({CallStatus::kNotReady, std::string("it was asked to ") +
-                                              (leave ? "become a voter" : "leave") +
+                                              (is_leave ? "become a voter" : "leave") +
                                               ", and that is not complete yet: try again"});
   }
   pending.force = pending.force || request.force;
-  const auto progress = [this, node, wanted] {
+  const auto poll_stage = [this, node, wanted] {
     const auto state = membership_.member_state(node);
     const bool removed = was_self_removed_ && node == membership_.self().node_id;
     if (removed || state == MemberState::kRemoved) return RequestStage::kDone;
@@ -547,7 +548,7 @@ inline void ClusterChangeCoordinator::handle_admin_request(const AdminRequest& r
     return wanted == MemberState::kActive && is_cluster_wide_voter(node) ? RequestStage::kDone
                                                                          : RequestStage::kRecorded;
   };
-  add_pending_request(node, progress, std::move(answer));
+  add_pending_request(node, poll_stage, std::move(answer));
 }
 
 inline std::optional<std::string> ClusterChangeCoordinator::why_cannot_promote(NodeId node,
@@ -587,13 +588,13 @@ inline void ClusterChangeCoordinator::handle_key_move_request(const AdminRequest
     return answer({CallStatus::kNotReady, "the leader is not ready for this request"});
   }
   pending_key_move_request_ = request;
-  const auto verdict = [this] {
+  const auto ready_reply = [this] {
     return move_plans::reply_for_move_request(*placement_->shard_map(), *pending_key_move_request_);
   };
   add_pending_request(
-      {}, [verdict] { return verdict() ? RequestStage::kDone : RequestStage::kRequested; },
-      [this, verdict, answer = std::move(answer)](const CallReply& fallback) {
-        const CallReply reply = verdict().value_or(fallback);
+      {}, [ready_reply] { return ready_reply() ? RequestStage::kDone : RequestStage::kRequested; },
+      [this, ready_reply, answer = std::move(answer)](const CallReply& fallback) {
+        const CallReply reply = ready_reply().value_or(fallback);
         pending_key_move_request_.reset();
         answer(reply);
       });
@@ -633,46 +634,47 @@ inline void ClusterChangeCoordinator::handle_prefer_leader_request(const AdminRe
   if (placement_->choose_leader_by_priority(*shard_replicas_.at(shard), node) != node)
     return answer({CallStatus::kRefused, "another replica has a higher node.leader_priority"});
   requested_leaders_[shard] = {node, placement_->shard_map()->epoch};
-  const auto progress = [this, node, shard] {
+  const auto poll_stage = [this, node, shard] {
     if (placement_->shard_map_entry(shard)->preferred_leader != node)
       return RequestStage::kRequested;
     return placement_->leader(shard) == node ? RequestStage::kDone : RequestStage::kTransferring;
   };
-  add_pending_request(node, progress, std::move(answer));
+  add_pending_request(node, poll_stage, std::move(answer));
 }
 
 // Transfers the leadership of the groups in `cluster_wide_replicas_` to `request.node`. Asks each
-// group's leader once per term, and waits for groups without a leader. If `everywhere` is false,
+// group's leader once per term, and waits for groups without a leader. If `includes_all_groups` is false,
 // only the groups that this node leads are transferred.
 //
 // Once the target node has led a group, the request does not transfer that group again. The request
 // also gives up after kMaxLeaderTransferAttempts attempts in one group. Without these rules, two
 // requests with different targets would move the leadership back and forth.
 inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& request,
-                                                          bool everywhere, ReplyCallback answer) {
+                                                          bool includes_all_groups,
+                                                          ReplyCallback answer) {
   const NodeId to = request.node;
   if (!membership_.record()) {
     return answer({CallStatus::kNotReady, "the cluster is still being founded"});
   }
   if (const auto why = why_cannot_lead(to)) return answer({CallStatus::kRefused, *why});
-  if (everywhere && sql_replica_ != nullptr && !sql_replica_->can_become_leader(to)) {
+  if (includes_all_groups && sql_replica_ != nullptr && !sql_replica_->can_become_leader(to)) {
     return answer({CallStatus::kNotReady,
                    "node " + std::to_string(to.value) +
                        " has no current copy of the SQL database; see seshat sql status"});
   }
   const auto transfers = std::make_shared<std::map<GroupId, LeadershipTransfer>>();
-  const auto progress = [this, to, everywhere, transfers] {
+  const auto poll_stage = [this, to, includes_all_groups, transfers] {
     bool is_done = true;
     for (const auto& [id, replica] : cluster_wide_replicas_) {
-      const RequestStage group_progress =
-          advance_leadership_transfer(*replica, to, everywhere, (*transfers)[id]);
-      if (group_progress == RequestStage::kGivenUp) return group_progress;
-      is_done = is_done && group_progress == RequestStage::kDone;
+      const RequestStage group_stage =
+          advance_leadership_transfer(*replica, to, includes_all_groups, (*transfers)[id]);
+      if (group_stage == RequestStage::kGivenUp) return group_stage;
+      is_done = is_done && group_stage == RequestStage::kDone;
     }
     return is_done ? RequestStage::kDone : RequestStage::kTransferring;
   };
-  progress();
-  add_pending_request(to, progress, [this, answer = std::move(answer)](CallReply reply) {
+  poll_stage();
+  add_pending_request(to, poll_stage, [this, answer = std::move(answer)](CallReply reply) {
     if (reply.status == CallStatus::kAccepted && !shard_replicas_.empty() &&
         !(placement_->shard_map() &&
           key_owning_groups(*placement_->shard_map()).contains(kFirstDataGroup))) {
@@ -684,11 +686,11 @@ inline void ClusterChangeCoordinator::transfer_leadership(const AdminRequest& re
 }
 
 inline ClusterChangeCoordinator::RequestStage ClusterChangeCoordinator::advance_leadership_transfer(
-    Replica& replica, NodeId to, bool everywhere, LeadershipTransfer& transfer) {
+    Replica& replica, NodeId to, bool includes_all_groups, LeadershipTransfer& transfer) {
   const raft::Raft& raft = replica.raft();
   const bool leads = raft.is_leader();
   transfer.target_has_led = transfer.target_has_led || raft.leader() == to;
-  if (transfer.target_has_led || (!leads && !everywhere)) return RequestStage::kDone;
+  if (transfer.target_has_led || (!leads && !includes_all_groups)) return RequestStage::kDone;
   if (raft.leader() == NodeId{} || replica.is_transferring_leadership())
     return RequestStage::kTransferring;
   if (transfer.requested_in_term == raft.current_term()) {
@@ -752,18 +754,20 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
     const MemberState wanted = request->second.state;
     const auto current_state = membership_.member_state(node);
     // Entries from an earlier leader may have changed the membership, so check the request again.
-    const bool is_last = membership_.desired_configuration().voters == std::vector<NodeId>{node};
-    const bool possible = current_state && *current_state != MemberState::kRemoved &&
-                          *current_state != wanted && !(wanted == MemberState::kLeaving && is_last);
+    const bool is_last_voter =
+        membership_.desired_configuration().voters == std::vector<NodeId>{node};
+    const bool is_applicable = current_state && *current_state != MemberState::kRemoved &&
+                               *current_state != wanted &&
+                               !(wanted == MemberState::kLeaving && is_last_voter);
     // If the change can't be made yet, the next tick tries again. Even with FORCE, a node is
     // promoted only after it has applied the current Raft configurations.
-    const bool ready = possible &&
+    const bool ready = is_applicable &&
                        (wanted != MemberState::kActive || has_applied_latest_raft_configs(node)) &&
                        (wanted != MemberState::kLeaving ||
                         (would_voter_remain_without(node) && is_drained(node) &&
                          (request->second.force || can_elect_leader_without(node))));
     if (ready) return membership_.record_with_member_state(node, wanted, time_ms);
-    request = possible ? std::next(request) : requested_member_states_.erase(request);
+    request = is_applicable ? std::next(request) : requested_member_states_.erase(request);
   }
   for (const auto& [node, info] : membership_.record()->members) {
     const bool promote = info.state == MemberState::kJoining && options_.auto_promote;
@@ -800,9 +804,9 @@ inline void ClusterChangeCoordinator::reconcile_configuration(GroupId group, Rep
   if (!has_heard_from_system_leader(group, raft)) return;
   if (up_to_date && replica.is_on_selected_nodes()) return placement_->reconcile_members(replica);
   if (!up_to_date || (group != kSystemGroup && !is_system_group_config_current())) return;
-  raft::Configuration roles = membership_.desired_configuration();
-  if (roles.voters.empty()) return;
-  (void)replica.change_members(std::move(roles.voters), std::move(roles.learners));
+  raft::Configuration desired = membership_.desired_configuration();
+  if (desired.voters.empty()) return;
+  (void)replica.change_members(std::move(desired.voters), std::move(desired.learners));
 }
 
 // Returns whether `node` has applied the log of each cluster-wide group up to the index that
@@ -839,21 +843,21 @@ inline void ClusterChangeCoordinator::answer_pending_requests() {
   });
   std::deque<PendingRequest> still_waiting;
   for (PendingRequest& waiting : std::exchange(pending_requests_, {})) {
-    RequestStage progress = waiting.poll_stage();
+    RequestStage stage = waiting.poll_stage();
     const bool timed_out = now_ms >= waiting.deadline_ms;
-    if (progress == RequestStage::kTransferring && timed_out) progress = RequestStage::kGivenUp;
-    if (progress == RequestStage::kDone) {
+    if (stage == RequestStage::kTransferring && timed_out) stage = RequestStage::kGivenUp;
+    if (stage == RequestStage::kDone) {
       waiting.reply_callback({CallStatus::kAccepted});
-    } else if (progress == RequestStage::kGivenUp) {
+    } else if (stage == RequestStage::kGivenUp) {
       waiting.reply_callback(
           {CallStatus::kInProgress,
            std::string(
                "it did not become leader in time: check that it is running and has caught up (") +
                (sql_replica_ != nullptr ? "seshat sql status" : "seshat status") +
                "), and that no other transfer is under way"});
-    } else if (progress == RequestStage::kRequested && !leads_system_group()) {
+    } else if (stage == RequestStage::kRequested && !leads_system_group()) {
       waiting.reply_callback({CallStatus::kInProgress, "the leader has changed: try again"});
-    } else if (timed_out && progress == RequestStage::kRequested) {
+    } else if (timed_out && stage == RequestStage::kRequested) {
       drop_requested_changes_for(waiting.target_node);
       waiting.reply_callback(
           {CallStatus::kInProgress, "no majority has accepted the change yet: try again"});

@@ -103,12 +103,12 @@ struct EventContext {
 // Builds the one-line JSON object that describes an event.
 class EventLine {
  public:
-  EventLine(std::uint64_t time_us, const EventContext& place, EventKind kind) {
+  EventLine(std::uint64_t time_us, const EventContext& context, EventKind kind) {
     text_ = R"({"time":)";
     append_us_as_ms(time_us);
-    if (place.node != NodeId{}) add("node", place.node);
-    if (place.group) add("group", *place.group);
-    if (place.group) add("term", place.term);
+    if (context.node != NodeId{}) add("node", context.node);
+    if (context.group) add("group", *context.group);
+    if (context.group) add("term", context.term);
     add("kind", event_name(kind));
   }
 

@@ -254,14 +254,16 @@ class EventWriter final : public RaftListener {
   void report_snapshot_transfer(const ReportedGroupState& reported, const PeerProgress& peer) {
     const auto before =
         std::ranges::find(reported.latest_peer_progress, peer.id, &PeerProgress::id);
-    const bool needed = before != reported.latest_peer_progress.end() && before->needs_snapshot;
-    if (needed == peer.needs_snapshot) return;
+    const bool needed_snapshot =
+        before != reported.latest_peer_progress.end() && before->needs_snapshot;
+    if (needed_snapshot == peer.needs_snapshot) return;
     // Tell a failed transfer from a successful one by next_index. A failure resets next_index to
     // match_index + 1, but a success moves it past the snapshot.
-    const bool has_failed = needed && peer.next_index == peer.match_index + 1;
-    if (needed && !has_failed) return;  // the peer reports a successful installation itself
+    const bool has_failed = needed_snapshot && peer.next_index == peer.match_index + 1;
+    if (needed_snapshot && !has_failed)
+      return;  // the peer reports a successful installation itself
     EventLine line = this->begin_line(EventKind::kSnapshot, reported);
-    line.add("what", needed ? "failed" : "sending").add("to", peer.id);
+    line.add("what", needed_snapshot ? "failed" : "sending").add("to", peer.id);
     write_line(EventKind::kSnapshot, line, "7");
   }
   // Writes an event if the end time of the leader's lease has changed.
@@ -281,13 +283,13 @@ class EventWriter final : public RaftListener {
   void report_election_timer(ReportedGroupState& reported, const raft::Raft& raft) {
     const std::uint64_t election_timeout_ms = raft.election_timeout_ms();
     const std::uint64_t election_elapsed_ms = raft.election_elapsed_ms(now_.raft_ms);
-    const bool is_new = election_timeout_ms != reported.election_timeout_ms;
-    if (is_new || election_elapsed_ms < reported.election_elapsed_ms)
+    const bool has_timeout_changed = election_timeout_ms != reported.election_timeout_ms;
+    if (has_timeout_changed || election_elapsed_ms < reported.election_elapsed_ms)
       reported.has_unreported_timer_restart = true;
     reported.election_timeout_ms = election_timeout_ms;
     reported.election_elapsed_ms = election_elapsed_ms;
-    const bool is_due =
-        is_new || now_.event_time_us >= reported.timer_reported_at_us + kMinTimerEventIntervalUs;
+    const bool is_due = has_timeout_changed || now_.event_time_us >= reported.timer_reported_at_us +
+                                                                         kMinTimerEventIntervalUs;
     if (!reported.has_unreported_timer_restart || !is_due || !sink_.wants_event(EventKind::kTimer))
       return;
     reported.has_unreported_timer_restart = false;
@@ -624,9 +626,10 @@ inline EventWriter::RoleChangeReason EventWriter::why_became_follower(
   if (raft.leader() != NodeId{}) return {leader + " leads this term", "5.2"};
   if (reported.vote && !reported.vote->refusal) return {"it votes for another node", "5.2"};
   // Distinguish an election timeout from a broken connection: only a timeout restarts the timer.
-  const bool has_ended = raft.election_timeout_ms() != reported.election_timeout_ms ||
-                         raft.election_elapsed_ms(now_.raft_ms) < reported.election_elapsed_ms;
-  if (!has_ended) return {event_detail::kLostConnectionReason, ""};
+  const bool has_timer_expired =
+      raft.election_timeout_ms() != reported.election_timeout_ms ||
+      raft.election_elapsed_ms(now_.raft_ms) < reported.election_elapsed_ms;
+  if (!has_timer_expired) return {event_detail::kLostConnectionReason, ""};
   return {"its election timer has ended, but it may not stand for election now", "5.2"};
 }
 

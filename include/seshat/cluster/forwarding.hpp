@@ -176,9 +176,10 @@ class RequestForwarder {
   // limit is far below kMaxPendingRequests on purpose. If the leader is lost, all requests in
   // flight fail at once, and failing very many would stall the event loop.
   [[nodiscard]] bool should_delay_writes(GroupId group) const {
-    const auto load = in_flight_totals_.find(group);
-    return load != in_flight_totals_.end() && (load->second.count >= kMaxPendingRequests / 16 ||
-                                               load->second.size_bytes >= kMaxPendingSizeBytes);
+    const auto in_flight = in_flight_totals_.find(group);
+    return in_flight != in_flight_totals_.end() &&
+           (in_flight->second.count >= kMaxPendingRequests / 16 ||
+            in_flight->second.size_bytes >= kMaxPendingSizeBytes);
   }
   [[nodiscard]] bool has_queued_remote_reads() const { return !remote_read_queues_.empty(); }
   [[nodiscard]] bool has_delayed_requests() const { return !delayed_requests_.empty(); }
@@ -343,18 +344,18 @@ class RequestForwarder {
   [[nodiscard]] std::uint32_t lowest_trace_threshold_us(const std::vector<Waiter*>& waiters) const {
     std::uint32_t lowest_us = 0;
     for (const Waiter* waiter : waiters) {
-      const TraceHandle traced = waiter->trace_handle();
-      if (traced)
+      const TraceHandle handle = waiter->trace_handle();
+      if (handle)
         lowest_us =
-            lowest_us == 0 ? traced.min_duration_us : std::min(lowest_us, traced.min_duration_us);
+            lowest_us == 0 ? handle.min_duration_us : std::min(lowest_us, handle.min_duration_us);
     }
     return lowest_us;
   }
   // Registers a request to the node `to` as in flight, and sets its deadline.
   SentRequest& track_sent_request(std::uint64_t id, GroupId group, NodeId to, Term term,
                                   std::size_t size_bytes = 0) {
-    InFlightTotals& load = in_flight_totals_[group];
-    load = {load.count + 1, load.size_bytes + size_bytes};
+    InFlightTotals& in_flight = in_flight_totals_[group];
+    in_flight = {in_flight.count + 1, in_flight.size_bytes + size_bytes};
     // A large request gets extra time to cross the network and to be written to two disks.
     const std::uint64_t deadline_ms =
         clock_.now_ms() + reply_timeout_ms_ + size_bytes / kMinTransferBytesPerMs;
@@ -389,8 +390,8 @@ class RequestForwarder {
   template <class Predicate>
   void fail_requests_if(Predicate matches, Refusal write_refusal);
   [[nodiscard]] SentRequestMap::node_type take_sent_request(SentRequestMap::iterator at) {
-    InFlightTotals& load = in_flight_totals_[at->second.group];
-    load = {load.count - 1, load.size_bytes - at->second.size_bytes};
+    InFlightTotals& in_flight = in_flight_totals_[at->second.group];
+    in_flight = {in_flight.count - 1, in_flight.size_bytes - at->second.size_bytes};
     in_flight_write_ids_.erase(at->first);
     return sent_requests_.extract(at);
   }
@@ -504,8 +505,8 @@ inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string 
     return std::uint64_t{0};
   };
   if (to == NodeId{}) return refuse(refusal_for_unknown_leader(group));
-  const InFlightTotals& load = in_flight_totals_[group];
-  if (load.count >= kMaxPendingRequests || load.size_bytes >= kMaxPendingSizeBytes)
+  const InFlightTotals& in_flight = in_flight_totals_[group];
+  if (in_flight.count >= kMaxPendingRequests || in_flight.size_bytes >= kMaxPendingSizeBytes)
     return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
@@ -597,8 +598,8 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kRetry)) {
       return request.waiter->on_failed(Refusal::kOutcomeUnknown);
     }
-    Index& answered = last_answered_write_index_[request.group];
-    answered = std::max(answered, reply.index);
+    Index& answered_index = last_answered_write_index_[request.group];
+    answered_index = std::max(answered_index, reply.index);
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow, std::move(reply.called)};
     decode_integer_or_detail(outcome, reply.integer, request.type);
@@ -619,8 +620,9 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
 // callback. Those requests are not affected.
 template <class Predicate>
 void RequestForwarder::fail_requests_if(Predicate matches, Refusal write_refusal) {
-  const std::uint64_t last = last_request_id_;
-  for (auto at = sent_requests_.begin(); at != sent_requests_.end() && at->first <= last;) {
+  const std::uint64_t last_existing_id = last_request_id_;
+  for (auto at = sent_requests_.begin();
+       at != sent_requests_.end() && at->first <= last_existing_id;) {
     const std::uint64_t id = at->first;
     if (matches(at->second)) {
       auto request = take_sent_request(at);
@@ -644,8 +646,8 @@ inline void RequestForwarder::on_leadership_changed(GroupId group) {
   if (leader == NodeId{}) return;
   const std::uint64_t deadline_ms = clock_.now_ms() + kOldLeaderReplyTimeoutMs;
   for (auto& [id, request] : sent_requests_) {
-    const bool is_awaited = request.to == leader && request.term == term;
-    if (request.group != group || is_awaited || request.leader_is_gone) continue;
+    const bool is_to_current_leader = request.to == leader && request.term == term;
+    if (request.group != group || is_to_current_leader || request.leader_is_gone) continue;
     request.leader_is_gone = true;
     request.deadline_ms = std::min(request.deadline_ms, deadline_ms);
   }
@@ -668,9 +670,9 @@ inline void RequestForwarder::tick() {
 // Serves a forwarded request, or queues it while the log is full. A read that must see an earlier
 // write uses the same queue, so that the read can't overtake the write.
 inline void RequestForwarder::receive(NodeId from, const ForwardedRequest& request) {
-  const bool is_ordered = !request.operation.empty() || request.after_id != 0;
+  const bool must_keep_order = !request.operation.empty() || request.after_id != 0;
   const bool is_full = replicas_.contains(request.group) && raft_of(request.group).log_is_full();
-  if (!is_ordered || (!is_full && !delayed_requests_.contains(request.group)))
+  if (!must_keep_order || (!is_full && !delayed_requests_.contains(request.group)))
     return serve_incoming_request(from, request, std::nullopt);
   std::deque<DelayedRequest>& queue = delayed_requests_[request.group];
   queue.push_back({from, request, clock_.now_ms() + reply_timeout_ms_ / 2});
@@ -696,17 +698,17 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
                                                      std::optional<EncodedMessageKind> rpc_kind) {
   const IncomingRequestId key{from, request.group, request.id};
   const bool is_read = request.operation.empty() || rpc_kind;
-  const bool is_for_any_node = rpc_kind == EncodedMessageKind::kBackupRequest;
-  IncomingRequestMap& all = is_read ? incoming_reads_ : incoming_writes_;
+  const bool is_backup_request = rpc_kind == EncodedMessageKind::kBackupRequest;
+  IncomingRequestMap& incoming_requests = is_read ? incoming_reads_ : incoming_writes_;
   const bool is_in_term =
       replicas_.contains(request.group) && request.term == raft_of(request.group).current_term();
-  const bool can_serve =
-      (is_in_term || is_for_any_node) && host_.accepts_forwarded_requests() && !all.contains(key);
+  const bool can_serve = (is_in_term || is_backup_request) && host_.accepts_forwarded_requests() &&
+                         !incoming_requests.contains(key);
   if (!can_serve) return send_refusal(from, rpc_kind, request.id, Refusal::kNotLeader);
   std::size_t& count = incoming_request_counts_[{from, request.group}];
   if (count >= kMaxPendingRequests) return send_refusal(from, rpc_kind, request.id, Refusal::kBusy);
   ++count;
-  IncomingRequest& incoming = *(all[key] = std::make_unique<IncomingRequest>(
+  IncomingRequest& incoming = *(incoming_requests[key] = std::make_unique<IncomingRequest>(
                                     *this, from, request.id, request.group, is_read));
   if (request.steps_from_us != 0 && raft_listener_ != nullptr) {
     incoming.trace = raft_listener_->begin_forwarded_trace(request.steps_from_us);
@@ -718,7 +720,7 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
     return;
   }
   incoming.rpc_kind = rpc_kind;
-  if (is_for_any_node)
+  if (is_backup_request)
     return host_.serve_rpc(*rpc_kind, request.group, request.operation, incoming);
   incoming.body = request.operation;
   incoming.deadline_ms = clock_.now_ms() + reply_timeout_ms_;

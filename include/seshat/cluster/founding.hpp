@@ -125,8 +125,8 @@ inline bool settings_contradict_first_start(const NodeOrigin& origin,
   if (!settings.join_addr.empty()) return !origin.has_join_address();
   if (settings.initial_members.empty()) return false;
   if (origin.has_join_address()) return true;
-  const bool alone = origin.founders.size() == 1 && settings.initial_members.size() == 1;
-  return !alone && settings.initial_members != origin.founders;
+  const bool is_single_node = origin.founders.size() == 1 && settings.initial_members.size() == 1;
+  return !is_single_node && settings.initial_members != origin.founders;
 }
 
 // Returns the error for cluster settings that contradict how this node was first started.
@@ -134,10 +134,10 @@ inline Error conflicting_settings_error(const StoredFoundingState& stored,
                                         const FoundingSettings& settings) {
   const std::string key =
       settings.join_addr.empty() ? "cluster.initial_members" : "cluster.join_addr";
-  const std::string now =
+  const std::string configured_value =
       settings.join_addr.empty() ? to_text(settings.initial_members) : settings.join_addr;
   std::string what =
-      key + " = " + now +
+      key + " = " + configured_value +
       " contradicts how this node was first started: " + to_text(stored.origin) +
       ", and that cluster may already exist. Start it with the old settings, or without " + key +
       ". ";
@@ -188,9 +188,9 @@ inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredFound
         "Add node " +
         std::to_string(settings.id.value) + " to that list on ALL nodes, before you start them"};
   }
-  const bool accepts_any_list =
+  const bool ignores_initial_members =
       settings.auto_join && (stored.origin.has_join_address() || stored.belongs_to_cluster());
-  if (!accepts_any_list &&
+  if (!ignores_initial_members &&
       founding_detail::settings_contradict_first_start(stored.origin, settings)) {
     if (!stored.belongs_to_cluster())
       return founding_detail::conflicting_settings_error(stored, settings);

@@ -36,8 +36,8 @@ class ClusterJoiner {
 
   ClusterJoiner(std::string addr, SendRpc send_rpc)
       : member_addrs_{std::move(addr)}, send_rpc_(std::move(send_rpc)) {}
-  ClusterJoiner(FoundingDecider founding, SendRpc send_rpc)
-      : send_rpc_(std::move(send_rpc)), founding_decider_(std::move(founding)) {}
+  ClusterJoiner(FoundingDecider decider, SendRpc send_rpc)
+      : send_rpc_(std::move(send_rpc)), founding_decider_(std::move(decider)) {}
 
   // Starts the next attempt to join, if one is due. Call it every tick with this node's handshake.
   void tick(std::uint64_t now_ms, const Hello& hello) {

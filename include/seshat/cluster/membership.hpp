@@ -67,9 +67,10 @@ class Membership {
   // address was guessed from the host name.
   void keep_own_fully_qualified_addr() {
     const std::string recorded = peer_addr(self_.node_id);
-    const std::optional<HostPort> before = split_host_port(recorded);
-    const std::optional<HostPort> now = split_host_port(self_.addr);
-    if (before && now && before->port == now->port && before->host.starts_with(now->host + "."))
+    const std::optional<HostPort> recorded_addr = split_host_port(recorded);
+    const std::optional<HostPort> current_addr = split_host_port(self_.addr);
+    if (recorded_addr && current_addr && recorded_addr->port == current_addr->port &&
+        recorded_addr->host.starts_with(current_addr->host + "."))
       self_.addr = recorded;
   }
 
@@ -214,9 +215,9 @@ class Membership {
   // ---- addresses
   // Returns the address at which node `id` accepts peers, or "" if the address is unknown.
   [[nodiscard]] std::string peer_addr(NodeId id) const {
-    const auto known = member_addrs();
-    const auto found = known.find(id);
-    return found == known.end() ? std::string() : found->second;
+    const auto addrs = member_addrs();
+    const auto found = addrs.find(id);
+    return found == addrs.end() ? std::string() : found->second;
   }
   // Returns the address at which node `id` accepts clients, or "" if the address is unknown.
   [[nodiscard]] std::string client_addr(NodeId id) const {
@@ -300,8 +301,8 @@ class Membership {
   // without the membership checks, because a leader has already admitted it. Refusing the peer
   // could keep this node from ever receiving the newer record.
   [[nodiscard]] bool peer_has_newer_record(const Hello& hello) const {
-    const std::uint64_t ours = record_ ? record_->membership_version : 0;
-    return hello.membership_version > ours && !describe_cluster_mismatch(hello);
+    const std::uint64_t own_version = record_ ? record_->membership_version : 0;
+    return hello.membership_version > own_version && !describe_cluster_mismatch(hello);
   }
   // Restarts the timer after which forget_silent_peers() forgets the peer. A peer is never
   // forgotten if it already belongs to a cluster with our initial members. Otherwise this node
@@ -383,8 +384,8 @@ inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& h
   }
   if (auto problem = describe_cluster_mismatch(hello)) return problem;
   if (auto problem = why_peer_release_is_too_old(hello)) return problem;
-  const std::uint64_t known = known_incarnation(hello.node_id);
-  if (known == 0 || known == hello.incarnation) return std::nullopt;
+  const std::uint64_t expected_incarnation = known_incarnation(hello.node_id);
+  if (expected_incarnation == 0 || expected_incarnation == hello.incarnation) return std::nullopt;
   return node_name +
          " does not have the data directory that this cluster knows: it was wiped or replaced, "
          "so " +
@@ -404,11 +405,11 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
   // The hashes may differ within one cluster. A node that has joined hashes the members at the time
   // of its join, but a founder that starts late hashes the initial members. So accept the sender if
   // it has the same cluster id as a peer that is already accepted.
-  const bool is_cluster_of_founders =
+  const bool matches_accepted_peer =
       !hello.cluster_id.empty() &&
       std::any_of(peer_hellos_.begin(), peer_hellos_.end(),
                   [&](const auto& peer) { return peer.second.cluster_id == hello.cluster_id; });
-  if (is_cluster_of_founders) return std::nullopt;
+  if (matches_accepted_peer) return std::nullopt;
   return node_name + " has other cluster.initial_members than this node: use the same list " +
          "on every node";
 }
@@ -416,9 +417,9 @@ inline std::optional<std::string> Membership::describe_cluster_mismatch(const He
 // Records that a peer has refused this node, which usually means that this node has lost its data.
 // Ignores the refusal if the peer has no data and merely has a different list of founders.
 inline void Membership::on_refused_by_peer(const Hello& hello) {
-  const bool founds_another =
+  const bool is_founding_other_cluster =
       hello.empty && hello.cluster_id.empty() && hello.members_hash != self_.members_hash;
-  if (founds_another) return on_accepted_by_peer(hello.node_id);
+  if (is_founding_other_cluster) return on_accepted_by_peer(hello.node_id);
   peers_that_refused_us_.insert(hello.node_id);
   reset_peer_silence_timer(hello);
 }
@@ -455,9 +456,9 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     const auto peer = peer_hellos_.find(id);
     const bool is_self = id == self_.node_id;
     if ((!is_self && peer == peer_hellos_.end()) || info.state == MemberState::kRemoved) continue;
-    const Hello known = is_self ? make_hello(false, false) : peer->second;
-    if (info.incarnation != 0 && info.incarnation != known.incarnation) continue;
-    copy_from_hello(known, info);
+    const Hello hello = is_self ? make_hello(false, false) : peer->second;
+    if (info.incarnation != 0 && info.incarnation != hello.incarnation) continue;
+    copy_from_hello(hello, info);
   }
   if (record_ && next == *record_) return std::nullopt;
   ++next.membership_version;
@@ -500,20 +501,20 @@ inline std::map<NodeId, std::string> Membership::member_addrs() const {
 }
 
 inline raft::Configuration Membership::desired_configuration() const {
-  raft::Configuration roles;
-  if (!record_) return roles;
+  raft::Configuration configuration;
+  if (!record_) return configuration;
   for (const auto& [id, info] : record_->members) {
-    if (info.state == MemberState::kActive) roles.voters.push_back(id);
-    if (info.state == MemberState::kJoining) roles.learners.push_back(id);
+    if (info.state == MemberState::kActive) configuration.voters.push_back(id);
+    if (info.state == MemberState::kJoining) configuration.learners.push_back(id);
   }
-  return roles;
+  return configuration;
 }
 
 // Returns a refusal if another member already has the address of the joining node.
 inline std::optional<CallReply> Membership::refusal_if_address_taken(const Hello& hello) const {
   for (const auto& [id, info] : record_->members) {
-    const bool taken = id != hello.node_id && info.addr == hello.addr;
-    if (!taken || info.state == MemberState::kRemoved) continue;
+    const bool is_same_addr = id != hello.node_id && info.addr == hello.addr;
+    if (!is_same_addr || info.state == MemberState::kRemoved) continue;
     const std::string other = std::to_string(id.value);
     std::string problem = hello.addr + " is the address of node " + other;
     if (info.state == MemberState::kLeaving) {
@@ -553,7 +554,7 @@ inline CallReply Membership::make_join_reply(const Hello& hello) const {
                 ": use another node.id, or remove that node first (seshat leave " +
                 std::to_string(hello.node_id.value) + ")"};
   }
-  if (auto taken = refusal_if_address_taken(hello)) return *std::move(taken);
+  if (auto refusal = refusal_if_address_taken(hello)) return *std::move(refusal);
   if (auto problem = why_peer_release_is_too_old(hello))
     return {CallStatus::kRefused, *std::move(problem)};
   if (peer_shard_count_differs(hello)) {
@@ -600,8 +601,9 @@ inline ClusterMembership Membership::record_with_member_state(NodeId id, MemberS
                                                               std::uint64_t time_ms) const {
   ClusterMembership next = *record_;
   NodeInfo& info = next.members.at(id);
-  const bool votes = info.state == MemberState::kActive || state == MemberState::kActive;
-  if (votes && info.promoted_at_ms == 0) info.promoted_at_ms = time_ms;
+  const bool is_or_becomes_voter =
+      info.state == MemberState::kActive || state == MemberState::kActive;
+  if (is_or_becomes_voter && info.promoted_at_ms == 0) info.promoted_at_ms = time_ms;
   info.state = state;
   ++next.membership_version;
   return next;

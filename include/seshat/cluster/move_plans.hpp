@@ -28,13 +28,13 @@ inline constexpr std::string_view kSplitsDatabase0ErrorPrefix =
 inline constexpr std::string_view kSeparatesDatabasesErrorPrefix =
     "this puts databases into different shards";
 
-// Returns the lowest group id that is neither in the map nor in `taken`.
-[[nodiscard]] inline GroupId unused_group_id(const ShardMap& map, std::set<GroupId> taken = {}) {
-  taken.merge(key_owning_groups(map));
-  taken.insert(map.retired.begin(), map.retired.end());
-  for (const GroupInfo& group : all_groups_of(map)) taken.insert(group.id);
+// Returns the lowest group id that is neither in the map nor in `used_ids`.
+[[nodiscard]] inline GroupId unused_group_id(const ShardMap& map, std::set<GroupId> used_ids = {}) {
+  used_ids.merge(key_owning_groups(map));
+  used_ids.insert(map.retired.begin(), map.retired.end());
+  for (const GroupInfo& group : all_groups_of(map)) used_ids.insert(group.id);
   GroupId id;
-  while (taken.contains(id)) ++id.value;
+  while (used_ids.contains(id)) ++id.value;
   return id;
 }
 
@@ -62,13 +62,13 @@ namespace detail {
   return found == map.shards.end() ? KeySet{} : found->owned_keys();
 }
 
-// Returns the id of a reusable empty shard that is not in `taken`, or else an id for a new shard.
+// Returns the id of a reusable empty shard that is not in `used_ids`, or else an id for a new shard.
 [[nodiscard]] inline GroupId pick_empty_or_new_shard(const ShardMap& map,
-                                                     const std::set<GroupId>& taken) {
+                                                     const std::set<GroupId>& used_ids) {
   for (const GroupInfo& shard : map.shards) {
-    if (!shard.owns_keys() && !shard.is_abandoned && !taken.contains(shard.id)) return shard.id;
+    if (!shard.owns_keys() && !shard.is_abandoned && !used_ids.contains(shard.id)) return shard.id;
   }
-  return unused_group_id(map, taken);
+  return unused_group_id(map, used_ids);
 }
 
 // Divides `count` key units (slots or databases), starting at `first`, evenly among `shards`. Each
@@ -78,20 +78,20 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
                                  const std::set<GroupId>& shards,
                                  std::map<GroupId, KeySet>& incoming_keys) {
   // How many more slots or databases each shard may own.
-  std::map<GroupId, std::size_t> room;
-  const auto start_of = [&](std::size_t i) {
+  std::map<GroupId, std::size_t> quotas;
+  const auto first_unit_of = [&](std::size_t i) {
     return (i * count + shards.size() - 1) / shards.size();
   };
   for (std::size_t i = 0; const GroupId id : shards) {
-    room[id] = count < shards.size() ? 1 : start_of(i + 1) - start_of(i);
+    quotas[id] = count < shards.size() ? 1 : first_unit_of(i + 1) - first_unit_of(i);
     ++i;
   }
   std::vector<KeyUnit> surplus;
   for (KeyUnit unit = first; unit < first + count; ++unit) {
-    std::size_t& left = room[routing.shard_of(unit)];
-    left == 0 ? surplus.push_back(unit) : void(--left);
+    std::size_t& quota = quotas[routing.shard_of(unit)];
+    quota == 0 ? surplus.push_back(unit) : void(--quota);
   }
-  auto next = room.begin();
+  auto next = quotas.begin();
   for (const KeyUnit unit : surplus) {
     while (next->second == 0) ++next;
     --next->second;
@@ -120,9 +120,9 @@ inline void distribute_key_units(const RoutingTable& routing, KeyUnit first, Key
   distribute_key_units(routing, 0, kSlotCount,
                        database_0_shards.empty() ? shards : database_0_shards, incoming_keys);
   if (request.keeps_database_0 && shards.size() > 1) shards.erase(*database_0_shards.begin());
-  const auto round = static_cast<KeyUnit>(shards.size());
-  for (KeyUnit first = key_unit_of(1, 0); first < kKeyUnitCount; first += round)
-    distribute_key_units(routing, first, std::min(round, kKeyUnitCount - first), shards,
+  const auto units_per_round = static_cast<KeyUnit>(shards.size());
+  for (KeyUnit first = key_unit_of(1, 0); first < kKeyUnitCount; first += units_per_round)
+    distribute_key_units(routing, first, std::min(units_per_round, kKeyUnitCount - first), shards,
                          incoming_keys);
   return incoming_keys;
 }
@@ -196,9 +196,9 @@ inline void cancel_plan(MovePlan& plan) {
 // Gives the plan's next move a new destination shard. Cancels the plan if no group id is left.
 inline void replace_target_shard(ShardMap& map, std::set<GroupId> unusable_shards) {
   unusable_shards.merge(key_owning_groups(map));
-  const GroupId other = pick_empty_or_new_shard(map, unusable_shards);
-  if (other.value >= kMaxGroups) return cancel_plan(*map.plan);
-  map.plan->targets.front().to = other;
+  const GroupId replacement = pick_empty_or_new_shard(map, unusable_shards);
+  if (replacement.value >= kMaxGroups) return cancel_plan(*map.plan);
+  map.plan->targets.front().to = replacement;
 }
 
 // Commits or cancels the current move. If `has_moved`, the destination shard gets the keys.
@@ -215,9 +215,9 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
   set_shard_keys(map, move.from, keys_owned_by_shard(map, move.from) - move.keys, epoch);
   map.routing_epoch = epoch;
   plan.moved_units += static_cast<std::uint32_t>(move.keys.to_bitset().count());
-  KeySet& left = plan.targets.front().keys;
-  left = left - move.keys;
-  if (left.empty()) plan.targets.erase(plan.targets.begin());
+  KeySet& remaining_keys = plan.targets.front().keys;
+  remaining_keys = remaining_keys - move.keys;
+  if (remaining_keys.empty()) plan.targets.erase(plan.targets.begin());
 }
 
 }  // namespace detail
@@ -226,33 +226,33 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
 // that fulfils the request, as in "plan 17". Returns nullopt if `map` must be changed first.
 [[nodiscard]] inline std::optional<CallReply> reply_for_move_request(const ShardMap& map,
                                                                      const AdminRequest& request) {
-  const bool cancels = request.action == AdminAction::kCancelMoves;
+  const bool is_cancel = request.action == AdminAction::kCancelMoves;
   if (request.action == AdminAction::kMove &&
       (!request.keys || request.keys->empty() || !request.keys->is_valid()))
     return CallReply{CallStatus::kRefused, "the request names no keys"};
   if (has_pending_key_moves(map)) {
-    if (cancels && !map.plan->targets.empty()) return std::nullopt;
-    if (cancels ||
+    if (is_cancel && !map.plan->targets.empty()) return std::nullopt;
+    if (is_cancel ||
         (!map.plan->is_cancelled && map.plan->goal == detail::describe_move_request(request)))
       return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
     return CallReply{CallStatus::kRefused,
                      "another change is under way (" + map.plan->goal +
                          "): wait for it, or end it with seshat reshard --cancel"};
   }
-  if (cancels && map.plan && map.plan->is_cancelled)
+  if (is_cancel && map.plan && map.plan->is_cancelled)
     return CallReply{CallStatus::kAccepted, "plan " + std::to_string(map.plan->number)};
-  if (cancels) return CallReply{CallStatus::kAccepted, "nothing is moving"};
+  if (is_cancel) return CallReply{CallStatus::kAccepted, "nothing is moving"};
   const Result<ShardMap> next = detail::map_with_move_plan(map, request);
   if (!next) return CallReply{CallStatus::kRefused, next.error().text};
   if (!has_pending_key_moves(*next))
     return CallReply{CallStatus::kAccepted, std::string(kNothingToMoveMessage)};
   if (request.force || script_key_scope_of(*next) <= script_key_scope_of(map)) return std::nullopt;
-  const std::string change(script_key_scope_of(*next) == KeyScope::Kind::kSlot
-                               ? kSplitsDatabase0ErrorPrefix
-                               : kSeparatesDatabasesErrorPrefix);
+  const std::string error_prefix(script_key_scope_of(*next) == KeyScope::Kind::kSlot
+                                     ? kSplitsDatabase0ErrorPrefix
+                                     : kSeparatesDatabasesErrorPrefix);
   return CallReply{
       CallStatus::kRefused,
-      change + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
+      error_prefix + ", so that some commands will fail (docs/shards.md); FORCE does it anyway"};
 }
 
 // Returns the next key move of `map.plan`. Leaves the move's `number` and `sender` unset. The plan
@@ -266,13 +266,13 @@ inline void commit_or_cancel_move(ShardMap& map, bool has_moved, std::uint64_t e
     if (units.none()) continue;
     const bool is_divisible =
         wanted.slots.empty() || script_key_scope_of(map) == KeyScope::Kind::kSlot;
-    std::size_t left =
+    std::size_t units_left =
         std::max<std::size_t>(units.count() >> (is_divisible ? map.plan->failures : 0), 1);
     Move move{.from = shard.id, .to = to};
-    for (KeyUnit unit = 0; left != 0; ++unit) {
+    for (KeyUnit unit = 0; units_left != 0; ++unit) {
       if (!units[unit]) continue;
       move.keys.append(unit);
-      --left;
+      --units_left;
     }
     return move;
   }
@@ -294,46 +294,46 @@ struct PlannerInputs {
 
 // Advances the resharding plan in `map` by one state transition, if possible. If a shard is added,
 // the caller must choose the new shard's replicas.
-inline void advance_plan(ShardMap& map, const PlannerInputs& view) {
-  if (!view.request && !has_pending_key_moves(map)) return;
-  const KeyScope::Kind rules = script_key_scope_of(map);
-  const bool is_requested = view.request && !reply_for_move_request(map, *view.request);
-  if (is_requested && view.request->action == AdminAction::kCancelMoves) {
+inline void advance_plan(ShardMap& map, const PlannerInputs& inputs) {
+  if (!inputs.request && !has_pending_key_moves(map)) return;
+  const KeyScope::Kind old_key_scope = script_key_scope_of(map);
+  const bool is_requested = inputs.request && !reply_for_move_request(map, *inputs.request);
+  if (is_requested && inputs.request->action == AdminAction::kCancelMoves) {
     detail::cancel_plan(*map.plan);
   } else if (is_requested) {
-    map = *detail::map_with_move_plan(map, *view.request);
-    map.plan->number = view.epoch;
+    map = *detail::map_with_move_plan(map, *inputs.request);
+    map.plan->number = inputs.epoch;
   } else if (map.move && map.move->decision == Move::Decision::kNone) {
     using State = MoveReport::State;
     const Move& move = *map.move;
-    const bool is_reported = view.report.move == move.number;
-    const State state = is_reported ? view.report.state : State::kCopying;
+    const bool is_reported = inputs.report.move == move.number;
+    const State state = is_reported ? inputs.report.state : State::kCopying;
     const bool is_wanted = !map.plan->is_cancelled && !detail::is_shard_abandoned(map, move.to);
     // Check that the node that sends the keys is still working on this move. The sender must be
     // reachable. It must also have reported on the move, or still lead the source shard, because a
     // reachable node with a stalled disk may never learn of the move.
-    const bool has_sender =
-        view.can_reach(move.sender) && (is_reported || view.leader_of(move.from) == move.sender);
+    const bool has_sender = inputs.can_reach(move.sender) &&
+                            (is_reported || inputs.leader_of(move.from) == move.sender);
     if (state != State::kCopying || !is_wanted || !has_sender)
-      detail::commit_or_cancel_move(map, state == State::kComplete && is_wanted, view.epoch);
+      detail::commit_or_cancel_move(map, state == State::kComplete && is_wanted, inputs.epoch);
   } else if (map.move) {
-    if (view.finished_move_number == map.move->number) map.move.reset();
+    if (inputs.finished_move_number == map.move->number) map.move.reset();
   } else if (has_pending_key_moves(map) &&
-             view.unusable_shards.contains(map.plan->targets.front().to)) {
-    detail::replace_target_shard(map, view.unusable_shards);
+             inputs.unusable_shards.contains(map.plan->targets.front().to)) {
+    detail::replace_target_shard(map, inputs.unusable_shards);
   } else if (has_pending_key_moves(map)) {
     Move move = next_move(map);
-    move.number = view.epoch;
-    move.sender = view.leader_of(move.from);
+    move.number = inputs.epoch;
+    move.sender = inputs.leader_of(move.from);
     if (std::ranges::count(all_groups_of(map), move.to, &GroupInfo::id) == 0) {
       map.shards.push_back({.id = move.to, .is_placed = true});
       std::ranges::sort(map.shards, {}, &GroupInfo::id);
-    } else if (move.sender != NodeId{} && view.can_reach(move.sender) &&
-               view.leader_of(move.to) != NodeId{}) {
+    } else if (move.sender != NodeId{} && inputs.can_reach(move.sender) &&
+               inputs.leader_of(move.to) != NodeId{}) {
       map.move = move;
     }
   }
-  if (script_key_scope_of(map) != rules) map.routing_epoch = map.rules_since = view.epoch;
+  if (script_key_scope_of(map) != old_key_scope) map.routing_epoch = map.rules_since = inputs.epoch;
 }
 
 }  // namespace seshat::move_plans

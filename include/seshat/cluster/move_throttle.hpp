@@ -84,30 +84,33 @@ class MoveThrottle {
 
   // Ends the current measurement period, and returns the client traffic during that period.
   [[nodiscard]] PeriodTraffic end_measurement_period(std::uint64_t now_ms,
-                                                     const ClientActivity& now) {
+                                                     const ClientActivity& at_end) {
     // The difference is clamped at 0, because CONFIG RESETSTAT resets the counters.
-    const auto since = [](std::uint64_t from, std::uint64_t to) {
+    const auto increase = [](std::uint64_t from, std::uint64_t to) {
       return static_cast<double>(to - std::min(from, to));
     };
-    const ClientActivity began = std::exchange(activity_at_period_begin_, now).value_or(now);
+    const ClientActivity at_start =
+        std::exchange(activity_at_period_begin_, at_end).value_or(at_end);
     const std::uint64_t began_ms = std::exchange(period_began_at_ms_, now_ms).value_or(now_ms);
-    return {since(began_ms, now_ms),
-            since(began.requests + std::exchange(migration_log_entry_count_, 0), now.requests),
-            since(began.replies, now.replies), since(began.latency_us, now.latency_us)};
+    return {
+        increase(began_ms, now_ms),
+        increase(at_start.requests + std::exchange(migration_log_entry_count_, 0), at_end.requests),
+        increase(at_start.replies, at_end.replies),
+        increase(at_start.latency_us, at_end.latency_us)};
   }
 
   // Begins the next measurement period. A normal period is a pause followed by copying. A baseline
   // period copies nothing, so that it measures the undisturbed client traffic.
-  void begin_measurement_period(std::uint64_t now_ms, const PeriodTraffic& ended) {
+  void begin_measurement_period(std::uint64_t now_ms, const PeriodTraffic& last_period) {
     std::uint64_t pause_ms = 0;
     if (pause_ends_at_ms_ == period_ends_at_ms_) {  // a baseline period has just ended
-      baseline_traffic_.add(ended);
+      baseline_traffic_.add(last_period);
       periods_since_baseline_ = 0;
-    } else if (ended.has_clients() || baseline_traffic_.has_clients()) {
+    } else if (last_period.has_clients() || baseline_traffic_.has_clients()) {
       const bool needs_baseline = !baseline_traffic_.has_clients() ||
                                   ++periods_since_baseline_ == kMaxPeriodsBetweenBaselines;
       pause_ms = needs_baseline ? kBaselinePauseMs
-                                : next_pause_duration_ms(ended, now_ms - pause_ends_at_ms_);
+                                : next_pause_duration_ms(last_period, now_ms - pause_ends_at_ms_);
     }
     pause_ends_at_ms_ = now_ms + pause_ms;
     period_ends_at_ms_ = pause_ends_at_ms_ + (pause_ms == kBaselinePauseMs ? 0 : kWorkPeriodMs);
@@ -128,9 +131,9 @@ class MoveThrottle {
   // Returns how long to pause so that clients run at kTargetClientSpeedRatio of their normal speed.
   // For example, if copying has delayed the clients by 75 ms, copying plus pause must last 500 ms.
   // The delay is then 15% of the total.
-  [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& ended,
+  [[nodiscard]] std::uint64_t next_pause_duration_ms(const PeriodTraffic& last_period,
                                                      std::uint64_t worked_ms) const {
-    const double lost_ms = ended.duration_ms * (1 - relative_client_speed(ended));
+    const double lost_ms = last_period.duration_ms * (1 - relative_client_speed(last_period));
     const double pause_ms =
         lost_ms / (1 - kTargetClientSpeedRatio) - static_cast<double>(worked_ms);
     return static_cast<std::uint64_t>(std::clamp<double>(pause_ms, 0, kBaselinePauseMs));

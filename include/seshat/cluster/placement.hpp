@@ -78,8 +78,8 @@ class Placement {
     std::optional<AdminRequest> key_move_request = {};
   };
 
-  explicit Placement(Dependencies environment)
-      : dependencies_(std::move(environment)),
+  explicit Placement(Dependencies dependencies)
+      : dependencies_(std::move(dependencies)),
         preferred_leader_enforcer_(dependencies_.status_of) {}
 
   // Registers this node's Replica object of a group. Call it for each group in the shard map.
@@ -123,10 +123,10 @@ class Placement {
   // while this node's shard map is up to date.
   void reconcile_members(Replica& replica);
   // Transfers leadership to the group's preferred leader; see PreferredLeaderEnforcer::tick(), also
-  // for `is_unused`. If this node is cut off from some peers, transfers leadership to a fully
+  // for `has_no_writes`. If this node is cut off from some peers, transfers leadership to a fully
   // connected voter instead. Otherwise the leaders of different groups might be unable to reach
   // each other.
-  void transfer_to_preferred_leader(Replica& replica, bool is_unused) {
+  void transfer_to_preferred_leader(Replica& replica, bool has_no_writes) {
     if (!shard_map_) return;
     const GroupInfo* info =
         is_on_selected_nodes(replica.group()) ? shard_map_entry(replica.group()) : nullptr;
@@ -143,7 +143,7 @@ class Placement {
     }
     const bool must_transfer = is_self_partially_partitioned() && replica.raft().is_leader();
     if (must_transfer) preferred = pick_fully_connected_voter(replica);
-    preferred_leader_enforcer_.tick(replica, preferred, is_unused, dependencies_.clock.now_ms(),
+    preferred_leader_enforcer_.tick(replica, preferred, has_no_writes, dependencies_.clock.now_ms(),
                                     info != nullptr ? info->preferred_in : 0, must_transfer);
   }
 
@@ -170,8 +170,8 @@ class Placement {
   void on_move_finished(std::uint64_t move) { last_finished_move_number_ = move; }
 
   // ---- reports
-  // Adds the reachable voters and the state of the shards to `own`, this node's status report.
-  void add_shard_state_to(NodeStatus& own) const;
+  // Adds the reachable voters and the state of the shards to `own_status`, this node's status report.
+  void add_shard_state_to(NodeStatus& own_status) const;
   // Records the status that node `from` has reported. Call it for this node's own status, too.
   void on_peer_status(NodeId from, const NodeStatus& status);
   // Returns whether the local replicas, their members or their leadership have changed since the
@@ -209,7 +209,7 @@ class Placement {
   // this node has no replica.
   [[nodiscard]] std::uint64_t local_replica_generation(GroupId group) const {
     if (!is_on_selected_nodes(group)) return 1;
-    return shard_state(group).has_replica ? shard_state(group).replicas_created : 0;
+    return shard_state(group).has_replica ? shard_state(group).replica_generation : 0;
   }
   [[nodiscard]] bool has_local_replica(GroupId group) const {
     return local_replica_generation(group) != 0;
@@ -272,7 +272,7 @@ class Placement {
     // State computed by refresh_shard_states()
     bool has_replica = false;
     bool is_self_removed = false;
-    std::uint64_t replicas_created = 0;
+    std::uint64_t replica_generation = 0;
     Leadership remote_leadership;  // the reported leader, used while this node has no replica
     std::uint64_t had_quorum_at_ms = 0;
     // When the shard last had a leader. This time is also refreshed while the system group has no
@@ -332,12 +332,12 @@ class Placement {
   void update_placement(ShardMap& map, const OperatorOverrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] ReplicaHosts without_dead_hosts(const ReplicaHosts& hosts,
-                                                std::size_t needed) const;
+                                                std::size_t min_host_count) const;
   [[nodiscard]] MoveStatus key_move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
   void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId id,
-                                                          Index required) const;
+                                                          Index required_index) const;
   [[nodiscard]] ClusterShard describe_shard(const GroupInfo& info) const;
   // Returns the shard's leader, term and quorum state according to other nodes' status reports.
   [[nodiscard]] Leadership reported_leadership(const ShardState& shard) const;
@@ -404,10 +404,10 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
 inline void Placement::abandon_leaderless_empty_shards(ShardMap& map) const {
   for (GroupInfo& info : map.shards) {
     if (!is_on_selected_nodes(info.id) || !is_empty_and_leaderless(shard_state(info.id))) continue;
-    const bool blocks = !map.leaving.empty() || key_owning_groups(map).contains(info.id) ||
-                        (map.move && map.move->from == info.id);
-    if (blocks && dependencies_.clock.now_ms() >=
-                      shard_state(info.id).had_leader_at_ms + kAbandonEmptyShardAfterMs)
+    const bool blocks_change = !map.leaving.empty() || key_owning_groups(map).contains(info.id) ||
+                               (map.move && map.move->from == info.id);
+    if (blocks_change && dependencies_.clock.now_ms() >=
+                             shard_state(info.id).had_leader_at_ms + kAbandonEmptyShardAfterMs)
       info.is_abandoned = true;
   }
 }
@@ -448,16 +448,17 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
 // at a time, and only while the cluster is stable. Empty shards are not rebalanced.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
   const std::set<GroupId> owners = key_owning_groups(map);
-  ShardMap used{{}, map.replication_factor};
-  ShardMap spare = used;
+  ShardMap with_keys{{}, map.replication_factor};
+  ShardMap without_keys = with_keys;
   for (const GroupInfo& shard : map.shards) {
-    if (shard.is_placed) (owners.contains(shard.id) ? used : spare).shards.push_back(shard);
+    if (shard.is_placed)
+      (owners.contains(shard.id) ? with_keys : without_keys).shards.push_back(shard);
   }
   const auto copy_back = [&](const ShardMap& from) {
     for (const GroupInfo& shard : from.shards)
       *std::ranges::find(map.shards, shard.id, &GroupInfo::id) = shard;
   };
-  for (ShardMap* part : {&used, &spare}) {
+  for (ShardMap* part : {&with_keys, &without_keys}) {
     restore_replication_factor(*part, hosts);
     copy_back(*part);
   }
@@ -468,31 +469,31 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
                             return members_match_shard_map(each) || is_empty_and_leaderless(each);
                           }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
-  const bool has_changed = is_stable ? rebalance_one_replica(used, hosts)
+  const bool has_changed = is_stable ? rebalance_one_replica(with_keys, hosts)
                                      : !shard_map_ || map.shards != shard_map_->shards ||
                                            owners != key_owning_groups(*shard_map_);
-  if (has_changed) balance_preferred_leaders(used.shards);
-  for (GroupInfo& shard : used.shards) {
+  if (has_changed) balance_preferred_leaders(with_keys.shards);
+  for (GroupInfo& shard : with_keys.shards) {
     if (is_on_selected_nodes(shard.id)) continue;  // set `founders` only for new shards
     for (const NodeId node : shard.replicas)
       shard.founders[node] = dependencies_.membership.record()->members.at(node).incarnation;
   }
-  copy_back(used);
+  copy_back(with_keys);
 }
 
 // Returns `hosts` without the nodes that have been unreachable for `replace_after_ms`. Those nodes
 // stay cluster members, and get new replicas when they return. Returns all hosts if a shard with
-// keys has no leader, or if fewer than `needed` hosts are usable.
+// keys has no leader, or if fewer than `min_host_count` hosts are usable.
 inline ReplicaHosts Placement::without_dead_hosts(const ReplicaHosts& hosts,
-                                                  std::size_t needed) const {
-  const auto is_led = [this](const ShardState& shard) {
+                                                  std::size_t min_host_count) const {
+  const auto is_led_or_empty = [this](const ShardState& shard) {
     return leader(shard.id()) != NodeId{} || is_empty_and_leaderless(shard);
   };
   const auto can_replace = [](const auto& host) {
     return host.second.is_reachable && host.second.has_disk_space;
   };
-  if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shard_states_, is_led) ||
-      static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < needed)
+  if (last_reachable_at_ms_.empty() || !std::ranges::all_of(shard_states_, is_led_or_empty) ||
+      static_cast<std::size_t>(std::ranges::count_if(hosts, can_replace)) < min_host_count)
     return hosts;
   ReplicaHosts live_hosts = hosts;
   for (const auto& [node, at_ms] : last_reachable_at_ms_) {
@@ -554,9 +555,10 @@ inline void Placement::choose_recovery_nodes(ShardMap& map, const ReplicaHosts& 
     std::tuple<Index, bool, NodeId> newest;
     for (const auto& [node, host] : hosts) {
       if (node != self_id() && !dependencies_.status_of(node)) return;
-      const auto holder = shard.replica_reports.find(node);
-      if (holder == shard.replica_reports.end()) continue;
-      newest = std::max(newest, {holder->second.commit_index, holder->second.wants_recovery, node});
+      const auto replica_report = shard.replica_reports.find(node);
+      if (replica_report == shard.replica_reports.end()) continue;
+      newest = std::max(newest, {replica_report->second.commit_index,
+                                 replica_report->second.wants_recovery, node});
     }
     if (!std::get<bool>(newest)) continue;
     if (info.survivor == NodeId{}) info.survivor = std::get<NodeId>(newest);
@@ -602,14 +604,14 @@ inline void Placement::reconcile_members(Replica& replica) {
   if (!shard_map_ || !is_leader_with_committed_config(raft) || now_ms < shard.next_check_at_ms)
     return;
   shard.next_check_at_ms = now_ms + kReconcileIntervalMs;
-  const Index required = std::exchange(shard.commit_index_at_last_check, raft.commit_index());
+  const Index required_index = std::exchange(shard.commit_index_at_last_check, raft.commit_index());
   const std::vector<NodeId>& wanted = shard_map_entry(shard.id())->replicas;
   std::vector<NodeId> voters = raft.configuration().voters;
   std::vector<NodeId> added;
   std::ranges::set_difference(wanted, voters, std::back_inserter(added));
   if (raft.configuration().learners != added) return (void)replica.change_members(voters, added);
   if (voters == wanted) return;
-  std::vector<NodeId> ready = members_ready_to_vote(raft, shard.id(), required);
+  std::vector<NodeId> ready = members_ready_to_vote(raft, shard.id(), required_index);
   std::erase_if(ready, [&](NodeId node) { return !contains_node(wanted, node); });
   if (!std::ranges::includes(ready, added) || ready.size() < raft::majority_of(wanted.size()))
     return;
@@ -649,7 +651,7 @@ inline NodeId Placement::choose_leader_by_priority(const Replica& replica, NodeI
 // recently stalled is chosen only as a last resort.
 inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) const {
   std::vector<NodeId> healthy_voters;
-  NodeId last_choice = self_id();
+  NodeId fallback_voter = self_id();
   for (const NodeId voter : replica.raft().configuration().voters) {
     if (voter == self_id() || !dependencies_.can_reach(voter)) continue;
     if (replica.is_on_selected_nodes() &&
@@ -658,22 +660,22 @@ inline NodeId Placement::pick_fully_connected_voter(const Replica& replica) cons
     const std::optional<NodeStatus> status = dependencies_.status_of(voter);
     if (!status || status->reached.empty() || status->has_cut_link || status->disk_low) continue;
     if (!status->disk_has_stalled) healthy_voters.push_back(voter);
-    last_choice = voter;
+    fallback_voter = voter;
   }
   return healthy_voters.empty()
-             ? last_choice
+             ? fallback_voter
              : healthy_voters[dependencies_.clock.now_ms() / 1000 % healthy_voters.size()];
 }
 
 // Returns the members that are ready to vote, sorted by id. A member is ready if its log reaches
-// the index `required`. The member must also have applied the shard's configuration and the system
+// the index `required_index`. The member must also have applied the shard's configuration and the system
 // group's log.
 inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& raft, GroupId id,
-                                                            Index required) const {
+                                                            Index required_index) const {
   std::vector<NodeId> ready = {self_id()};
   for (const raft::PeerStatus& peer : raft.peers()) {
     const std::optional<NodeStatus> status = dependencies_.status_of(peer.id);
-    if (!status || !peer.reachable || peer.match_index < required) continue;
+    if (!status || !peer.reachable || peer.match_index < required_index) continue;
     const auto has_applied = [&](GroupId group, Index index) {
       const auto found = std::ranges::find(status->groups, group, &GroupStatus::group);
       return found != status->groups.end() && found->applied_index >= index &&
@@ -690,10 +692,11 @@ inline std::vector<NodeId> Placement::members_ready_to_vote(const raft::Raft& ra
 
 // ---- Reports ------------------------------------------------------------------------------------
 
-inline void Placement::add_shard_state_to(NodeStatus& own) const {
-  std::ranges::copy_if(cluster_voters(), std::back_inserter(own.reached), dependencies_.can_reach);
-  own.has_cut_link = is_self_partially_partitioned();
-  for (GroupStatus& status : own.groups) {
+inline void Placement::add_shard_state_to(NodeStatus& own_status) const {
+  std::ranges::copy_if(cluster_voters(), std::back_inserter(own_status.reached),
+                       dependencies_.can_reach);
+  own_status.has_cut_link = is_self_partially_partitioned();
+  for (GroupStatus& status : own_status.groups) {
     if (!is_on_selected_nodes(status.group)) continue;
     const raft::Raft& raft = shard_state(status.group).replica->raft();
     status.lacks_replica = !has_local_replica(status.group);
@@ -736,15 +739,16 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
 
 inline bool Placement::poll_own_status_changed() {
   if (shard_states_.empty()) return false;
-  std::vector<std::uint64_t> state = {system_group_applied_index().value};
+  std::vector<std::uint64_t> fingerprint = {system_group_applied_index().value};
   for (const ShardState& shard : shard_states_) {
     const raft::Raft& raft = shard.replica->raft();
     const bool has_applied_members = raft.last_applied() >= raft.configuration_index();
-    state.insert(state.end(), {local_replica_generation(shard.id()),
-                               is_leader_with_committed_config(raft) ? 1U : 0U,
-                               has_applied_members ? raft.configuration_index().value : 0});
+    fingerprint.insert(
+        fingerprint.end(),
+        {local_replica_generation(shard.id()), is_leader_with_committed_config(raft) ? 1U : 0U,
+         has_applied_members ? raft.configuration_index().value : 0});
   }
-  return std::exchange(last_status_fingerprint_, state) != state;
+  return std::exchange(last_status_fingerprint_, fingerprint) != fingerprint;
 }
 
 // Detects a partial partition: a peer can reach some node that this node can't. A node counts as
@@ -754,13 +758,14 @@ inline void Placement::detect_partial_partition() {
   const auto is_reporting = [this](NodeId node) {
     return dependencies_.can_reach(node) && reachable_nodes_by_peer_.contains(node);
   };
-  const bool is_cut = std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
-    return other.first != self_id() && is_reporting(other.first) &&
-           !std::ranges::all_of(other.second, is_reporting);
-  });
+  const bool has_broken_link =
+      std::ranges::any_of(reachable_nodes_by_peer_, [&](const auto& other) {
+        return other.first != self_id() && is_reporting(other.first) &&
+               !std::ranges::all_of(other.second, is_reporting);
+      });
   partitioned_since_ms_ =
-      is_cut ? std::optional(partitioned_since_ms_.value_or(dependencies_.clock.now_ms()))
-             : std::nullopt;
+      has_broken_link ? std::optional(partitioned_since_ms_.value_or(dependencies_.clock.now_ms()))
+                      : std::nullopt;
 }
 
 inline std::vector<GroupId> Placement::refresh_shard_states() {
@@ -789,7 +794,7 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
     remote_leadership.lacks_quorum =
         now_ms - shard.had_quorum_at_ms > raft.config().election_timeout_max_ms;
     if (has_replica == shard.has_replica && remote_leadership == shard.remote_leadership) continue;
-    if (has_replica) ++shard.replicas_created;
+    if (has_replica) ++shard.replica_generation;
     shard.has_replica = has_replica;
     shard.remote_leadership = remote_leadership;
     changed.push_back(shard.id());
@@ -798,18 +803,20 @@ inline std::vector<GroupId> Placement::refresh_shard_states() {
 }
 
 inline Leadership Placement::reported_leadership(const ShardState& shard) const {
-  const bool is_led = shard.last_leader_still_leads && shard.last_leader != self_id();
-  if (is_led && dependencies_.can_reach(shard.last_leader)) return {shard.last_leader, shard.term};
+  const bool has_remote_leader = shard.last_leader_still_leads && shard.last_leader != self_id();
+  if (has_remote_leader && dependencies_.can_reach(shard.last_leader))
+    return {shard.last_leader, shard.term};
   const std::vector<NodeId>& voters = shard.members.voters;
-  const auto reached =
+  const auto reachable_count =
       static_cast<std::size_t>(std::ranges::count_if(voters, dependencies_.can_reach));
   // Report a lost quorum only if this node is a voter and is not leaving the cluster. A leaving
   // node loses its connections, so healthy peers would appear to be down.
   const bool is_remaining_voter =
       !is_node_leaving(self_id()) && contains_node(this->cluster_voters(), self_id());
-  return {{},
-          shard.term,
-          is_remaining_voter && !voters.empty() && reached < raft::majority_of(voters.size())};
+  return {
+      {},
+      shard.term,
+      is_remaining_voter && !voters.empty() && reachable_count < raft::majority_of(voters.size())};
 }
 
 inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
@@ -827,7 +834,7 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
   shard.leader = shard_state(info.id).last_leader;
   shard.replicas = shard_state(info.id).members.voters;
   if (!shard.replicas.empty()) return shard;
-  for (const auto& [node, holder] : shard_state(info.id).replica_reports)
+  for (const auto& [node, replica_report] : shard_state(info.id).replica_reports)
     shard.replicas.push_back(node);
   return shard;
 }

@@ -149,10 +149,10 @@ class PreferredLeaderEnforcer {
       : lookup_node_status_(std::move(status_of)) {}
 
   // Transfers leadership to `preferred_node` once that node is ready. Call it every tick for each
-  // shard. `is_unused` means that no client has written to the shard, so a transfer disturbs
+  // shard. `has_no_writes` means that no client has written to the shard, so a transfer disturbs
   // nobody. `preferred_in` is the shard map epoch in which an operator last chose the leader.
   // `is_urgent` skips the waiting period, as an operator's request does.
-  void tick(Replica& replica, NodeId preferred_node, bool is_unused, std::uint64_t now_ms,
+  void tick(Replica& replica, NodeId preferred_node, bool has_no_writes, std::uint64_t now_ms,
             std::uint64_t preferred_in = 0, bool is_urgent = false) {
     const raft::Raft& raft = replica.raft();
     if (!raft.is_leader()) {
@@ -174,7 +174,7 @@ class PreferredLeaderEnforcer {
       transfer.healthy_since_ms = now_ms;
       return;
     }
-    const bool is_due = is_unused || transfer.is_requested || transfer.has_preference_changed ||
+    const bool is_due = has_no_writes || transfer.is_requested || transfer.has_preference_changed ||
                         now_ms - transfer.healthy_since_ms >= kMinHealthyBeforeTransferMs;
     if (!is_due) return;
     replica.request_leadership_transfer(preferred_node);

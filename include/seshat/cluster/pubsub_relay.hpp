@@ -104,14 +104,14 @@ class PubSubRelay {
 
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
-  // Delivers a Pub/Sub message from the log entry `entry` to this node's subscribers. `after` is
+  // Delivers a Pub/Sub message from the log entry `entry` to this node's subscribers. `predecessor` is
   // the id of its predecessor, which must be delivered first.
-  void deliver_message_from_log(GroupId group, Index entry, PubSubMessageId after, bool is_sharded,
-                                std::string_view channel, std::string_view text) {
+  void deliver_message_from_log(GroupId group, Index entry, PubSubMessageId predecessor,
+                                bool is_sharded, std::string_view channel, std::string_view text) {
     const PubSubMessageId id{script_publisher_id(group), entry.value};
     if (!has_subscribers()) return reorder_buffer_.mark_handled(id);
-    if (after.source != self_id_ && !host_.is_connected(after.source)) after = {};
-    if (reorder_buffer_.pass_through_or_queue(id, after, is_sharded, channel, text)) {
+    if (predecessor.source != self_id_ && !host_.is_connected(predecessor.source)) predecessor = {};
+    if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, text)) {
       subscribers_->deliver(is_sharded, channel, text);
     }
   }
@@ -265,9 +265,9 @@ class PubSubRelay {
     for (auto each = pending_queries_.lower_bound(number); each != pending_queries_.end();) {
       number = each->first;
       if (each->second.awaited_peers.empty() || clock_.now_ms() >= each->second.deadline_ms) {
-        const PeerQuery ended = std::move(each->second);
+        const PeerQuery query = std::move(each->second);
         pending_queries_.erase(each);
-        ended.done(ended.answers);
+        query.done(query.answers);
       }
       each = pending_queries_.upper_bound(number);
     }
@@ -307,7 +307,7 @@ inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view chan
                                           std::string_view text, GroupId shard) {
   const PubSubMessageId id{self_id_, last_sent_message_.id.number + 1};
   if (shard == GroupId{}) shard = last_script_message_group_;
-  const PubSubMessageId after = message_id_if_recent(last_script_messages_[shard]);
+  const PubSubMessageId predecessor = message_id_if_recent(last_script_messages_[shard]);
   last_sent_message_ = {id, clock_.now_ms()};
   for (const auto& [node, addr] : host_.other_nodes()) {
     if (peers_that_requested_pause_.contains(node)) continue;
@@ -315,10 +315,10 @@ inline bool PubSubRelay::publish_to_peers(bool is_sharded, std::string_view chan
         is_sharded ? PubSubMessageKind::kShardMessage : PubSubMessageKind::kMessage;
     host_.send_pubsub_message(node,
                               {kind, id.number, channel.size(), std::string(channel).append(text),
-                               Index{after.number}, shard});
+                               Index{predecessor.number}, shard});
   }
   if (has_subscribers())
-    return reorder_buffer_.pass_through_or_queue(id, after, is_sharded, channel, text);
+    return reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, text);
   reorder_buffer_.mark_handled(id);
   return true;
 }
@@ -375,9 +375,10 @@ inline void PubSubRelay::handle_message(NodeId from, Published& message) {
   const bool is_sharded = message.kind == PubSubMessageKind::kShardMessage;
   const std::string_view channel(message.body.data(), message.channel_size_bytes);
   const std::string_view text = std::string_view(message.body).substr(channel.size());
-  const PubSubMessageId after{script_publisher_id(message.after_group), message.after_entry.value};
-  if (reorder_buffer_.pass_through_or_queue({from, message.number}, after, is_sharded, channel,
-                                            text))
+  const PubSubMessageId predecessor{script_publisher_id(message.after_group),
+                                    message.after_entry.value};
+  if (reorder_buffer_.pass_through_or_queue({from, message.number}, predecessor, is_sharded,
+                                            channel, text))
     subscribers_->deliver(is_sharded, channel, text);
 }
 

@@ -61,7 +61,7 @@ class Replica {
   };
 
   Replica(GroupId group, raft::Config config, raft::Restored restored,
-          std::uint64_t request_timeout_ms, Dependencies environment);
+          std::uint64_t request_timeout_ms, Dependencies dependencies);
 
   // ---- clients
   // Appends `data` to the log and returns the entry's index. To see this write, a read must pass
@@ -119,8 +119,8 @@ class Replica {
     std::function<bool()> is_requested;
     std::function<bool(NodeId)> can_take_over;
   };
-  void set_leader_transfer_hooks(LeaderTransferHooks planner) {
-    leader_transfer_hooks_ = std::move(planner);
+  void set_leader_transfer_hooks(LeaderTransferHooks hooks) {
+    leader_transfer_hooks_ = std::move(hooks);
   }
   [[nodiscard]] bool has_leader_transfer_hooks() const {
     return leader_transfer_hooks_.request != nullptr;
@@ -176,10 +176,10 @@ class Replica {
   void on_snapshot_transfer_started(NodeId peer, Index index) {
     raft_.sending_snapshot(peer, index);
   }
-  // Reports the end of a snapshot transfer to `peer`. `installed` is the snapshot's index, or 0 on
+  // Reports the end of a snapshot transfer to `peer`. `installed_index` is the snapshot's index, or 0 on
   // failure.
-  void on_snapshot_transfer_ended(NodeId peer, Index installed) {
-    raft_.snapshot_ended(dependencies_.clock.now_ms(), peer, installed);
+  void on_snapshot_transfer_ended(NodeId peer, Index installed_index) {
+    raft_.snapshot_ended(dependencies_.clock.now_ms(), peer, installed_index);
     report_raft_state();
   }
   // Begins to install a snapshot. If the result is true, the owner must replace this group's log
@@ -209,9 +209,10 @@ class Replica {
   // ---- state
   [[nodiscard]] GroupId group() const { return group_; }
   [[nodiscard]] const raft::Raft& raft() const { return raft_; }
-  // Gives this group's log an equal share, 1/`parts`, of the memory limits in `total`.
-  void set_log_memory_share(const raft::Config& total, std::size_t parts) {
-    raft_.limit_log(total.max_log_memory_size_bytes / parts, total.applied_tail_size_bytes / parts);
+  // Gives this group's log an equal share, 1/`share_count`, of the memory limits in `total`.
+  void set_log_memory_share(const raft::Config& total, std::size_t share_count) {
+    raft_.limit_log(total.max_log_memory_size_bytes / share_count,
+                    total.applied_tail_size_bytes / share_count);
   }
   [[nodiscard]] bool has_lease() const { return raft_.has_lease(dependencies_.clock.now_ms()); }
   // Returns whether a majority seems unreachable. Either this node has stepped down for that
@@ -390,10 +391,10 @@ class Replica {
 // =================================================================================================
 
 inline Replica::Replica(GroupId group, raft::Config config, raft::Restored restored,
-                        std::uint64_t request_timeout_ms, Dependencies environment)
+                        std::uint64_t request_timeout_ms, Dependencies dependencies)
     : group_(group),
       request_timeout_ms_(request_timeout_ms),
-      dependencies_(environment),
+      dependencies_(dependencies),
       raft_(std::move(config), std::move(restored), dependencies_.clock.now_ms()),
       term_at_last_check_(raft_.current_term()) {}
 
@@ -447,9 +448,9 @@ inline void Replica::notify_reader_when_applied(Index index, Waiter& waiter) {
 inline bool Replica::try_begin_snapshot_install(const raft::Snapshot& snapshot) {
   if (has_disk_failed_) return false;
   process_ready();
-  const bool begins = raft_.begin_install(dependencies_.clock.now_ms(), snapshot);
+  const bool has_begun = raft_.begin_install(dependencies_.clock.now_ms(), snapshot);
   report_raft_state();
-  return begins;
+  return has_begun;
 }
 
 inline void Replica::on_applied(Index last, const std::vector<Outcome>& outcomes) {

@@ -76,13 +76,13 @@ class SnapshotExchange final : public SnapshotSender {
     std::function<std::string(NodeId)> dial_addr;
   };
 
-  SnapshotExchange(Options options, Dependencies environment, const Logger& logger)
+  SnapshotExchange(Options options, Dependencies dependencies, const Logger& logger)
       : options_(options),
-        dependencies_(std::move(environment)),
+        dependencies_(std::move(dependencies)),
         logger_(logger.for_component(LogComponent::kCluster)) {}
 
   // Sets the transport. Needed only if the node opens its peer port after creating this object.
-  void set_transport(SnapshotTransport& peers) { dependencies_.transport = &peers; }
+  void set_transport(SnapshotTransport& transport) { dependencies_.transport = &transport; }
   // Sets the replicas of this node. Call it before any other function.
   void set_replicas(std::map<GroupId, Replica*> replicas) { replicas_ = std::move(replicas); }
 
@@ -169,19 +169,20 @@ class SnapshotExchange final : public SnapshotSender {
     const auto found = replicas_.find(group);
     return found == replicas_.end() ? nullptr : found->second;
   }
-  [[nodiscard]] std::optional<raft::PeerStatus> peer_status(GroupAndPeer route) const {
-    for (const raft::PeerStatus& peer : find_replica(route.first)->raft().peers()) {
-      if (peer.id == route.second) return peer;
+  [[nodiscard]] std::optional<raft::PeerStatus> peer_status(GroupAndPeer group_and_peer) const {
+    for (const raft::PeerStatus& peer : find_replica(group_and_peer.first)->raft().peers()) {
+      if (peer.id == group_and_peer.second) return peer;
     }
     return std::nullopt;
   }
   void retry_due_transfers() {
     const std::uint64_t now_ms = dependencies_.clock.now_ms();
-    for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
-      if (!sending.retry_at_ms || *sending.retry_at_ms > now_ms) continue;
-      outgoing_transfers_.erase(route);
-      find_replica(route.first)
-          ->on_snapshot_transfer_ended(route.second, {});  // Raft may now request a new transfer
+    for (const auto& [group_and_peer, outgoing] : std::map(outgoing_transfers_)) {
+      if (!outgoing.retry_at_ms || *outgoing.retry_at_ms > now_ms) continue;
+      outgoing_transfers_.erase(group_and_peer);
+      find_replica(group_and_peer.first)
+          ->on_snapshot_transfer_ended(group_and_peer.second,
+                                       {});  // Raft may now request a new transfer
     }
   }
   // Discards idle incoming snapshots that are no longer needed or have timed out.
@@ -197,8 +198,8 @@ class SnapshotExchange final : public SnapshotSender {
     for (const GroupId group : abandoned) drop_incoming_snapshot(group);
   }
 
-  // Compacts the group's log if it has enough removable entries, or is larger than `share_bytes`.
-  void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t share_bytes);
+  // Compacts the group's log if it has enough removable entries, or is larger than `threshold_bytes`.
+  void compact_log_if_due(GroupId group, Replica& replica, std::uint64_t threshold_bytes);
   // Returns whether large entries are filling the log quickly. That is the case if, within a second
   // of the last compaction, another one could already free more than
   // early_compaction_threshold_bytes(). Such a log is compacted early, so that its entries are
@@ -229,11 +230,12 @@ class SnapshotExchange final : public SnapshotSender {
     return total_bytes > limit_bytes ? limit_bytes / (replicas_.size() - 1) : limit_bytes;
   }
   [[nodiscard]] std::uint64_t effective_log_limit_bytes(GroupId group) const {
-    std::uint64_t held_bytes = 0;
-    for (const auto& [route, hold] : log_retentions_) {
-      if (route.first == group) held_bytes = std::max(held_bytes, hold.size_bytes);
+    std::uint64_t retained_bytes = 0;
+    for (const auto& [group_and_peer, retention] : log_retentions_) {
+      if (group_and_peer.first == group)
+        retained_bytes = std::max(retained_bytes, retention.size_bytes);
     }
-    return options_.max_log_size_bytes + (dependencies_.store.disk_low() ? 0 : held_bytes);
+    return options_.max_log_size_bytes + (dependencies_.store.disk_low() ? 0 : retained_bytes);
   }
   // Erases each LogRetention whose peer no longer needs the extra log entries.
   void expire_log_retentions() {
@@ -244,29 +246,30 @@ class SnapshotExchange final : public SnapshotSender {
   }
   // Returns whether the log must still keep extra entries for a peer that was sent a snapshot. They
   // are needed until the peer has caught up to within max_log_size_bytes of the log's end. Also
-  // records in `hold` when the peer was last reachable.
-  [[nodiscard]] bool renew_log_retention_if_needed(GroupAndPeer route, LogRetention& hold) const {
-    const raft::Raft& raft = find_replica(route.first)->raft();
-    const auto peer = peer_status(route);
+  // records in `retention` when the peer was last reachable.
+  [[nodiscard]] bool renew_log_retention_if_needed(GroupAndPeer group_and_peer,
+                                                   LogRetention& retention) const {
+    const raft::Raft& raft = find_replica(group_and_peer.first)->raft();
+    const auto peer = peer_status(group_and_peer);
     if (!raft.is_leader() || !peer) return false;
     const std::uint64_t now_ms = dependencies_.clock.now_ms();
-    if (peer->reachable) hold.last_reachable_at_ms = now_ms;
-    if (now_ms - hold.last_reachable_at_ms > raft.config().keep_log_for_ms) return false;
-    if (peer->needs_snapshot || outgoing_transfers_.contains(route)) return true;
+    if (peer->reachable) retention.last_reachable_at_ms = now_ms;
+    if (now_ms - retention.last_reachable_at_ms > raft.config().keep_log_for_ms) return false;
+    if (peer->needs_snapshot || outgoing_transfers_.contains(group_and_peer)) return true;
     const SnapshotStore& store = dependencies_.store;
     return peer->match_index <=
-               store.compaction_index_for_size(route.first, options_.max_log_size_bytes) ||
-           peer->match_index < store.log_stats(route.first).first_index;
+               store.compaction_index_for_size(group_and_peer.first, options_.max_log_size_bytes) ||
+           peer->match_index < store.log_stats(group_and_peer.first).first_index;
   }
   // Stops transfers if this node no longer leads the group, or if the receiver is no longer a
   // member.
   void stop_unneeded_transfers() {
-    for (const auto& [route, sending] : std::map(outgoing_transfers_)) {
-      const raft::Raft& raft = find_replica(route.first)->raft();
-      if (raft.is_leader() && raft.configuration().has(route.second)) continue;
-      if (sending.transfer) sending.transfer->cancel();
-      outgoing_transfers_.erase(route);
-      remove_snapshot_if_unused(route.first);
+    for (const auto& [group_and_peer, outgoing] : std::map(outgoing_transfers_)) {
+      const raft::Raft& raft = find_replica(group_and_peer.first)->raft();
+      if (raft.is_leader() && raft.configuration().has(group_and_peer.second)) continue;
+      if (outgoing.transfer) outgoing.transfer->cancel();
+      outgoing_transfers_.erase(group_and_peer);
+      remove_snapshot_if_unused(group_and_peer.first);
     }
   }
 
@@ -287,21 +290,23 @@ class SnapshotExchange final : public SnapshotSender {
   }
   void on_snapshot_built(GroupId group, const Result<SnapshotMetadata>& snapshot);
   void begin_transfer(GroupId group, NodeId peer, const SnapshotMetadata& snapshot);
-  void on_snapshot_opened(GroupAndPeer route, std::uint64_t attempt,
+  void on_snapshot_opened(GroupAndPeer group_and_peer, std::uint64_t attempt,
                           const SnapshotMetadata& snapshot,
                           Result<std::shared_ptr<SnapshotReader>> reader);
-  void on_transfer_ended(GroupAndPeer route, std::uint64_t attempt, const Result<Index>& outcome);
-  void warn_and_retry_transfer_later(GroupAndPeer route, const std::string& why) {
-    logger_.warn("could not send a snapshot, trying again",
-                 {{"group", route.first}, {"peer", route.second}, {"reason", why}});
-    schedule_transfer_retry(route);
+  void on_transfer_ended(GroupAndPeer group_and_peer, std::uint64_t attempt,
+                         const Result<Index>& outcome);
+  void warn_and_retry_transfer_later(GroupAndPeer group_and_peer, const std::string& why) {
+    logger_.warn(
+        "could not send a snapshot, trying again",
+        {{"group", group_and_peer.first}, {"peer", group_and_peer.second}, {"reason", why}});
+    schedule_transfer_retry(group_and_peer);
   }
   // Drops the current snapshot transfer to a peer, and schedules another after kRetryDelayMs.
-  void schedule_transfer_retry(GroupAndPeer route) {
-    OutgoingTransfer& sending = outgoing_transfers_[route];
-    sending.transfer = nullptr;
-    sending.attempt_id = next_transfer_attempt_id_++;
-    sending.retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
+  void schedule_transfer_retry(GroupAndPeer group_and_peer) {
+    OutgoingTransfer& outgoing = outgoing_transfers_[group_and_peer];
+    outgoing.transfer = nullptr;
+    outgoing.attempt_id = next_transfer_attempt_id_++;
+    outgoing.retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   }
   // Removes a snapshot that can't be read. A new one can be built from the database.
   void remove_damaged_snapshot(GroupId group, Index index) {
@@ -312,16 +317,17 @@ class SnapshotExchange final : public SnapshotSender {
   // Returns whether an administrator has requested the snapshot at `index`. Such a snapshot is kept
   // even if it is unused.
   [[nodiscard]] bool is_snapshot_pinned(GroupId group, Index index) const {
-    const auto kept = pinned_snapshots_.find(group);
-    return kept != pinned_snapshots_.end() && kept->second == index;
+    const auto pinned = pinned_snapshots_.find(group);
+    return pinned != pinned_snapshots_.end() && pinned->second == index;
   }
   // Removes the group's snapshot, unless it is pinned or a snapshot is being sent or built. A
   // snapshot keeps old database files alive, so it takes more disk space the longer it exists.
   void remove_snapshot_if_unused(GroupId group) {
-    const bool used =
+    const bool is_in_use =
         std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
-                    [&](const auto& sending) { return sending.first.first == group; });
-    if (!used && !groups_building_snapshot_.contains(group)) remove_snapshot_unless_pinned(group);
+                    [&](const auto& outgoing) { return outgoing.first.first == group; });
+    if (!is_in_use && !groups_building_snapshot_.contains(group))
+      remove_snapshot_unless_pinned(group);
   }
   void remove_snapshot_unless_pinned(GroupId group) {
     const auto newest = dependencies_.store.newest_snapshot(group);
@@ -333,11 +339,12 @@ class SnapshotExchange final : public SnapshotSender {
   // Returns the lowest log index that a snapshot for this peer must include. If the shard has
   // replicas on only some members, the snapshot must include the last membership change (see "Empty
   // replicas" in raft.hpp). Returns nullopt if the peer must wait until that change is applied.
-  [[nodiscard]] std::optional<Index> min_snapshot_index_for(GroupAndPeer route) const {
-    const raft::Raft& raft = find_replica(route.first)->raft();
-    if (!find_replica(route.first)->is_on_selected_nodes()) return Index{};
+  [[nodiscard]] std::optional<Index> min_snapshot_index_for(GroupAndPeer group_and_peer) const {
+    const raft::Raft& raft = find_replica(group_and_peer.first)->raft();
+    if (!find_replica(group_and_peer.first)->is_on_selected_nodes()) return Index{};
     if (raft.last_applied() >= raft.configuration_index()) return raft.configuration_index();
-    return raft.configuration().is_voter(route.second) ? std::optional(Index{}) : std::nullopt;
+    return raft.configuration().is_voter(group_and_peer.second) ? std::optional(Index{})
+                                                                : std::nullopt;
   }
   // Deletes this node's replica of `group` by installing a snapshot that has no keys.
   void install_empty_snapshot(GroupId group, const raft::Snapshot& position);
@@ -399,14 +406,15 @@ class SnapshotExchange final : public SnapshotSender {
 
 inline void SnapshotExchange::tick() {
   expire_log_retentions();
-  const std::uint64_t share_bytes = compaction_threshold_bytes();
-  for (const auto& [group, replica] : replicas_) compact_log_if_due(group, *replica, share_bytes);
+  const std::uint64_t threshold_bytes = compaction_threshold_bytes();
+  for (const auto& [group, replica] : replicas_)
+    compact_log_if_due(group, *replica, threshold_bytes);
   stop_unneeded_transfers();
   retry_due_transfers();
-  for (auto& [group, dropping] : pending_replica_deletions_) {
-    if (!dropping.retry_at_ms || *dropping.retry_at_ms > dependencies_.clock.now_ms()) continue;
-    dropping.retry_at_ms.reset();
-    install_empty_snapshot(group, dropping.position);
+  for (auto& [group, deletion] : pending_replica_deletions_) {
+    if (!deletion.retry_at_ms || *deletion.retry_at_ms > dependencies_.clock.now_ms()) continue;
+    deletion.retry_at_ms.reset();
+    install_empty_snapshot(group, deletion.position);
   }
   remove_idle_snapshots();
   drop_stale_incoming_snapshots();
@@ -423,34 +431,40 @@ inline bool SnapshotExchange::is_log_compaction_due() const {
 // ---- Compaction ---------------------------------------------------------------------------------
 
 inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica,
-                                                 std::uint64_t share_bytes) {
+                                                 std::uint64_t threshold_bytes) {
   if (replica.raft().is_installing()) return;
   const LogStats log = dependencies_.store.log_stats(group);
-  const Index cut = std::max(requested_compaction_indexes_[group], log.first_index - 1);
-  Index to = replica.raft().compactable_index();
-  if (is_log_filling_quickly(group, log, to))
-    share_bytes = std::min(share_bytes, early_compaction_threshold_bytes());
+  const Index compacted_index = std::max(requested_compaction_indexes_[group], log.first_index - 1);
+  Index target_index = replica.raft().compactable_index();
+  if (is_log_filling_quickly(group, log, target_index))
+    threshold_bytes = std::min(threshold_bytes, early_compaction_threshold_bytes());
   const std::uint64_t max_bytes = effective_log_limit_bytes(group);
   const bool too_long = log.size_bytes > max_bytes;
-  if (too_long) to = std::max(to, dependencies_.store.compaction_index_for_size(group, max_bytes));
+  if (too_long)
+    target_index =
+        std::max(target_index, dependencies_.store.compaction_index_for_size(group, max_bytes));
   const bool has_many_entries =
-      to > cut && to - cut > kSnapshotIntervalsBeforeFlush * options_.snapshot_interval_entries;
-  if (to > log.durable_applied_index && (has_many_entries || log.size_bytes > share_bytes)) {
+      target_index > compacted_index &&
+      target_index - compacted_index >
+          kSnapshotIntervalsBeforeFlush * options_.snapshot_interval_entries;
+  if (target_index > log.durable_applied_index &&
+      (has_many_entries || log.size_bytes > threshold_bytes)) {
     dependencies_.store.request_flush(group);
   }
-  to = std::min(to, log.durable_applied_index);
-  if (to <= cut) return;
-  // A small compaction is worthwhile only if the log is over its size limit (`share_bytes`), and
+  target_index = std::min(target_index, log.durable_applied_index);
+  if (target_index <= compacted_index) return;
+  // A small compaction is worthwhile only if the log is over its size limit (`threshold_bytes`), and
   // the compaction frees at least a tenth of that limit.
-  if (to - cut < options_.snapshot_interval_entries) {
+  if (target_index - compacted_index < options_.snapshot_interval_entries) {
     const SnapshotStore& store = dependencies_.store;
-    if (log.size_bytes <= share_bytes) return;
-    if (store.log_size_until(group, to) - store.log_size_until(group, cut) < share_bytes / 10)
+    if (log.size_bytes <= threshold_bytes) return;
+    if (store.log_size_until(group, target_index) - store.log_size_until(group, compacted_index) <
+        threshold_bytes / 10)
       return;
   }
-  requested_compaction_indexes_[group] = to;
+  requested_compaction_indexes_[group] = target_index;
   last_compaction_at_ms_[group] = dependencies_.clock.now_ms();
-  dependencies_.store.compact_log(group, to);
+  dependencies_.store.compact_log(group, target_index);
 }
 
 // ---- Sending ------------------------------------------------------------------------------------
@@ -460,20 +474,21 @@ inline void SnapshotExchange::compact_log_if_due(GroupId group, Replica& replica
 // retry.
 inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (dependencies_.transport == nullptr) return;
-  const GroupAndPeer route{group, peer};
-  if (const auto sending = outgoing_transfers_.find(route); sending != outgoing_transfers_.end()) {
-    if (!sending->second.retry_at_ms) {
+  const GroupAndPeer group_and_peer{group, peer};
+  if (const auto outgoing = outgoing_transfers_.find(group_and_peer);
+      outgoing != outgoing_transfers_.end()) {
+    if (!outgoing->second.retry_at_ms) {
       // Remind Raft of the running transfer, which Raft may have forgotten.
-      find_replica(group)->on_snapshot_transfer_started(peer, sending->second.index);
+      find_replica(group)->on_snapshot_transfer_started(peer, outgoing->second.index);
     }
     return;
   }
-  const auto status = peer_status(route);
-  if (!status || !status->reachable) return schedule_transfer_retry(route);
+  const auto status = peer_status(group_and_peer);
+  if (!status || !status->reachable) return schedule_transfer_retry(group_and_peer);
   const auto newest = dependencies_.store.newest_snapshot(group);
   const Index first = dependencies_.store.log_stats(group).first_index;
-  const Index min_index = std::max(
-      {first, requested_compaction_indexes_[group], min_snapshot_index_for(route).value_or(first)});
+  const Index min_index = std::max({first, requested_compaction_indexes_[group],
+                                    min_snapshot_index_for(group_and_peer).value_or(first)});
   if (newest && newest->snapshot.last_included_index >= min_index) {
     return begin_transfer(group, peer, *newest);
   }
@@ -503,41 +518,42 @@ inline void SnapshotExchange::on_snapshot_built(GroupId group,
 
 inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
                                              const SnapshotMetadata& snapshot) {
-  const GroupAndPeer route{group, peer};
-  const std::optional<Index> min_index = min_snapshot_index_for(route);
+  const GroupAndPeer group_and_peer{group, peer};
+  const std::optional<Index> min_index = min_snapshot_index_for(group_and_peer);
   if (!min_index || snapshot.snapshot.last_included_index < *min_index)
-    return schedule_transfer_retry(route);
-  OutgoingTransfer& sending = outgoing_transfers_[route];
-  sending = {};
-  sending.attempt_id = next_transfer_attempt_id_++;
-  sending.index = snapshot.snapshot.last_included_index;
-  log_retentions_[route] = {snapshot.size_bytes, dependencies_.clock.now_ms()};
-  find_replica(group)->on_snapshot_transfer_started(peer, sending.index);
+    return schedule_transfer_retry(group_and_peer);
+  OutgoingTransfer& outgoing = outgoing_transfers_[group_and_peer];
+  outgoing = {};
+  outgoing.attempt_id = next_transfer_attempt_id_++;
+  outgoing.index = snapshot.snapshot.last_included_index;
+  log_retentions_[group_and_peer] = {snapshot.size_bytes, dependencies_.clock.now_ms()};
+  find_replica(group)->on_snapshot_transfer_started(peer, outgoing.index);
   dependencies_.store.open_snapshot(
-      group, sending.index,
-      [this, route, attempt = sending.attempt_id,
+      group, outgoing.index,
+      [this, group_and_peer, attempt = outgoing.attempt_id,
        snapshot](Result<std::shared_ptr<SnapshotReader>> reader) {
-        dependencies_.post_to_loop([this, route, attempt, snapshot, reader = std::move(reader)] {
-          on_snapshot_opened(route, attempt, snapshot, reader);
-        });
+        dependencies_.post_to_loop(
+            [this, group_and_peer, attempt, snapshot, reader = std::move(reader)] {
+              on_snapshot_opened(group_and_peer, attempt, snapshot, reader);
+            });
       });
 }
 
-inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64_t attempt,
+inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer, std::uint64_t attempt,
                                                  const SnapshotMetadata& snapshot,
                                                  Result<std::shared_ptr<SnapshotReader>> reader) {
-  const auto found = outgoing_transfers_.find(route);
+  const auto found = outgoing_transfers_.find(group_and_peer);
   if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
-  const auto [group, peer] = route;
+  const auto [group, peer] = group_and_peer;
   // Only the leader may offer a snapshot. If this node was deposed, erase the transfer at once. A
   // leftover transfer would block a new one if the node is quickly reelected.
   if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
   if (!reader) {
     remove_damaged_snapshot(group, found->second.index);
-    return warn_and_retry_transfer_later(route, reader.error().text);
+    return warn_and_retry_transfer_later(group_and_peer, reader.error().text);
   }
   const std::string addr = dependencies_.dial_addr(peer);
-  if (addr.empty()) return warn_and_retry_transfer_later(route, "it has no address");
+  if (addr.empty()) return warn_and_retry_transfer_later(group_and_peer, "it has no address");
   const raft::Raft& raft = find_replica(group)->raft();
   SnapshotOffer offer;
   offer.message = {group, raft::Message{raft.id(), peer, raft.current_term(),
@@ -550,29 +566,30 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer route, std::uint64
                {{"group", group}, {"peer", peer}, {"index", found->second.index}});
   found->second.transfer = dependencies_.transport->send_snapshot(
       addr, offer, std::move(*reader), options,
-      [this, route, attempt](const Result<Index>& outcome) {
-        dependencies_.post_to_loop(
-            [this, route, attempt, outcome] { on_transfer_ended(route, attempt, outcome); });
+      [this, group_and_peer, attempt](const Result<Index>& outcome) {
+        dependencies_.post_to_loop([this, group_and_peer, attempt, outcome] {
+          on_transfer_ended(group_and_peer, attempt, outcome);
+        });
       });
 }
 
-inline void SnapshotExchange::on_transfer_ended(GroupAndPeer route, std::uint64_t attempt,
+inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer, std::uint64_t attempt,
                                                 const Result<Index>& outcome) {
-  const auto found = outgoing_transfers_.find(route);
+  const auto found = outgoing_transfers_.find(group_and_peer);
   if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt) return;
-  const auto [group, peer] = route;
+  const auto [group, peer] = group_and_peer;
   const SnapshotProgress progress =
       found->second.transfer ? found->second.transfer->progress() : SnapshotProgress{};
   if (!outcome) {
     if (progress.is_snapshot_unreadable) remove_damaged_snapshot(group, found->second.index);
-    warn_and_retry_transfer_later(route, outcome.error().text);
+    warn_and_retry_transfer_later(group_and_peer, outcome.error().text);
     // After many failures, wait longer and remove the snapshot to free its disk space. Repeated
     // failures suggest a lasting cause, such as a full disk.
-    if (++transfer_failure_counts_[route] % kRetriesBeforeBackoff != 0) return;
+    if (++transfer_failure_counts_[group_and_peer] % kRetriesBeforeBackoff != 0) return;
     found->second.retry_at_ms = dependencies_.clock.now_ms() + kIdleSnapshotTimeoutMs;
     return remove_snapshot_unless_pinned(group);
   }
-  transfer_failure_counts_.erase(route);
+  transfer_failure_counts_.erase(group_and_peer);
   logger_.info(
       "a peer has installed a snapshot",
       {{"group", group}, {"peer", peer}, {"index", *outcome}, {"sent_bytes", progress.sent_bytes}});
@@ -587,14 +604,15 @@ inline void SnapshotExchange::remove_idle_snapshots() {
   if (dependencies_.store.disk_nearly_low()) release_unused_snapshots();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
   for (const auto& [group, replica] : replicas_) {
-    const bool used = groups_building_snapshot_.contains(group) ||
-                      std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
-                                  [id = group](const auto& sending) {
-                                    return sending.first.first == id && !sending.second.retry_at_ms;
-                                  });
+    const bool is_in_use =
+        groups_building_snapshot_.contains(group) ||
+        std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
+                    [id = group](const auto& outgoing) {
+                      return outgoing.first.first == id && !outgoing.second.retry_at_ms;
+                    });
     const std::uint64_t used_at_ms = snapshot_used_at_ms_.try_emplace(group, now_ms).first->second;
-    if (used) snapshot_used_at_ms_[group] = now_ms;
-    if (used || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
+    if (is_in_use) snapshot_used_at_ms_[group] = now_ms;
+    if (is_in_use || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
     snapshot_used_at_ms_[group] = now_ms;
     remove_snapshot_unless_pinned(group);
   }
@@ -640,8 +658,9 @@ inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallR
 inline std::optional<std::string> SnapshotExchange::why_offer_is_refused(
     const SnapshotOffer& offer) const {
   const raft::Message& message = offer.message.message;
-  const std::string ours = dependencies_.membership.cluster_id();
-  if (!ours.empty() && offer.cluster_id != ours) return "it belongs to another cluster";
+  const std::string own_cluster_id = dependencies_.membership.cluster_id();
+  if (!own_cluster_id.empty() && offer.cluster_id != own_cluster_id)
+    return "it belongs to another cluster";
   if (!dependencies_.membership.member_addrs().contains(message.from)) {
     return "node " + std::to_string(message.from.value) + " is not a member";
   }
@@ -669,14 +688,14 @@ inline void SnapshotExchange::on_snapshot_offered(
     return answer({make_refusal_reply("this node is the leader"), {}});
   if (!replica.raft().needs(offer.metadata.snapshot))
     return answer({make_snapshot_installed_reply(replica.raft()), {}});
-  const auto known = incoming_transfers_.find(group);
-  if (known == incoming_transfers_.end() || known->second.metadata != offer.metadata) {
+  const auto existing = incoming_transfers_.find(group);
+  if (existing == incoming_transfers_.end() || existing->second.metadata != offer.metadata) {
     return start_receiving_snapshot(offer, std::move(answer));
   }
-  if (!known->second.writer)
+  if (!existing->second.writer)
     return answer({make_refusal_reply("the transfer has already begun"), {}});
-  known->second.idle_since_ms = 0;
-  answer({{SnapshotReply::Status::kContinue}, known->second.writer});
+  existing->second.idle_since_ms = 0;
+  answer({{SnapshotReply::Status::kContinue}, existing->second.writer});
 }
 
 inline void SnapshotExchange::start_receiving_snapshot(
@@ -688,8 +707,8 @@ inline void SnapshotExchange::start_receiving_snapshot(
                                         {"from", offer.message.message.from},
                                         {"index", offer.metadata.snapshot.last_included_index},
                                         {"bytes", offer.metadata.size_bytes}});
-  const auto ready = [this, group, metadata = offer.metadata, answer = std::move(answer)](
-                         const Result<std::shared_ptr<SnapshotWriter>>& writer) {
+  const auto on_writer_ready = [this, group, metadata = offer.metadata, answer = std::move(answer)](
+                                   const Result<std::shared_ptr<SnapshotWriter>>& writer) {
     const auto incoming = incoming_transfers_.find(group);
     const bool wanted =
         incoming != incoming_transfers_.end() && incoming->second.metadata == metadata;
@@ -702,8 +721,9 @@ inline void SnapshotExchange::start_receiving_snapshot(
     answer({{SnapshotReply::Status::kContinue}, *writer});
   };
   dependencies_.store.receive_snapshot(
-      offer.metadata, [this, ready](Result<std::shared_ptr<SnapshotWriter>> writer) {
-        dependencies_.post_to_loop([ready, writer = std::move(writer)] { ready(writer); });
+      offer.metadata, [this, on_writer_ready](Result<std::shared_ptr<SnapshotWriter>> writer) {
+        dependencies_.post_to_loop(
+            [on_writer_ready, writer = std::move(writer)] { on_writer_ready(writer); });
       });
 }
 

@@ -28,7 +28,7 @@ struct ApplyOptions {
   std::uint64_t max_batch_bytes = 8U << 20;
   // Whether apply() must return quickly. If true, apply() fails instead of doing slow
   // work or exceeding max_batch_bytes.
-  bool is_urgent = false;
+  bool must_finish_quickly = false;
 };
 
 // The interface through which the storage applies a Raft group's committed log entries.
@@ -38,7 +38,7 @@ class StateMachine {
   // Applies `entries`, which follow the last applied entry, and returns an Outcome for each applied
   // entry. The call may stop early, but applies at least one entry. After an error, the state is
   // unchanged and the batch must be discarded. Errors are deterministic, and so occur on every
-  // replica. The exceptions are a failed disk read and an error caused by ApplyOptions::is_urgent.
+  // replica. The exceptions are a failed disk read and an error caused by ApplyOptions::must_finish_quickly.
   [[nodiscard]] virtual Result<std::vector<Outcome>> apply(Batch& batch,
                                                            const std::vector<raft::Entry>& entries,
                                                            const ApplyOptions& options) = 0;

@@ -33,8 +33,8 @@ struct ClusterNode {
 
   // Returns the port to report to a client. As in Redis, a TLS client gets the TLS port if the node
   // has one.
-  [[nodiscard]] std::uint16_t client_port(bool by_tls) const {
-    return by_tls && tls_port != 0 ? tls_port : port;
+  [[nodiscard]] std::uint16_t client_port(bool uses_tls) const {
+    return uses_tls && tls_port != 0 ? tls_port : port;
   }
 };
 
@@ -108,13 +108,14 @@ struct Topology {
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
   for (ClusterShard& shard : topology.shards)
     shard.is_on_selected_nodes = shard.is_on_selected_nodes || topology.shards.size() > 1;
-  const auto led = std::ranges::find_if(topology.shards, &ClusterShard::has_leader);
-  const NodeId stand_in = led != topology.shards.end() ? led->leader : topology.self;
+  const auto shard_with_leader = std::ranges::find_if(topology.shards, &ClusterShard::has_leader);
+  const NodeId fallback_leader =
+      shard_with_leader != topology.shards.end() ? shard_with_leader->leader : topology.self;
   for (ClusterShard& shard : std::exchange(topology.shards, {})) {
     const ClusterNode* leader = topology.find_node(shard.leader);
     const bool is_up = leader != nullptr && !leader->host.empty() &&
                        (shard.has_leader || leader->connected || leader->id == topology.self);
-    if (shard.is_on_selected_nodes && !is_up) shard.leader = stand_in;
+    if (shard.is_on_selected_nodes && !is_up) shard.leader = fallback_leader;
     if (shard.is_on_selected_nodes) shard.replicas = {shard.leader};
     const auto same_leader =
         std::ranges::find(topology.shards, shard.leader, &ClusterShard::leader);
@@ -174,9 +175,9 @@ class PeerStatuses {
 
   // Sets the peers to dial and their addresses, and keeps what is known about peers that remain.
   // Returns whether anything changed.
-  bool set_peer_addrs(std::map<NodeId, std::string> dialed) {
-    if (dialed == peer_addrs_) return false;
-    peer_addrs_ = std::move(dialed);
+  bool set_peer_addrs(std::map<NodeId, std::string> addrs) {
+    if (addrs == peer_addrs_) return false;
+    peer_addrs_ = std::move(addrs);
     std::erase_if(peer_states_,
                   [&](const auto& state) { return !peer_addrs_.contains(state.first); });
     for (const auto& [node, addr] : peer_addrs_) peer_states_.try_emplace(node);

@@ -87,10 +87,10 @@ inline constexpr std::uint64_t kWorkPerPackedSearch = 64;
                                                                 std::uint32_t number) {
   const std::optional<TreeHeader> header = decode_tree_header(data);
   if (!header) return std::string(data);
-  std::string moved(data.substr(0, 1 + varint_size_bytes(header->id.slot)));
-  data.remove_prefix(moved.size() + varint_size_bytes(header->id.database));
-  append_varint(moved, number);
-  return moved.append(data);
+  std::string result(data.substr(0, 1 + varint_size_bytes(header->id.slot)));
+  data.remove_prefix(result.size() + varint_size_bytes(header->id.database));
+  append_varint(result, number);
+  return result.append(data);
 }
 // Returns the number of elements of a collection, given the data stored with its key.
 [[nodiscard]] std::uint64_t decode_element_count(std::string_view data);
@@ -150,7 +150,9 @@ class Collection {
   // Returns the metadata that is stored before the elements or the header. Only streams, and hashes
   // with expiring fields, have metadata.
   [[nodiscard]] std::string_view metadata() const { return header_.metadata; }
-  void set_metadata(std::string head) { header_.metadata = std::move(head); }
+  void set_metadata(std::string encoded_metadata) {
+    header_.metadata = std::move(encoded_metadata);
+  }
 
   // Looks up an element's key and returns its rank (its position, from 0). For an absent key,
   // returns the rank at which the key would be inserted.
@@ -259,29 +261,31 @@ namespace collection_detail {
 inline std::string_view consume_metadata_prefix(std::string_view& data) {
   if (data.empty() || data.front() != kMetadataTag) return {};
   ByteReader in(data.substr(1));
-  const std::string_view head = in.read_bytes(in.read_varint());
-  data = in.failed() ? std::string_view()
-                     : data.substr(1 + varint_size_bytes(head.size()) + head.size());
-  return head;
+  const std::string_view encoded_metadata = in.read_bytes(in.read_varint());
+  data =
+      in.failed()
+          ? std::string_view()
+          : data.substr(1 + varint_size_bytes(encoded_metadata.size()) + encoded_metadata.size());
+  return encoded_metadata;
 }
 
-// Appends a collection's metadata (`head`) with its tag byte and length. Does nothing if `head` is
+// Appends a collection's metadata (`encoded_metadata`) with its tag byte and length. Does nothing if `encoded_metadata` is
 // empty.
-inline void append_metadata(std::string& out, std::string_view head) {
-  if (head.empty()) return;
+inline void append_metadata(std::string& out, std::string_view encoded_metadata) {
+  if (encoded_metadata.empty()) return;
   out += kMetadataTag;
-  append_varint(out, head.size());
-  out += head;
+  append_varint(out, encoded_metadata.size());
+  out += encoded_metadata;
 }
 
 }  // namespace collection_detail
 
 inline std::optional<TreeHeader> decode_tree_header(std::string_view data) {
-  const std::string_view head = collection_detail::consume_metadata_prefix(data);
+  const std::string_view encoded_metadata = collection_detail::consume_metadata_prefix(data);
   if (data.empty() || data.front() != kTreeTag) return std::nullopt;
   ByteReader in(data.substr(1));
   TreeHeader header;
-  header.metadata = head;
+  header.metadata = encoded_metadata;
   header.id.slot = static_cast<std::uint16_t>(in.read_varint());
   header.id.database = in.read_varint32();
   header.id.number = in.read_varint();
@@ -395,20 +399,20 @@ inline void Collection::convert_to_tree_if_large() {
 inline void Collection::pack_if_small() {
   if (size() > kMinTreeCollectionBytes / 2 || failed()) return;
   Page page;
-  std::forward_list<std::string> kept;
+  std::forward_list<std::string> owned_strings;
   std::size_t bytes = 1;
   tree_->visit(0, size(), Direction::kForward, [&](const Element& element) {
     const std::string_view key =
         order_ == ElementOrder::kHash ? element.key.substr(kHashPrefixBytes) : element.key;
-    page.entries.push_back(
-        make_inline_entry(kept.emplace_front(key), kept.emplace_front(element.value)));
+    page.entries.push_back(make_inline_entry(owned_strings.emplace_front(key),
+                                             owned_strings.emplace_front(element.value)));
     bytes += size_bytes(page.entries.back(), true);
     return bytes < kMinTreeCollectionBytes;
   });
   if (failed() || bytes >= kMinTreeCollectionBytes) return;
   if (is_tree_new_) page_rows_->mark_all_as_garbage();
   packed_page_ = std::move(page);
-  owned_strings_ = std::move(kept);
+  owned_strings_ = std::move(owned_strings);
   packed_size_bytes_ = bytes;
   member_to_score_tree_.reset();
   tree_.reset();
@@ -473,42 +477,42 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
   append_big_endian(from, cursor, kHashPrefixBytes);
   const std::uint64_t first = tree.find(from).rank;
   std::uint64_t seen = 0;
-  std::uint64_t next = 0;
-  std::string last;
+  std::uint64_t next_cursor = 0;
+  std::string last_hash;
   (void)tree.visit(first, tree.size() - first, Direction::kForward, [&](const Element& element) {
     const std::string_view hash = element.key.substr(0, kHashPrefixBytes);
-    if ((seen >= count || seen_bytes >= kMaxScanBytes) && hash != last) {
-      next = read_big_endian(hash);
+    if ((seen >= count || seen_bytes >= kMaxScanBytes) && hash != last_hash) {
+      next_cursor = read_big_endian(hash);
       return false;
     }
     ++seen;
     seen_bytes += element.key.size() + element.value.size();
-    last.assign(hash);
+    last_hash.assign(hash);
     visit(Element{element.key.substr(hash.size()), element.value});
     return true;
   });
-  return next;
+  return next_cursor;
 }
 
 // ---- Changing
 
 inline bool Collection::put(std::string_view key, std::string_view value) {
   if (tree_) return tree_->put(to_tree_key(key), value);
-  const Tree::SearchResult place = find(key);
-  if (place.found) {
-    replace_at(place.rank, value);
+  const Tree::SearchResult position = find(key);
+  if (position.found) {
+    replace_at(position.rank, value);
   } else {
-    insert_at(place.rank, key, value);
+    insert_at(position.rank, key, value);
   }
-  return !place.found;
+  return !position.found;
 }
 
 inline bool Collection::erase(std::string_view key) {
   may_have_shrunk_ = true;
   if (tree_) return tree_->erase(to_tree_key(key));
-  const Tree::SearchResult place = find(key);
-  if (place.found) erase_range(place.rank, 1);
-  return place.found;
+  const Tree::SearchResult position = find(key);
+  if (position.found) erase_range(position.rank, 1);
+  return position.found;
 }
 
 inline void Collection::insert_at(std::uint64_t rank, std::string_view key,
@@ -596,14 +600,14 @@ inline void Collection::insert_all_at(std::uint64_t rank,
 // to the copy.
 [[nodiscard]] inline Lookup copy_pages(Batch& batch, TreeHeader& header, const CollectionId& to) {
   PageRows from(batch, header.id);
-  PageAllocator numbers;
-  PageRows copy(batch, to, numbers);
+  PageAllocator allocator;
+  PageRows copy(batch, to, allocator);
   std::vector<std::uint64_t> pages;
   for (const TreeRoot& root : {header.root, header.member_root}) {
     if (root.page != 0) pages.push_back(root.page);
   }
   std::string bytes;
-  std::string large;
+  std::string overflow_bytes;
   Page page;
   while (!pages.empty()) {
     const std::uint64_t number = pages.back();
@@ -615,8 +619,8 @@ inline void Collection::insert_all_at(std::uint64_t rank,
       if (!page.is_leaf()) {
         pages.push_back(entry.row);
       } else if (entry.row != 0) {
-        if (!from.read(entry.row, large)) return from.read_status();
-        copy.write(entry.row, large);
+        if (!from.read(entry.row, overflow_bytes)) return from.read_status();
+        copy.write(entry.row, overflow_bytes);
       }
     }
   }

@@ -137,13 +137,13 @@ class ConsumerGroup {
   // Records the entries `ids` as pending for `consumer`, and removes them from any other consumer.
   // The ids must ascend.
   void record_delivery(std::span<const StreamId> ids, std::uint32_t consumer, std::uint64_t now_ms);
-  // Adds or changes one pending entry. `before` must be the current result of
+  // Adds or changes one pending entry. `old_entry` must be the current result of
   // find_pending_entry(id).
   void put_pending_entry(const StreamId& id, const PendingEntry& entry,
-                         const std::optional<PendingEntry>& before) {
+                         const std::optional<PendingEntry>& old_entry) {
     stream_collection_.put(record_key(id), entry.encoded());
-    if (before && before->consumer == entry.consumer) return;
-    if (before) stream_collection_.erase(record_key(id, before->consumer));
+    if (old_entry && old_entry->consumer == entry.consumer) return;
+    if (old_entry) stream_collection_.erase(record_key(id, old_entry->consumer));
     stream_collection_.put(record_key(id, entry.consumer), {});
   }
   // Removes an entry from the pending entries. Returns whether it was pending.
@@ -253,37 +253,37 @@ inline void ConsumerGroup::erase() {
 inline std::uint32_t ConsumerGroup::add_or_touch_consumer(std::string_view name,
                                                           std::uint64_t now_ms,
                                                           std::uint64_t active_ms) {
-  const std::optional<Consumer> known = find_consumer(name);
-  if (known && active_ms == 0) active_ms = known->active_at_ms;
-  if (known && known->seen_at_ms == now_ms && known->active_at_ms == active_ms)
-    return known->number;
+  const std::optional<Consumer> existing = find_consumer(name);
+  if (existing && active_ms == 0) active_ms = existing->active_at_ms;
+  if (existing && existing->seen_at_ms == now_ms && existing->active_at_ms == active_ms)
+    return existing->number;
   const std::uint32_t number =
-      known ? known->number : stream_.metadata().next_group_or_consumer_number++;
+      existing ? existing->number : stream_.metadata().next_group_or_consumer_number++;
   std::string value;
   append_varint(value, number);
   append_varint(value, now_ms);
   append_varint(value, active_ms);
   stream_collection_.put(record_key(kConsumer, name), value);
-  if (!known) stream_collection_.put(key_prefix(kConsumerName, number), name);
+  if (!existing) stream_collection_.put(key_prefix(kConsumerName, number), name);
   return number;
 }
 
 inline std::uint64_t ConsumerGroup::erase_consumer(std::string_view name) {
-  const std::optional<Consumer> known = find_consumer(name);
-  if (!known) return 0;
+  const std::optional<Consumer> existing = find_consumer(name);
+  if (!existing) return 0;
   const Stream::Range consumer_range =
-      stream_.range_with_prefix(key_prefix(kPendingByConsumer, known->number));
+      stream_.range_with_prefix(key_prefix(kPendingByConsumer, existing->number));
   std::vector<std::string> pending;
   stream_collection_.visit(
       consumer_range.first, consumer_range.count, Direction::kForward, [&](const Element& element) {
-        const std::size_t id_at =
+        const std::size_t id_offset =
             element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-        pending.push_back(record_key(kPending, element.key.substr(id_at)));
+        pending.push_back(record_key(kPending, element.key.substr(id_offset)));
         return true;
       });
   stream_collection_.erase_range(consumer_range.first, consumer_range.count);
   stream_collection_.erase_all(std::vector<std::string_view>(pending.begin(), pending.end()));
-  stream_collection_.erase(key_prefix(kConsumerName, known->number));
+  stream_collection_.erase(key_prefix(kConsumerName, existing->number));
   stream_collection_.erase(record_key(kConsumer, name));
   return consumer_range.count;
 }
@@ -328,8 +328,9 @@ void ConsumerGroup::visit_pending_entries(const StreamId& first, const StreamId&
   const Tree::SearchResult end = stream_collection_.find(record_key(last, consumer));
   const std::uint64_t to = end.rank + (end.found ? 1 : 0);
   stream_collection_.visit(from, to - std::min(from, to), direction, [&](const Element& element) {
-    const std::size_t id_at = element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
-    const StreamId id = Stream::decode_id(element.key.substr(id_at));
+    const std::size_t id_offset =
+        element.key.size() - std::min(element.key.size(), Stream::kIdBytes);
+    const StreamId id = Stream::decode_id(element.key.substr(id_offset));
     if (!consumer) return visit(id, PendingEntry::decode(element.value));
     const std::optional<PendingEntry> entry = find_pending_entry(id);
     return entry && visit(id, *entry);

@@ -42,21 +42,21 @@ struct FieldExpiryTimes {
 
   // Decodes the expiry times of fields from a stored hash. Returns nullopt if no field expires.
   [[nodiscard]] static std::optional<FieldExpiryTimes> from_stored_hash(std::string_view data) {
-    const std::string_view head = collection_detail::consume_metadata_prefix(data);
-    if (head.empty()) return std::nullopt;
-    ByteReader in(head);
+    const std::string_view metadata = collection_detail::consume_metadata_prefix(data);
+    if (metadata.empty()) return std::nullopt;
+    ByteReader in(metadata);
     FieldExpiryTimes times{in.read_varint(), in.read_varint()};
     if (!in.failed())
-      times.sorted_set = head.substr(varint_size_bytes(times.first_expiry_ms) +
-                                     varint_size_bytes(times.last_expiry_ms));
+      times.sorted_set = metadata.substr(varint_size_bytes(times.first_expiry_ms) +
+                                         varint_size_bytes(times.last_expiry_ms));
     return times;
   }
   // Encodes the earliest and latest expiry time and `sorted_set`, as the hash's metadata.
   [[nodiscard]] std::string encoded() const {
-    std::string head;
-    append_varint(head, first_expiry_ms);
-    append_varint(head, last_expiry_ms);
-    return head.append(sorted_set);
+    std::string metadata;
+    append_varint(metadata, first_expiry_ms);
+    append_varint(metadata, last_expiry_ms);
+    return metadata.append(sorted_set);
   }
 };
 
@@ -103,12 +103,13 @@ class Hash {
   // Returns the bytes to store as the key's value, including the expiry times of the fields.
   [[nodiscard]] std::string encoded() {
     if (!expiry_times_) return fields_.encoded();
-    const std::string set = expiry_times_->collection().encoded();
+    const std::string encoded_expiries = expiry_times_->collection().encoded();
     const std::uint64_t count = expiry_times_->size();
     fields_.set_metadata(
         count == 0 ? ""
                    : FieldExpiryTimes{expiry_at_rank(0),
-                                      count == fields_.size() ? expiry_at_rank(count - 1) : 0, set}
+                                      count == fields_.size() ? expiry_at_rank(count - 1) : 0,
+                                      encoded_expiries}
                          .encoded());
     return fields_.encoded();
   }
@@ -192,9 +193,9 @@ class Hash {
   }
   // Sets many expiry times, much faster than set_field_expiry(). The fields must be distinct, and
   // must have no expiry time yet.
-  void add_field_expiries(std::span<const SortedSet::ScoredMember> times) {
+  void add_field_expiries(std::span<const SortedSet::ScoredMember> expiries) {
     if (!expiry_times_) expiry_times_ = std::make_unique<SortedSet>(*batch_, "", allocate_id_);
-    expiry_times_->add_all(times);
+    expiry_times_->add_all(expiries);
   }
   // Returns whether any field expires between now and the time `ms`.
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t ms) {
@@ -268,23 +269,23 @@ class Hash {
     return true;
   }
   // Finds the fields that never expire, and adds their ranks to live_field_ranks_. [from, to) is a
-  // range of fields_, and [members_from, members_to) is the matching range of expiry_times_. If
+  // range of fields_, and [expiry_from, expiry_to) is the matching range of expiry_times_. If
   // both have the same length, every field in the range expires. Otherwise each half is searched.
-  void collect_ranks_without_expiry(std::uint64_t from, std::uint64_t to,
-                                    std::uint64_t members_from, std::uint64_t members_to) {
-    if (to - from <= members_to - members_from || failed()) return;
+  void collect_ranks_without_expiry(std::uint64_t from, std::uint64_t to, std::uint64_t expiry_from,
+                                    std::uint64_t expiry_to) {
+    if (to - from <= expiry_to - expiry_from || failed()) return;
     if (to - from == 1) return live_field_ranks_.push_back(from);
     const std::uint64_t middle = from + (to - from) / 2;
-    std::uint64_t members_middle = 0;
+    std::uint64_t expiry_middle = 0;
     fields_.visit(middle, 1, Direction::kForward, [&](const Element& field) {
-      members_middle = expiry_collection()
-                           ->member_to_score_tree()
-                           ->find(Collection::hash_prefixed_key(field.key))
-                           .rank;
+      expiry_middle = expiry_collection()
+                          ->member_to_score_tree()
+                          ->find(Collection::hash_prefixed_key(field.key))
+                          .rank;
       return false;
     });
-    collect_ranks_without_expiry(from, middle, members_from, members_middle);
-    collect_ranks_without_expiry(middle, to, members_middle, members_to);
+    collect_ranks_without_expiry(from, middle, expiry_from, expiry_middle);
+    collect_ranks_without_expiry(middle, to, expiry_middle, expiry_to);
   }
 
   Collection fields_;

@@ -126,9 +126,9 @@ class ByteReader {
   // Reads the next `size` bytes. If fewer remain, marks the reader as failed.
   [[nodiscard]] std::string_view read_bytes(std::uint64_t size) {
     if (size > static_cast<std::uint64_t>(end_ - position_)) size = fail();
-    const std::string_view taken(position_, static_cast<std::size_t>(size));
+    const std::string_view result(position_, static_cast<std::size_t>(size));
     position_ += size;
-    return taken;
+    return result;
   }
 
  private:
@@ -200,9 +200,9 @@ inline char* write_entry(char* at, const Entry& entry, bool is_leaf) {
 
 inline void read_leaf_element(ByteReader& in, Entry& entry) {
   const char* const begin = in.position();
-  const std::uint64_t key = in.read_varint();
-  const bool is_large = key % 2 != 0;
-  const auto key_bytes = static_cast<std::size_t>(key / 2);
+  const std::uint64_t tagged_key_size = in.read_varint();
+  const bool is_large = tagged_key_size % 2 != 0;
+  const auto key_bytes = static_cast<std::size_t>(tagged_key_size / 2);
   const auto value_bytes = static_cast<std::size_t>(in.read_varint());
   entry.row = is_large ? in.read_varint() : 0;
   entry.key = in.read_bytes(is_large && key_bytes > kInlineKeyPrefixBytes ? kInlineKeyPrefixBytes
@@ -264,9 +264,9 @@ inline void encode(const Page& page, std::string& out) {
   page.level = level.empty() ? 0 : static_cast<std::uint8_t>(level.front());
   std::size_t count = 0;
   while (!in.at_end()) {
-    const auto read_bytes = static_cast<std::size_t>(in.position() - bytes.data());
+    const auto consumed_bytes = static_cast<std::size_t>(in.position() - bytes.data());
     if (count == page.entries.size())
-      page.entries.resize(kInitialEntryCapacity + count * bytes.size() / read_bytes);
+      page.entries.resize(kInitialEntryCapacity + count * bytes.size() / consumed_bytes);
     count += page_detail::read_entries(in, page.is_leaf(), std::span(page.entries).subspan(count));
   }
   page.entries.resize(count);

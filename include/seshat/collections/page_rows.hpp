@@ -85,9 +85,9 @@ class PageRows {
  public:
   PageRows(const OrderedMap& map, const CollectionId& id)
       : map_(map), key_buffer_(row_key_prefix(kPageRowPrefix, id)), collection_id_(id) {}
-  PageRows(Batch& batch, const CollectionId& id, PageAllocator& numbers) : PageRows(batch, id) {
+  PageRows(Batch& batch, const CollectionId& id, PageAllocator& allocator) : PageRows(batch, id) {
     batch_ = &batch;
-    page_allocator_ = &numbers;
+    page_allocator_ = &allocator;
   }
 
   [[nodiscard]] bool failed() const { return read_status_ != Lookup::kFound; }
@@ -214,18 +214,18 @@ inline std::uint64_t PageRows::allocate_page() {
 
 namespace garbage_detail {
 
-// Returns the row key of `page`. `collection` is the key prefix of the collection's rows.
-inline std::string page_row_key(std::string_view collection, std::uint64_t page) {
-  std::string row(collection);
+// Returns the row key of `page`. `key_prefix` is the key prefix of the collection's rows.
+inline std::string page_row_key(std::string_view key_prefix, std::uint64_t page) {
+  std::string row(key_prefix);
   append_page_number(row, page);
   return row;
 }
 
 // Adds the rows of a subtree to `found`, children first. Skips missing pages, which an earlier
 // sweep has removed.
-inline Lookup collect_subtree_rows(const OrderedMap& map, std::string_view collection,
+inline Lookup collect_subtree_rows(const OrderedMap& map, std::string_view key_prefix,
                                    std::uint64_t number, std::size_t max_rows, GarbageRows& found) {
-  const std::string row = page_row_key(collection, number);
+  const std::string row = page_row_key(key_prefix, number);
   std::string bytes;
   const Lookup lookup = map.get(row, bytes);
   if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent ? Lookup::kFound : lookup;
@@ -234,11 +234,11 @@ inline Lookup collect_subtree_rows(const OrderedMap& map, std::string_view colle
   for (const Entry& entry : page.entries) {
     if (found.rows.size() >= max_rows) return Lookup::kFound;
     if (page.is_leaf()) {
-      if (entry.row != 0) found.rows.push_back(page_row_key(collection, entry.row));
+      if (entry.row != 0) found.rows.push_back(page_row_key(key_prefix, entry.row));
       continue;
     }
-    const Lookup below = collect_subtree_rows(map, collection, entry.row, max_rows, found);
-    if (below != Lookup::kFound) return below;
+    const Lookup child_lookup = collect_subtree_rows(map, key_prefix, entry.row, max_rows, found);
+    if (child_lookup != Lookup::kFound) return child_lookup;
   }
   if (found.rows.size() < max_rows) found.rows.push_back(row);
   return Lookup::kFound;
@@ -250,21 +250,21 @@ inline Lookup find_garbage_rows(const OrderedMap& map, std::string_view garbage_
                                 std::size_t max_rows, GarbageRows& found,
                                 std::string_view swept_until) {
   found = {};
-  std::string collection(garbage_row.substr(0, kRowKeyPrefixBytes));
-  if (collection.size() < kRowKeyPrefixBytes) return Lookup::kFailed;
-  collection.front() = kPageRowPrefix;
+  std::string key_prefix(garbage_row.substr(0, kRowKeyPrefixBytes));
+  if (key_prefix.size() < kRowKeyPrefixBytes) return Lookup::kFailed;
+  key_prefix.front() = kPageRowPrefix;
   const std::string_view page = garbage_row.substr(kRowKeyPrefixBytes);
   Lookup lookup = Lookup::kFound;
   if (page.empty()) {
-    const std::string end = collection + std::string(9, '\xff');  // sorts after every page key
-    const std::string_view from = swept_until.empty() ? collection : swept_until;
+    const std::string end = key_prefix + std::string(9, '\xff');  // sorts after every page key
+    const std::string_view from = swept_until.empty() ? key_prefix : swept_until;
     lookup = map.scan(from, end, [&](std::string_view row, std::string_view) {
       found.rows.emplace_back(row);
       return found.rows.size() < max_rows;
     });
   } else {
     const std::uint64_t number = read_big_endian(page);
-    lookup = garbage_detail::collect_subtree_rows(map, collection, number, max_rows, found);
+    lookup = garbage_detail::collect_subtree_rows(map, key_prefix, number, max_rows, found);
   }
   if (lookup != Lookup::kFound || found.rows.size() >= max_rows) return lookup;
   found.rows.emplace_back(garbage_row);

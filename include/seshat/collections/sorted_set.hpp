@@ -101,8 +101,8 @@ class SortedSet {
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit);
 
-  // Adds a member or changes its score. `before` must be the current result of score(member).
-  void put(std::string_view member, double score, const std::optional<double>& before);
+  // Adds a member or changes its score. `old_score` must be the current result of score(member).
+  void put(std::string_view member, double score, const std::optional<double>& old_score);
   struct ScoredMember {
     std::string_view member;
     double score;
@@ -110,11 +110,11 @@ class SortedSet {
   // Adds many members, much faster than put(). They must be distinct and not in the set yet.
   void add_all(std::span<const ScoredMember> members);
   bool erase(std::string_view member) {
-    const auto before = score(member);
-    if (!before) return false;
-    elements_.erase(encode_score_and_member(*before, member));
-    if (Tree* members = elements_.member_to_score_tree())
-      members->erase(Collection::hash_prefixed_key(member));
+    const auto old_score = score(member);
+    if (!old_score) return false;
+    elements_.erase(encode_score_and_member(*old_score, member));
+    if (Tree* member_tree = elements_.member_to_score_tree())
+      member_tree->erase(Collection::hash_prefixed_key(member));
     return true;
   }
   // Erases `count` members from rank `first` on. The cost is O(log n) for each erased member. If
@@ -132,11 +132,11 @@ class SortedSet {
   std::uint64_t remove_range_from_member_tree(std::uint64_t first, std::uint64_t count);
   std::uint64_t add_range_to_member_tree(std::uint64_t first, std::uint64_t count);
   // Inserts members into the member-to-score tree. Each pair is (hashed member, encoded score).
-  void put_in_member_tree(std::vector<std::pair<std::string, std::string>> by_name) {
-    std::ranges::sort(by_name);
+  void put_in_member_tree(std::vector<std::pair<std::string, std::string>> member_entries) {
+    std::ranges::sort(member_entries);
     std::vector<Element> elements;
-    elements.reserve(by_name.size());
-    for (const auto& [name, score] : by_name) elements.push_back({name, score});
+    elements.reserve(member_entries.size());
+    for (const auto& [name, score] : member_entries) elements.push_back({name, score});
     elements_.member_to_score_tree()->put_all(elements);
   }
 
@@ -150,9 +150,9 @@ class SortedSet {
 // =================================================================================================
 
 inline std::optional<double> SortedSet::score(std::string_view member) {
-  if (Tree* members = elements_.member_to_score_tree()) {
-    if (!members->find(Collection::hash_prefixed_key(member)).found) return std::nullopt;
-    const std::string_view value = members->last_found_value();
+  if (Tree* member_tree = elements_.member_to_score_tree()) {
+    if (!member_tree->find(Collection::hash_prefixed_key(member)).found) return std::nullopt;
+    const std::string_view value = member_tree->last_found_value();
     if (value.size() < kEncodedScoreBytes) return std::nullopt;  // a row could not be read
     return collections::decode_sortable_score(value);
   }
@@ -178,29 +178,31 @@ inline std::optional<SortedSet::RankAndScore> SortedSet::rank_and_score(std::str
 
 template <class Visit>
 bool SortedSet::visit_unordered(Visit visit) {
-  Tree* members = elements_.member_to_score_tree();
-  if (members == nullptr) return this->visit(0, size(), Direction::kForward, visit);
-  return members->visit(0, members->size(), Direction::kForward, [&](const Element& element) {
-    if (element.key.size() < kHashPrefixBytes || element.value.size() < kEncodedScoreBytes)
-      return false;
-    return visit(element.key.substr(kHashPrefixBytes),
-                 collections::decode_sortable_score(element.value));
-  });
+  Tree* member_tree = elements_.member_to_score_tree();
+  if (member_tree == nullptr) return this->visit(0, size(), Direction::kForward, visit);
+  return member_tree->visit(
+      0, member_tree->size(), Direction::kForward, [&](const Element& element) {
+        if (element.key.size() < kHashPrefixBytes || element.value.size() < kEncodedScoreBytes)
+          return false;
+        return visit(element.key.substr(kHashPrefixBytes),
+                     collections::decode_sortable_score(element.value));
+      });
 }
 
 template <class Visit>
 std::uint64_t SortedSet::scan(std::uint64_t cursor, std::uint64_t count, Visit visit) {
   const bool is_packed = elements_.is_packed();
   return elements_.scan(cursor, count, [&](const Element& element) {
-    const std::string_view scored = is_packed ? element.key : element.value;
-    if (scored.size() < kEncodedScoreBytes) return;
-    visit(is_packed ? member_of(element) : element.key, collections::decode_sortable_score(scored));
+    const std::string_view encoded_score = is_packed ? element.key : element.value;
+    if (encoded_score.size() < kEncodedScoreBytes) return;
+    visit(is_packed ? member_of(element) : element.key,
+          collections::decode_sortable_score(encoded_score));
   });
 }
 
 inline void SortedSet::put(std::string_view member, double score,
-                           const std::optional<double>& before) {
-  if (before) elements_.erase(encode_score_and_member(*before, member));
+                           const std::optional<double>& old_score) {
+  if (old_score) elements_.erase(encode_score_and_member(*old_score, member));
   const bool has_member_tree = elements_.member_to_score_tree() != nullptr;
   elements_.put(encode_score_and_member(score, member), {});
   // Update the member tree only if it existed before. If the insertion above has created that tree,
@@ -216,19 +218,20 @@ inline void SortedSet::add_all(std::span<const ScoredMember> members) {
   }
   if (members.empty() || !elements_.try_charge_work(members.size() * kWorkPerElementSort)) return;
   std::vector<std::string> keys;
-  std::vector<std::pair<std::string, std::string>> by_name;
+  std::vector<std::pair<std::string, std::string>> member_entries;
   keys.reserve(members.size());
-  by_name.reserve(members.size());
+  member_entries.reserve(members.size());
   for (const auto& [member, score] : members) {
     keys.push_back(encode_score_and_member(score, member));
-    by_name.emplace_back(Collection::hash_prefixed_key(member), encode_score_and_member(score, {}));
+    member_entries.emplace_back(Collection::hash_prefixed_key(member),
+                                encode_score_and_member(score, {}));
   }
   std::ranges::sort(keys);
   std::vector<Element> elements;
   elements.reserve(keys.size());
   for (const std::string& key : keys) elements.push_back({key, {}});
   elements_.put_all(elements);
-  put_in_member_tree(std::move(by_name));
+  put_in_member_tree(std::move(member_entries));
 }
 
 inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t first,
@@ -249,13 +252,14 @@ inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t firs
 inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first, std::uint64_t count) {
   if (!elements_.try_charge_work(count * kWorkPerElementSort)) return count;
   std::uint64_t size_bytes = 0;
-  std::vector<std::pair<std::string, std::string>> by_name;
+  std::vector<std::pair<std::string, std::string>> member_entries;
   (void)visit(first, count, Direction::kForward, [&](std::string_view member, double score) {
-    by_name.emplace_back(Collection::hash_prefixed_key(member), encode_score_and_member(score, {}));
+    member_entries.emplace_back(Collection::hash_prefixed_key(member),
+                                encode_score_and_member(score, {}));
     return (size_bytes += member.size()) < max_bytes_per_erase_step_;
   });
-  if (size_bytes >= max_bytes_per_erase_step_) count = by_name.size();
-  put_in_member_tree(std::move(by_name));
+  if (size_bytes >= max_bytes_per_erase_step_) count = member_entries.size();
+  put_in_member_tree(std::move(member_entries));
   return count;
 }
 

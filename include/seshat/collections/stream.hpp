@@ -276,14 +276,14 @@ inline void Stream::decode_metadata() {
 }
 
 inline std::string Stream::encoded() {
-  std::string head;
+  std::string encoded_metadata;
   for (const std::uint64_t number :
        {metadata_.last_id.time_ms, metadata_.last_id.sequence, metadata_.max_deleted_id.time_ms,
         metadata_.max_deleted_id.sequence, metadata_.entries_added, metadata_.length,
         std::uint64_t{metadata_.next_group_or_consumer_number}}) {
-    append_varint(head, number);
+    append_varint(encoded_metadata, number);
   }
-  elements_.set_metadata(std::move(head));
+  elements_.set_metadata(std::move(encoded_metadata));
   return elements_.encoded();
 }
 

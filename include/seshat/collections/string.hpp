@@ -154,12 +154,13 @@ inline std::string_view String::read(std::uint64_t offset, std::uint64_t count) 
   std::string uncached;
   while (read_buffer_.size() < count && read_status_ == Lookup::kFound) {
     const std::uint64_t page = (offset + read_buffer_.size()) / kPageBytes;
-    const std::uint64_t first = (offset + read_buffer_.size()) % kPageBytes;
+    const std::uint64_t offset_in_page = (offset + read_buffer_.size()) % kPageBytes;
     const bool uses_cache = count <= kPageBytes || cached_pages_.contains(page);
     if (!uses_cache) read_page(page, uncached);
     const std::string& bytes = uses_cache ? load_page(page).bytes : uncached;
-    const std::uint64_t end = std::min(count, read_buffer_.size() + kPageBytes - first);
-    if (first < bytes.size()) read_buffer_.append(bytes, first, end - read_buffer_.size());
+    const std::uint64_t end = std::min(count, read_buffer_.size() + kPageBytes - offset_in_page);
+    if (offset_in_page < bytes.size())
+      read_buffer_.append(bytes, offset_in_page, end - read_buffer_.size());
     read_buffer_.resize(end, '\0');
   }
   return read_buffer_;
@@ -187,12 +188,12 @@ inline void String::write(std::uint64_t offset, std::string_view bytes) {
   mark_changed_and_resize(std::max(size(), offset + bytes.size()));
   if (!header_) return (void)changed_value_->replace(offset, bytes.size(), bytes);
   while (!bytes.empty() && read_status_ == Lookup::kFound) {
-    const std::uint64_t first = offset % kPageBytes;
-    const std::string_view part = bytes.substr(0, kPageBytes - first);
+    const std::uint64_t offset_in_page = offset % kPageBytes;
+    const std::string_view part = bytes.substr(0, kPageBytes - offset_in_page);
     LoadedPage& page = part.size() == kPageBytes ? cached_pages_[offset / kPageBytes]
                                                  : load_page(offset / kPageBytes);
-    if (page.bytes.size() < first) page.bytes.resize(first, '\0');
-    page.bytes.replace(first, part.size(), part);
+    if (page.bytes.size() < offset_in_page) page.bytes.resize(offset_in_page, '\0');
+    page.bytes.replace(offset_in_page, part.size(), part);
     page.is_changed = true;
     offset += part.size();
     bytes.remove_prefix(part.size());

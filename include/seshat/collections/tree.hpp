@@ -170,9 +170,9 @@ class Tree {
                                           std::uint64_t& erased);
 
   // Writes the changed leaf at the end of search_path_, and updates its ancestors. Splits and
-  // merges pages if needed. `added` is the change in the number of elements. If `check_all` is set,
-  // every page on the path is encoded and checked again, even if `added` is 0.
-  void write_leaf_and_rebalance(std::int64_t added, bool check_all = false);
+  // merges pages if needed. `count_delta` is the change in the number of elements. If `check_all` is set,
+  // every page on the path is encoded and checked again, even if `count_delta` is 0.
+  void write_leaf_and_rebalance(std::int64_t count_delta, bool check_all = false);
   static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
     Entry& child = parent.page.entries[parent.entry_index];
     parent.is_encoding_current =
@@ -180,11 +180,11 @@ class Tree {
     child.count = count;
   }
   void remove_empty_page(std::size_t level);
-  // Splits the page search_path_[level] in two. `changed` is the position of the entry that made
+  // Splits the page search_path_[level] in two. `changed_index` is the position of the entry that made
   // the page grow.
-  void split_page(std::size_t level, std::size_t changed);
+  void split_page(std::size_t level, std::size_t changed_index);
   // Returns the position at which to split the page at `level` of the search path.
-  [[nodiscard]] std::size_t choose_split_index(std::size_t level, std::size_t changed) const;
+  [[nodiscard]] std::size_t choose_split_index(std::size_t level, std::size_t changed_index) const;
   // Returns the key that separates two neighboring entries after a page split.
   [[nodiscard]] std::string_view make_separator_key(const Entry& left, const Entry& right);
   bool try_merge_with_sibling(std::size_t level);
@@ -192,7 +192,7 @@ class Tree {
   // Removes `count` elements, starting at rank `first`, from the subtree of page `number`.
   bool erase_in_subtree(std::uint64_t number, std::uint64_t first, std::uint64_t count);
   // Frees the overflow rows or subtrees of entries that were removed from a page.
-  void free_removed_entries(std::uint8_t level, std::vector<Entry> children);
+  void free_removed_entries(std::uint8_t level, std::vector<Entry> removed_entries);
 
   template <class Visit>
   bool visit_entry(const Entry& entry, Visit& visit, std::string& storage);
@@ -296,8 +296,8 @@ inline Element Tree::load_element(const Entry& entry, std::string& storage) {
 // Compares the entry's key with `key`, like strcmp(). Reads the overflow row only if needed.
 inline int Tree::compare_key(const Entry& entry, std::string_view key) {
   if (entry.key.size() == entry.key_bytes) return entry.key.compare(key);
-  const int by_part = entry.key.compare(key.substr(0, entry.key.size()));
-  return by_part != 0 ? by_part : load_element(entry, compare_buffer_).key.compare(key);
+  const int prefix_order = entry.key.compare(key.substr(0, entry.key.size()));
+  return prefix_order != 0 ? prefix_order : load_element(entry, compare_buffer_).key.compare(key);
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
@@ -441,11 +441,11 @@ inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
     return make_inline_entry(key, value);
   }
   if (row == 0) row = page_rows_.allocate_page();
-  const std::string_view part = key.substr(0, kInlineKeyPrefixBytes);
-  overflow_buffer_.assign(key.substr(part.size()));
+  const std::string_view key_prefix = key.substr(0, kInlineKeyPrefixBytes);
+  overflow_buffer_.assign(key.substr(key_prefix.size()));
   overflow_buffer_ += value;
   page_rows_.write(row, overflow_buffer_);
-  return {part, {}, row, 1, key.size(), value.size()};
+  return {key_prefix, {}, row, 1, key.size(), value.size()};
 }
 
 inline bool Tree::put(std::string_view key, std::string_view value) {
@@ -526,13 +526,14 @@ inline std::uint64_t Tree::put_all(std::span<const Element> elements) {
 inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
   PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> end = next_leaf_start_key();
+  const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
   std::size_t size = leaf.page.size_bytes();
   std::size_t done = 0;
   std::int64_t added = 0;
   bool is_changed = false;
   for (const auto& [key, value] : elements) {
-    if (done > 0 && (size > kPageSplitThresholdBytes || (end && key >= *end))) break;
+    if (done > 0 && (size > kPageSplitThresholdBytes || (next_leaf_key && key >= *next_leaf_key)))
+      break;
     while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
       ++leaf.entry_index;
     if (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) == 0) {
@@ -599,11 +600,11 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
                                        std::uint64_t& erased) {
   PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> end = next_leaf_start_key();
+  const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
   std::size_t done = 0;
-  std::int64_t added = 0;
+  std::int64_t count_delta = 0;
   for (const std::string_view key : keys) {
-    if (done > 0 && end && key >= *end) break;
+    if (done > 0 && next_leaf_key && key >= *next_leaf_key) break;
     ++done;
     while (leaf.entry_index < entries.size() && compare_key(entries[leaf.entry_index], key) < 0)
       ++leaf.entry_index;
@@ -611,18 +612,18 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
       continue;
     if (entries[leaf.entry_index].row != 0) page_rows_.erase(entries[leaf.entry_index].row);
     entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index));
-    --added;
+    --count_delta;
   }
-  if (added != 0) write_leaf_and_rebalance(added);
-  erased += static_cast<std::uint64_t>(-added);
+  if (count_delta != 0) write_leaf_and_rebalance(count_delta);
+  erased += static_cast<std::uint64_t>(-count_delta);
   return done;
 }
 
 // ---- After a change
 
-inline void Tree::write_leaf_and_rebalance(std::int64_t added, bool check_all) {
+inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool check_all) {
   new_separator_keys_.clear();
-  root_.count += static_cast<std::uint64_t>(added);
+  root_.count += static_cast<std::uint64_t>(count_delta);
   // The entry that was added or changed in the page at `level`.
   std::size_t changed_index = search_path_.back().entry_index;
   for (std::size_t level = search_path_.size(); level-- > 0;) {
@@ -642,7 +643,7 @@ inline void Tree::write_leaf_and_rebalance(std::int64_t added, bool check_all) {
       write_page(node);
       if (level == 0) break;
       set_subtree_element_count(search_path_[level - 1], node.page.element_count());
-      if (added == 0 && !check_all) return;
+      if (count_delta == 0 && !check_all) return;
       changed_index = search_path_[level - 1].entry_index;
       continue;
     }
@@ -665,12 +666,12 @@ inline void Tree::remove_empty_page(std::size_t level) {
 // Returns the position at which to split a page. That is normally the middle. After an insertion at
 // either end of the tree, the page is split at that end instead. Otherwise repeated LPUSH or RPUSH
 // commands would produce half-empty pages.
-inline std::size_t Tree::choose_split_index(std::size_t level, std::size_t changed) const {
+inline std::size_t Tree::choose_split_index(std::size_t level, std::size_t changed_index) const {
   const Page& page = search_path_[level].page;
   const std::size_t size = page.entries.size();
   const std::size_t min_count = page.is_leaf() ? 1 : 2;
-  bool is_first = changed == 0 && page.is_leaf();
-  bool is_last = changed + 1 == size;
+  bool is_first = changed_index == 0 && page.is_leaf();
+  bool is_last = changed_index + 1 == size;
   for (std::size_t i = 0; i < level; ++i) {
     is_first = is_first && search_path_[i].entry_index == 0;
     is_last = is_last && search_path_[i].entry_index + 1 == search_path_[i].page.entries.size();
@@ -685,21 +686,21 @@ inline std::size_t Tree::choose_split_index(std::size_t level, std::size_t chang
   return std::clamp(at, min_count, size - min_count);
 }
 
-inline void Tree::split_page(std::size_t level, std::size_t changed) {
+inline void Tree::split_page(std::size_t level, std::size_t changed_index) {
   PathNode& left = search_path_[level];
   left.is_encoding_current = false;
   std::vector<Entry>& entries = left.page.entries;
-  const auto at = static_cast<std::ptrdiff_t>(choose_split_index(level, changed));
+  const auto at = static_cast<std::ptrdiff_t>(choose_split_index(level, changed_index));
   PathNode right;
   right.page_number = page_rows_.allocate_page();
   right.page.level = left.page.level;
   right.page.entries.assign(entries.begin() + at, entries.end());
   entries.erase(entries.begin() + at, entries.end());
-  const std::string_view between =
+  const std::string_view separator =
       left.page.is_leaf() ? make_separator_key(entries.back(), right.page.entries.front())
                           : right.page.entries.front().key;
   const Entry left_child{{}, {}, left.page_number, left.page.element_count()};
-  const Entry right_child{between, {}, right.page_number, right.page.element_count()};
+  const Entry right_child{separator, {}, right.page_number, right.page.element_count()};
   write_page(left);
   write_page(right);
   if (level > 0) {
@@ -721,9 +722,10 @@ inline void Tree::split_page(std::size_t level, std::size_t changed) {
 inline std::string_view Tree::make_separator_key(const Entry& left, const Entry& right) {
   const std::string_view low = load_element(left, compare_buffer_).key;
   const std::string_view high = load_element(right, element_buffer_).key;
-  const auto differ = std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
-  const auto common = static_cast<std::size_t>(differ - high.begin());
-  return new_separator_keys_.emplace_front(high.substr(0, common + 1));
+  const auto first_difference =
+      std::mismatch(low.begin(), low.end(), high.begin(), high.end()).second;
+  const auto common_prefix_bytes = static_cast<std::size_t>(first_difference - high.begin());
+  return new_separator_keys_.emplace_front(high.substr(0, common_prefix_bytes + 1));
 }
 
 // Merges a small page with a sibling if both are small enough. Returns whether they were merged. To
@@ -735,26 +737,26 @@ inline bool Tree::try_merge_with_sibling(std::size_t level) {
   if (siblings.size() < 2) return false;
   const bool is_last = parent.entry_index + 1 == siblings.size();
   // The index of the left one of the two pages to merge.
-  const std::size_t at = is_last ? parent.entry_index - 1 : parent.entry_index;
-  const Entry& other = siblings[is_last ? at : at + 1];
+  const std::size_t left_index = is_last ? parent.entry_index - 1 : parent.entry_index;
+  const Entry& other = siblings[is_last ? left_index : left_index + 1];
   const std::size_t size = node.page.size_bytes();
-  const std::uint64_t room = (kMaxMergedPageBytes - size) * node.page.element_count();
-  if (other.count > room / size) return false;
+  const std::uint64_t scaled_free_bytes = (kMaxMergedPageBytes - size) * node.page.element_count();
+  if (other.count > scaled_free_bytes / size) return false;
   PathNode sibling;
   if (!read_page(other.row, sibling) || sibling.page.level != node.page.level) return false;
-  if (size + sibling.page.size_bytes() + siblings[at + 1].key.size() > kMaxMergedPageBytes)
+  if (size + sibling.page.size_bytes() + siblings[left_index + 1].key.size() > kMaxMergedPageBytes)
     return false;
   node.is_encoding_current = false;
   PathNode& left = is_last ? sibling : node;
   PathNode& right = is_last ? node : sibling;
-  if (!right.page.is_leaf()) right.page.entries.front().key = siblings[at + 1].key;
+  if (!right.page.is_leaf()) right.page.entries.front().key = siblings[left_index + 1].key;
   left.page.entries.insert(left.page.entries.end(), right.page.entries.begin(),
                            right.page.entries.end());
-  siblings[at].count = left.page.element_count();
+  siblings[left_index].count = left.page.element_count();
   write_page(left);
   page_rows_.erase(right.page_number);
-  siblings.erase(siblings.begin() + static_cast<std::ptrdiff_t>(at) + 1);
-  parent.entry_index = at;
+  siblings.erase(siblings.begin() + static_cast<std::ptrdiff_t>(left_index) + 1);
+  parent.entry_index = left_index;
   return true;
 }
 
@@ -824,18 +826,18 @@ inline bool Tree::erase_in_subtree(std::uint64_t number, std::uint64_t first, st
 
 // Frees the overflow rows or subtrees of entries that were removed from a page. Several subtrees
 // get a new common parent, so that one garbage marker covers them all.
-inline void Tree::free_removed_entries(std::uint8_t level, std::vector<Entry> children) {
+inline void Tree::free_removed_entries(std::uint8_t level, std::vector<Entry> removed_entries) {
   if (level == 0) {
-    for (const Entry& element : children) {
+    for (const Entry& element : removed_entries) {
       if (element.row != 0) page_rows_.erase(element.row);
     }
-  } else if (children.size() == 1) {
-    page_rows_.mark_subtree_as_garbage(children.front().row);
-  } else if (!children.empty()) {
+  } else if (removed_entries.size() == 1) {
+    page_rows_.mark_subtree_as_garbage(removed_entries.front().row);
+  } else if (!removed_entries.empty()) {
     PathNode garbage;
     garbage.page_number = page_rows_.allocate_page();
     garbage.page.level = level;
-    garbage.page.entries = std::move(children);
+    garbage.page.entries = std::move(removed_entries);
     write_page(garbage);
     page_rows_.mark_subtree_as_garbage(garbage.page_number);
   }

@@ -96,10 +96,10 @@ class CredentialsLoader {
   // existing data gets only a warning, so that it still starts after an upgrade. If SQL is enabled,
   // it is always an error, because an attacker could then run programs through PostgreSQL.
   void check_peer_port_protection() {
-    const auto port = split_host_port(config_.node.internal_addr);
+    const auto address = split_host_port(config_.node.internal_addr);
     const bool is_protected =
         config_.has_cluster_secret() || config_.has_peer_tls() || config_.cluster.private_network;
-    if (!port || is_loopback_host(port->host) || is_protected) return;
+    if (!address || is_loopback_host(address->host) || is_protected) return;
     (may_have_existing_database() && !config_.sql.enabled ? command_line_.warnings
                                                           : command_line_.problems)
         .push_back(make_problem(
@@ -175,17 +175,17 @@ class CredentialsLoader {
     const Config::PeerTls& tls = config_.peer_tls;
     std::int64_t expires_at_secs = 0;
     if (tls::kIsAvailable) {
-      tls::Context checked;
+      tls::Context context;
       const tls::PemFiles files = {{"peer_tls.cert_file", tls.cert_file},
                                    {"peer_tls.key_file", tls.key_file},
                                    {"peer_tls.ca_file", tls.ca_file}};
-      if (!load_tls_context(checked, files, tls::PeerVerification::kRequired)) return;
-      if (const auto why = checked.why_not_signed_by_authority()) {
+      if (!load_tls_context(context, files, tls::PeerVerification::kRequired)) return;
+      if (const auto why = context.why_not_signed_by_authority()) {
         return add_path_problem(
             "peer_tls.cert_file", tls.cert_file,
             "it was not signed by the authority in " + tls.ca_file + ": " + *why);
       }
-      expires_at_secs = checked.certificate_expires_at_secs();
+      expires_at_secs = context.certificate_expires_at_secs();
     }
     credentials_.peer_cert_expires_at_secs = expires_at_secs;
     PeerSecurity& peers = credentials_.peer_security;

@@ -103,14 +103,14 @@ struct SettingDefinition {
 [[nodiscard]] const SettingDefinition* find_setting(std::string_view path);
 
 // Returns the name of a setting's environment variable, for example SESHAT_RAFT_LEASE_MS.
-[[nodiscard]] std::string environment_variable_name(const SettingDefinition& key);
+[[nodiscard]] std::string environment_variable_name(const SettingDefinition& setting);
 
 // Describes the valid values of a setting, for example "an integer from 1 to 600000 (ms)".
-[[nodiscard]] std::string describe_valid_values(const SettingDefinition& key);
+[[nodiscard]] std::string describe_valid_values(const SettingDefinition& setting);
 
 // Returns an error text ("must be ...") if `value` is invalid. Ids and addresses in
 // lists are checked elsewhere.
-[[nodiscard]] std::optional<std::string> validation_error(const SettingDefinition& key,
+[[nodiscard]] std::optional<std::string> validation_error(const SettingDefinition& setting,
                                                           const Value& value);
 
 // Formats a value for messages: 290, true, "text", 1=host:port,2=host:port.
@@ -164,16 +164,16 @@ constexpr SettingType setting_type_of() {
 template <auto kField, const auto& kNames = kNoChoices,
           class Field = std::remove_cvref_t<
               decltype(section_of_field(std::declval<Config&>(), kField).*kField)>>
-constexpr SettingDefinition define_setting(std::string_view path, std::string_view comment,
+constexpr SettingDefinition define_setting(std::string_view path, std::string_view help_text,
                                            SettingType type = setting_type_of<Field>(),
                                            std::string_view flag = {}) {
-  SettingDefinition key;
-  key.path = path;
-  key.help_text = comment;
-  key.type = type;
-  key.flag = flag;
-  key.choices = kNames;
-  key.get = [](const Config& config) -> Value {
+  SettingDefinition setting;
+  setting.path = path;
+  setting.help_text = help_text;
+  setting.type = type;
+  setting.flag = flag;
+  setting.choices = kNames;
+  setting.get = [](const Config& config) -> Value {
     const Field& field = section_of_field(config, kField).*kField;
     if constexpr (std::is_enum_v<Field>) {
       return std::string(kNames[static_cast<std::size_t>(field)]);
@@ -183,7 +183,7 @@ constexpr SettingDefinition define_setting(std::string_view path, std::string_vi
       return field;
     }
   };
-  key.set = [](Config& config, const Value& value) {
+  setting.set = [](Config& config, const Value& value) {
     Field& field = section_of_field(config, kField).*kField;
     if constexpr (std::is_enum_v<Field>) {
       const auto found = std::ranges::find(kNames, std::get<std::string>(value));
@@ -194,36 +194,36 @@ constexpr SettingDefinition define_setting(std::string_view path, std::string_vi
       field = std::get<Field>(value);
     }
   };
-  return key;
+  return setting;
 }
 
 // Defines an integer setting that is stored in `kField` and ranges from `min` to `max`.
 template <auto kField>
 constexpr SettingDefinition define_integer(std::string_view path, std::int64_t min,
                                            std::int64_t max, std::string_view unit,
-                                           std::string_view comment, std::string_view flag = {}) {
-  SettingDefinition key = define_setting<kField>(path, comment, SettingType::kInteger, flag);
-  key.min = min;
-  key.max = max;
-  key.unit = unit;
-  return key;
+                                           std::string_view help_text, std::string_view flag = {}) {
+  SettingDefinition setting = define_setting<kField>(path, help_text, SettingType::kInteger, flag);
+  setting.min = min;
+  setting.max = max;
+  setting.unit = unit;
+  return setting;
 }
 
 // Defines a text setting that may be empty.
 template <auto kField>
-constexpr SettingDefinition define_optional_text(std::string_view path, std::string_view comment,
+constexpr SettingDefinition define_optional_text(std::string_view path, std::string_view help_text,
                                                  SettingType type = SettingType::kText,
                                                  std::string_view flag = {}) {
-  SettingDefinition key = define_setting<kField>(path, comment, type, flag);
-  key.may_be_empty = true;
-  return key;
+  SettingDefinition setting = define_setting<kField>(path, help_text, type, flag);
+  setting.may_be_empty = true;
+  return setting;
 }
 
 template <auto kField>
-constexpr SettingDefinition define_secret(std::string_view path, std::string_view comment) {
-  SettingDefinition key = define_optional_text<kField>(path, comment);
-  key.is_secret = true;
-  return key;
+constexpr SettingDefinition define_secret(std::string_view path, std::string_view help_text) {
+  SettingDefinition setting = define_optional_text<kField>(path, help_text);
+  setting.is_secret = true;
+  return setting;
 }
 
 inline constexpr std::int64_t kMaxNodeId = std::numeric_limits<std::int64_t>::max();
@@ -472,8 +472,8 @@ inline std::span<const SettingDefinition> setting_definitions() { return kSettin
 
 inline std::vector<std::string> section_names() {
   std::vector<std::string> names;
-  for (const SettingDefinition& key : kSettingDefinitions) {
-    if (names.empty() || names.back() != key.section()) names.emplace_back(key.section());
+  for (const SettingDefinition& setting : kSettingDefinitions) {
+    if (names.empty() || names.back() != setting.section()) names.emplace_back(setting.section());
   }
   return names;
 }
@@ -483,8 +483,8 @@ inline const SettingDefinition* find_setting(std::string_view path) {
   return found == kSettingDefinitions.end() ? nullptr : &*found;
 }
 
-inline std::string environment_variable_name(const SettingDefinition& key) {
-  std::string name = "SESHAT_" + to_upper(key.path);
+inline std::string environment_variable_name(const SettingDefinition& setting) {
+  std::string name = "SESHAT_" + to_upper(setting.path);
   std::ranges::replace(name, '.', '_');
   return name;
 }
@@ -505,23 +505,23 @@ inline constexpr std::array<std::string_view, 11> kValidValueDescriptions = {
     "a table such as {2 = \"host:port\"}"};
 
 // Lists the choices of a setting for a message, for example: "lease" or "read-index".
-[[nodiscard]] inline std::string format_choices(const SettingDefinition& key) {
+[[nodiscard]] inline std::string format_choices(const SettingDefinition& setting) {
   std::string list;
-  for (const std::string_view choice : key.choices) {
+  for (const std::string_view choice : setting.choices) {
     if (!list.empty()) list += " or ";
     append_json_string(list, choice);
   }
   return list;
 }
 
-inline std::string describe_valid_values(const SettingDefinition& key) {
-  if (key.type == SettingType::kChoice) return format_choices(key);
-  if (key.type != SettingType::kInteger) {
-    return std::string(kValidValueDescriptions.at(static_cast<std::size_t>(key.type)));
+inline std::string describe_valid_values(const SettingDefinition& setting) {
+  if (setting.type == SettingType::kChoice) return format_choices(setting);
+  if (setting.type != SettingType::kInteger) {
+    return std::string(kValidValueDescriptions.at(static_cast<std::size_t>(setting.type)));
   }
   const std::string range =
-      "an integer from " + std::to_string(key.min) + " to " + std::to_string(key.max);
-  return key.unit.empty() ? range : range + " (" + std::string(key.unit) + ")";
+      "an integer from " + std::to_string(setting.min) + " to " + std::to_string(setting.max);
+  return setting.unit.empty() ? range : range + " (" + std::string(setting.unit) + ")";
 }
 
 namespace detail {
@@ -532,35 +532,36 @@ namespace detail {
 }
 
 // Returns why `text` is invalid for a setting that is stored as text, or nullopt if it is valid.
-[[nodiscard]] inline std::optional<std::string> text_validation_error(const SettingDefinition& key,
-                                                                      std::string_view text) {
-  if (text.empty() && key.may_be_empty) return std::nullopt;
+[[nodiscard]] inline std::optional<std::string> text_validation_error(
+    const SettingDefinition& setting, std::string_view text) {
+  if (text.empty() && setting.may_be_empty) return std::nullopt;
   bool is_valid = !text.empty();
-  if (key.type == SettingType::kListenAddress || key.type == SettingType::kDialAddress) {
-    is_valid = is_valid_address(key.type, text);
-  } else if (key.type == SettingType::kSizeOrPercent) {
+  if (setting.type == SettingType::kListenAddress || setting.type == SettingType::kDialAddress) {
+    is_valid = is_valid_address(setting.type, text);
+  } else if (setting.type == SettingType::kSizeOrPercent) {
     is_valid = parse_size_or_percent(text, 0).has_value();
-  } else if (key.type == SettingType::kOutputLimit) {
+  } else if (setting.type == SettingType::kOutputLimit) {
     is_valid = parse_output_limits(text).has_value();
-  } else if (key.type == SettingType::kKeyEvents) {
+  } else if (setting.type == SettingType::kKeyEvents) {
     is_valid = parse_key_event_classes(text).has_value();
-  } else if (key.type == SettingType::kChoice) {
-    is_valid = std::ranges::find(key.choices, text) != key.choices.end();
+  } else if (setting.type == SettingType::kChoice) {
+    is_valid = std::ranges::find(setting.choices, text) != setting.choices.end();
   }
-  return is_valid ? std::nullopt : std::optional("must be " + describe_valid_values(key));
+  return is_valid ? std::nullopt : std::optional("must be " + describe_valid_values(setting));
 }
 
 }  // namespace detail
 
-inline std::optional<std::string> validation_error(const SettingDefinition& key,
+inline std::optional<std::string> validation_error(const SettingDefinition& setting,
                                                    const Value& value) {
-  const Value default_value = key.get(Config{});
-  if (value.index() != default_value.index()) return "must be " + describe_valid_values(key);
+  const Value default_value = setting.get(Config{});
+  if (value.index() != default_value.index()) return "must be " + describe_valid_values(setting);
   if (const auto* number = std::get_if<std::int64_t>(&value)) {
-    if (*number < key.min || *number > key.max) return "must be " + describe_valid_values(key);
+    if (*number < setting.min || *number > setting.max)
+      return "must be " + describe_valid_values(setting);
   }
   if (const auto* text = std::get_if<std::string>(&value))
-    return detail::text_validation_error(key, *text);
+    return detail::text_validation_error(setting, *text);
   return std::nullopt;
 }
 

@@ -116,14 +116,15 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
 // Formats a setting's value as Redis shows it: yes, no, a number or a text.
 [[nodiscard]] inline std::string format_live_setting(const LiveSetting& setting,
                                                      const Config& config) {
-  const config::SettingDefinition& key = *config::find_setting(setting.path);
-  const config::Value value = key.get(config);
-  if (key.type == config::SettingType::kOutputLimit)
+  const config::SettingDefinition& definition = *config::find_setting(setting.path);
+  const config::Value value = definition.get(config);
+  if (definition.type == config::SettingType::kOutputLimit)
     return format_output_limits(output_buffer_limits(config));
-  if (key.type == config::SettingType::kSizeOrPercent && std::get<std::string>(value).empty()) {
+  if (definition.type == config::SettingType::kSizeOrPercent &&
+      std::get<std::string>(value).empty()) {
     return std::to_string(max_total_client_memory_bytes(config));
   }
-  if (key.type == config::SettingType::kKeyEvents) {
+  if (definition.type == config::SettingType::kKeyEvents) {
     return format_key_event_classes(
         parse_key_event_classes(std::get<std::string>(value)).value_or(0));
   }
@@ -156,9 +157,10 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
   for (const LiveSetting& setting : kLiveSettings) {
     settings.emplace_back(std::string(setting.name), format_live_setting(setting, live));
   }
-  for (const config::SettingDefinition& key : config::setting_definitions()) {
-    if (!key.is_secret)
-      settings.emplace_back(std::string(key.path), config::format_value(key.get(live)));
+  for (const config::SettingDefinition& definition : config::setting_definitions()) {
+    if (!definition.is_secret)
+      settings.emplace_back(std::string(definition.path),
+                            config::format_value(definition.get(live)));
   }
   return settings;
 }
@@ -197,21 +199,20 @@ inline bool is_reloadable(std::string_view path, bool has_same_peer_tls_mode) {
   return std::ranges::find(kReloadablePaths, path) != kReloadablePaths.end();
 }
 
-// Parses a CONFIG SET value for the setting `key`. On an error, returns nullopt and sets `why`.
-inline std::optional<config::Value> parse_config_set_value(const config::SettingDefinition& key,
-                                                           std::string_view text,
-                                                           std::string& why) {
-  if (key.type == config::SettingType::kText) return std::string(text);
-  if (key.type == config::SettingType::kBoolean) {
+// Parses a CONFIG SET value for the setting `definition`. On an error, returns nullopt and sets `why`.
+inline std::optional<config::Value> parse_config_set_value(
+    const config::SettingDefinition& definition, std::string_view text, std::string& why) {
+  if (definition.type == config::SettingType::kText) return std::string(text);
+  if (definition.type == config::SettingType::kBoolean) {
     const bool yes = equals_ignoring_case(text, "yes");
     if (yes || equals_ignoring_case(text, "no")) return yes;
     why = "argument must be 'yes' or 'no'";
     return std::nullopt;
   }
-  if (key.type != config::SettingType::kInteger) {
-    const auto problem = config::validation_error(key, std::string(text));
+  if (definition.type != config::SettingType::kInteger) {
+    const auto problem = config::validation_error(definition, std::string(text));
     if (!problem) return std::string(text);
-    why = key.type == config::SettingType::kKeyEvents
+    why = definition.type == config::SettingType::kKeyEvents
               ? "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
               : "argument " + *problem;
     return std::nullopt;
@@ -221,9 +222,9 @@ inline std::optional<config::Value> parse_config_set_value(const config::Setting
     why = "argument couldn't be parsed into an integer";
     return std::nullopt;
   }
-  if (*number >= key.min && *number <= key.max) return *number;
-  why = "argument must be between " + std::to_string(key.min) + " and " + std::to_string(key.max) +
-        " inclusive";
+  if (*number >= definition.min && *number <= definition.max) return *number;
+  why = "argument must be between " + std::to_string(definition.min) + " and " +
+        std::to_string(definition.max) + " inclusive";
   return std::nullopt;
 }
 
@@ -264,13 +265,13 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
                                                         Config live) {
   ReloadResult result{std::move(live), {}, {}};
   const bool has_same_tls_mode = at_start.has_peer_tls() == updated.has_peer_tls();
-  for (const config::SettingDefinition& key : config::setting_definitions()) {
-    const config::Value value = key.get(updated);
-    if (!live_settings_detail::is_reloadable(key.path, has_same_tls_mode)) {
-      if (value != key.get(at_start)) result.settings_needing_restart.push_back(&key);
-    } else if (value != key.get(before)) {
-      key.set(result.effective_config, value);
-      result.changed_settings.push_back(&key);
+  for (const config::SettingDefinition& definition : config::setting_definitions()) {
+    const config::Value value = definition.get(updated);
+    if (!live_settings_detail::is_reloadable(definition.path, has_same_tls_mode)) {
+      if (value != definition.get(at_start)) result.settings_needing_restart.push_back(&definition);
+    } else if (value != definition.get(before)) {
+      definition.set(result.effective_config, value);
+      result.changed_settings.push_back(&definition);
     }
   }
   return result;
@@ -298,19 +299,19 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
   }
   Config changed = config;
   for (std::size_t i = 0; i < settings.size(); ++i) {
-    const config::SettingDefinition& key = *config::find_setting(settings[i]->path);
+    const config::SettingDefinition& definition = *config::find_setting(settings[i]->path);
     std::string why;
     auto value =
-        live_settings_detail::parse_config_set_value(key, names_and_values[2 * i + 1], why);
+        live_settings_detail::parse_config_set_value(definition, names_and_values[2 * i + 1], why);
     if (!value) return format_config_set_error(names_and_values[2 * i], why);
     // If the new value omits a client class, keep the current limits of that class.
-    if (key.type == config::SettingType::kOutputLimit) {
-      const auto before = parse_output_limits(std::get<std::string>(key.get(config)));
+    if (definition.type == config::SettingType::kOutputLimit) {
+      const auto before = parse_output_limits(std::get<std::string>(definition.get(config)));
       const auto updated =
           parse_output_limits(std::get<std::string>(*value), before.value_or(OutputBufferLimits{}));
       value = format_output_limits(updated.value_or(OutputBufferLimits{}));
     }
-    key.set(changed, *value);
+    definition.set(changed, *value);
   }
   if (const std::string why = live_settings_detail::check_size_limits(config, changed);
       !why.empty())

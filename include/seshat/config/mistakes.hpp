@@ -73,9 +73,9 @@ inline constexpr std::size_t kMaxSuggestionLength = 64;
 // then a similar name in this section. If neither exists, lists all names in this section.
 [[nodiscard]] inline std::string suggest_setting(std::string_view section, std::string_view name) {
   std::vector<std::string> in_section;
-  for (const SettingDefinition& key : setting_definitions()) {
-    if (key.name() == name) return "did you mean " + std::string(key.path) + "?";
-    if (key.section() == section) in_section.emplace_back(key.name());
+  for (const SettingDefinition& setting : setting_definitions()) {
+    if (setting.name() == name) return "did you mean " + std::string(setting.path) + "?";
+    if (setting.section() == section) in_section.emplace_back(setting.name());
   }
   if (section.empty()) return "no section has this key";
   return suggest_name(name, in_section);
@@ -113,12 +113,13 @@ inline constexpr std::string_view kBareKeyCharacters =
   const std::string_view name = trimmed(text.substr(0, equals));
   const std::string_view value = trimmed(text.substr(equals + 1));
   if (value.empty() || value.find_first_of("\"'") != std::string_view::npos) return std::nullopt;
-  for (const SettingDefinition& key : setting_definitions()) {
-    if (key.name() != name && key.path != name) continue;
-    if (!std::holds_alternative<std::string>(key.get(Config{}))) continue;
-    const bool is_shown = !key.is_hidden_in_messages() && value.size() <= kMaxSuggestionLength;
+  for (const SettingDefinition& setting : setting_definitions()) {
+    if (setting.name() != name && setting.path != name) continue;
+    if (!std::holds_alternative<std::string>(setting.get(Config{}))) continue;
+    const bool can_show_value =
+        !setting.is_hidden_in_messages() && value.size() <= kMaxSuggestionLength;
     return "a string needs quotes: " + std::string(name) + " = \"" +
-           std::string(is_shown ? value : "...") + "\"";
+           std::string(can_show_value ? value : "...") + "\"";
   }
   return std::nullopt;
 }

@@ -46,7 +46,7 @@ struct OpenFileBudget {
   }
 };
 
-namespace file_shares_detail {
+namespace open_file_budget_detail {
 
 inline constexpr OpenFileBudget kMaxOpenFileBudget{
     .store = 1024, .peers = 256, .http = 256, .closing_clients = 512};
@@ -63,16 +63,16 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
   return config.sql.enabled ? 4 * config.sql.max_connections + 256 : 0;
 }
 
-}  // namespace file_shares_detail
+}  // namespace open_file_budget_detail
 
 // Divides `limit` file descriptors among the parts of a node. Every part gets a small minimum, even
 // if the total then exceeds a very low `limit`.
 [[nodiscard]] inline OpenFileBudget open_file_budget(const Config& config,
                                                      std::size_t limit = open_file_limit()) {
-  using file_shares_detail::kMaxOpenFileBudget;
+  using open_file_budget_detail::kMaxOpenFileBudget;
   constexpr std::size_t kMinFilesPerComponent = 4;
   const std::size_t available =
-      limit - std::min(limit, file_shares_detail::base_descriptor_count(config));
+      limit - std::min(limit, open_file_budget_detail::base_descriptor_count(config));
   OpenFileBudget shares;
   const std::size_t min_store_files =
       std::min(OpenFileBudget::kRecommendedStoreFiles, available / 5 * 3 + 2);
@@ -82,7 +82,7 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
   shares.http = std::clamp(available / 16, kMinFilesPerComponent, kMaxOpenFileBudget.http);
   shares.closing_clients =
       std::clamp(available / 16, kMinFilesPerComponent, kMaxOpenFileBudget.closing_clients);
-  shares.sql = std::min(file_shares_detail::sql_descriptor_count(config), available / 4);
+  shares.sql = std::min(open_file_budget_detail::sql_descriptor_count(config), available / 4);
   shares.clients = std::max(available - std::min(available, shares.total_without_clients()),
                             kMinFilesPerComponent);
   return shares;
@@ -92,9 +92,10 @@ inline constexpr OpenFileBudget kMaxOpenFileBudget{
 // grant less. Returns how many of these connections fit.
 [[nodiscard]] inline std::size_t reserve_client_descriptors(const Config& config,
                                                             std::size_t clients) {
-  raise_open_file_limit(file_shares_detail::base_descriptor_count(config) +
-                        file_shares_detail::sql_descriptor_count(config) +
-                        file_shares_detail::kMaxOpenFileBudget.total_without_clients() + clients);
+  raise_open_file_limit(open_file_budget_detail::base_descriptor_count(config) +
+                        open_file_budget_detail::sql_descriptor_count(config) +
+                        open_file_budget_detail::kMaxOpenFileBudget.total_without_clients() +
+                        clients);
   return std::min(clients, open_file_budget(config).clients);
 }
 

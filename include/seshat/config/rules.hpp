@@ -115,11 +115,11 @@ namespace detail {
 // Collects violated rules. Each check_ function covers one subject.
 class ConfigValidator {
  public:
-  ConfigValidator(const Config& config, const ExplicitlySetKeys& given)
-      : config_(config), explicitly_set_keys_(given) {}
+  ConfigValidator(const Config& config, const ExplicitlySetKeys& explicitly_set_keys)
+      : config_(config), explicitly_set_keys_(explicitly_set_keys) {}
 
   [[nodiscard]] std::vector<RuleViolation> check_all_rules() {
-    for (const RatioRule& limit : kRatioRules) check_ratio_rule(limit);
+    for (const RatioRule& rule : kRatioRules) check_ratio_rule(rule);
     check_profile_overrides();
     check_join_settings();
     check_peer_address();
@@ -178,17 +178,16 @@ class ConfigValidator {
            std::ranges::count(kApplicationsProfile, path, &ProfileSetting::path) != 0;
   }
 
-  void check_ratio_rule(const RatioRule& limit) {
-    const std::int64_t left = integer_setting_value(limit.left);
+  void check_ratio_rule(const RatioRule& rule) {
+    const std::int64_t left = integer_setting_value(rule.left);
     // This cannot overflow with the ranges of the settings in kRatioRules.
-    const std::int64_t bound = integer_setting_value(limit.right) * limit.percent / 100;
-    if (left < bound || (left == bound && !limit.is_strict)) return;
-    std::string what = limit.is_strict ? "must be less than " : "must be at most ";
-    if (limit.percent != 100) what += "0." + std::to_string(limit.percent) + " of ";
-    what +=
-        std::string(find_setting(limit.right)->name()) + " (" + std::to_string(bound) + " here)";
-    if (is_set_by_profile(limit.left)) what += "; node.profile has set this value";
-    add_error(limit.left, limit.right, std::move(what));
+    const std::int64_t bound = integer_setting_value(rule.right) * rule.percent / 100;
+    if (left < bound || (left == bound && !rule.is_strict)) return;
+    std::string what = rule.is_strict ? "must be less than " : "must be at most ";
+    if (rule.percent != 100) what += "0." + std::to_string(rule.percent) + " of ";
+    what += std::string(find_setting(rule.right)->name()) + " (" + std::to_string(bound) + " here)";
+    if (is_set_by_profile(rule.left)) what += "; node.profile has set this value";
+    add_error(rule.left, rule.right, std::move(what));
   }
 
   // Warns if an explicit setting cancels the effect of node.profile, for example by lowering a
@@ -199,10 +198,10 @@ class ConfigValidator {
     for (const ProfileSetting& setting : kApplicationsProfile) {
       if (!explicitly_set_keys_.contains(setting.path)) continue;
       const SettingDefinition& key = *find_setting(setting.path);
-      const bool cancels = setting.choice.empty()
-                               ? std::cmp_less(integer_setting_value(key.path), setting.number)
-                               : key.get(config_) == key.get(Config{});
-      if (!cancels) continue;
+      const bool cancels_profile =
+          setting.choice.empty() ? std::cmp_less(integer_setting_value(key.path), setting.number)
+                                 : key.get(config_) == key.get(Config{});
+      if (!cancels_profile) continue;
       add_warning(key.path, "node.profile",
                   "cancels node.profile = \"applications\", which sets " +
                       format_value(profile_setting_value(setting)) +
@@ -222,13 +221,13 @@ class ConfigValidator {
     const std::uint64_t needed_mb = memory_without_row_cache_mb(config_) + storage.row_cache_mb;
     if (needed_mb <= storage.memory_mb) return;
     std::string parts;
-    std::string given;
+    std::string related_key;
     for (const char* key :
          {"storage.row_cache_mb", "storage.block_cache_mb", "limits.max_memory_per_raft_log_mb"}) {
       parts += std::string(key) + " = " + format_value(find_setting(key)->get(config_)) + ", ";
-      if (explicitly_set_keys_.contains(key)) given = key;
+      if (explicitly_set_keys_.contains(key)) related_key = key;
     }
-    add_error(total_key, given,
+    add_error(total_key, related_key,
               "must be at least " + std::to_string(needed_mb) + " for everything in it: " + parts +
                   "and fixed parts of the node. Lower one of these, or raise this one");
   }
@@ -286,16 +285,16 @@ class ConfigValidator {
   }
 
   void check_peer_address() {
-    const auto clients = split_host_port(config_.node.client_addr);
-    const auto peers = split_host_port(config_.node.internal_addr);
-    if (!peers) {
+    const auto client_address = split_host_port(config_.node.client_addr);
+    const auto peer_address = split_host_port(config_.node.internal_addr);
+    if (!peer_address) {
       if (!config_.node.advertise_addr.empty()) {
         add_error("node.advertise_addr", "node.internal_addr",
                   "has no effect without a port for other nodes; set node.internal_addr");
       }
       return;
     }
-    if (clients && addresses_conflict(*clients, *peers)) {
+    if (client_address && addresses_conflict(*client_address, *peer_address)) {
       add_error("node.internal_addr", "node.client_addr",
                 "must differ from the port of node.client_addr (" + config_.node.client_addr + ")");
     }
@@ -303,12 +302,15 @@ class ConfigValidator {
 
   // Warns if other machines can connect without a password.
   void warn_if_no_client_password() {
-    const auto clients = split_host_port(config_.node.client_addr);
-    if (!clients || is_loopback_host(clients->host) || !config_.client.requirepass.empty()) return;
+    const auto client_address = split_host_port(config_.node.client_addr);
+    if (!client_address || is_loopback_host(client_address->host) ||
+        !config_.client.requirepass.empty())
+      return;
     const bool is_protected = config_.client.protected_mode;
-    const bool wants_certificate = config_.client.tls_only && config_.client.tls_auth_clients ==
-                                                                  Config::TlsClientAuthMode::kYes;
-    if (wants_certificate && !is_protected) return;
+    const bool requires_certificate =
+        config_.client.tls_only &&
+        config_.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
+    if (requires_certificate && !is_protected) return;
     add_warning("node.client_addr", "client.requirepass",
                 is_protected
                     ? "without a password, only clients on this machine are served: set "
@@ -319,8 +321,8 @@ class ConfigValidator {
 
   void check_http_address() {
     const std::string key = "admin.http_addr";
-    const auto http = split_host_port(config_.admin.http_addr);
-    if (!http) return;
+    const auto http_address = split_host_port(config_.admin.http_addr);
+    if (!http_address) return;
     if (!kHasHttp) {
       if (!explicitly_set_keys_.contains(key)) return;
       return add_error(
@@ -329,13 +331,15 @@ class ConfigValidator {
           "(`make deps`) and build again, or set \"\"");
     }
     for (const char* other : {"node.client_addr", "node.internal_addr"}) {
-      const auto taken = split_host_port(std::get<std::string>(find_setting(other)->get(config_)));
-      if (!taken || !addresses_conflict(*taken, *http)) continue;
+      const auto other_address =
+          split_host_port(std::get<std::string>(find_setting(other)->get(config_)));
+      if (!other_address || !addresses_conflict(*other_address, *http_address)) continue;
       add_error(key, other, "must differ from the port of " + std::string(other));
     }
-    const bool wants_certificate =
+    const bool requires_certificate =
         config_.admin.tls && config_.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
-    if (is_loopback_host(http->host) || wants_certificate || !config_.client.requirepass.empty()) {
+    if (is_loopback_host(http_address->host) || requires_certificate ||
+        !config_.client.requirepass.empty()) {
       return;
     }
     add_warning(
@@ -360,10 +364,10 @@ class ConfigValidator {
     };
     std::vector<std::string> others = {"node.client_addr", "node.internal_addr", "admin.http_addr"};
     for (const char* key : {"sql.addr", "sql.replica_addr"}) {
-      const auto own = address_of(key);
+      const auto sql_address = address_of(key);
       for (const std::string& other : others) {
-        const auto taken = address_of(other);
-        if (own && taken && addresses_conflict(*own, *taken)) {
+        const auto other_address = address_of(other);
+        if (sql_address && other_address && addresses_conflict(*sql_address, *other_address)) {
           add_error(key, other, "must differ from the port of " + other);
         }
       }
@@ -384,20 +388,21 @@ class ConfigValidator {
       }
       return;
     }
-    const std::string without_port = config_.admin.tls ? "admin.tls" : "sql.tls";
-    const std::string user = client.tls_port != 0 ? port_key : without_port;
+    const std::string admin_or_sql_tls_key = config_.admin.tls ? "admin.tls" : "sql.tls";
+    const std::string enabling_key = client.tls_port != 0 ? port_key : admin_or_sql_tls_key;
     if (client.tls_port != 0) check_tls_port();
-    const std::string why = ", because " + user + " is set";
+    const std::string why = ", because " + enabling_key + " is set";
     if (client.tls_cert_file.empty()) {
-      add_error("client.tls_cert_file", user, "must name the certificate of this node" + why);
+      add_error("client.tls_cert_file", enabling_key,
+                "must name the certificate of this node" + why);
     }
     if (client.tls_key_file.empty()) {
-      add_error("client.tls_key_file", user,
+      add_error("client.tls_key_file", enabling_key,
                 "must name the private key of this node's certificate" + why);
     }
     if (!config_.has_redis_or_http_tls()) return;
     if (client.tls_auth_clients != Config::TlsClientAuthMode::kNo && client.tls_ca_file.empty()) {
-      add_error("client.tls_ca_file", user,
+      add_error("client.tls_ca_file", enabling_key,
                 "must name the authority that signs client certificates. To serve clients without "
                 "certificates, set client.tls_auth_clients = \"no\"");
     }
@@ -405,17 +410,19 @@ class ConfigValidator {
 
   void check_tls_port() {
     const std::uint64_t port = config_.client.tls_port;
-    const auto clients = split_host_port(config_.node.client_addr);
-    const auto peers = split_host_port(config_.node.internal_addr);
-    const auto add_taken = [&](const std::string& by, const std::string& addr) {
-      add_error("client.tls_port", by, "must differ from the port of " + by + " (" + addr + ")");
+    const auto client_address = split_host_port(config_.node.client_addr);
+    const auto peer_address = split_host_port(config_.node.internal_addr);
+    const auto add_port_conflict = [&](const std::string& other_key, const std::string& addr) {
+      add_error("client.tls_port", other_key,
+                "must differ from the port of " + other_key + " (" + addr + ")");
     };
-    if (clients && clients->port == port && !config_.client.tls_only) {
-      add_taken("node.client_addr", config_.node.client_addr);
+    if (client_address && client_address->port == port && !config_.client.tls_only) {
+      add_port_conflict("node.client_addr", config_.node.client_addr);
     }
-    if (clients && peers &&
-        addresses_conflict({clients->host, static_cast<std::uint16_t>(port)}, *peers)) {
-      add_taken("node.internal_addr", config_.node.internal_addr);
+    if (client_address && peer_address &&
+        addresses_conflict({client_address->host, static_cast<std::uint16_t>(port)},
+                           *peer_address)) {
+      add_port_conflict("node.internal_addr", config_.node.internal_addr);
     }
   }
 
@@ -425,14 +432,15 @@ class ConfigValidator {
     const auto is_set = [&](const std::string& key) {
       return !std::get<std::string>(find_setting(key)->get(config_)).empty();
     };
-    std::string given = is_set("peer_tls.server_name") ? "peer_tls.server_name" : "";
+    std::string related_key = is_set("peer_tls.server_name") ? "peer_tls.server_name" : "";
     for (const char* key : kTlsFileSettings) {
-      if (is_set(key)) given = key;
+      if (is_set(key)) related_key = key;
     }
-    if (given.empty()) return;
+    if (related_key.empty()) return;
     for (const char* key : kTlsFileSettings) {
       if (is_set(key)) continue;
-      add_error(key, given, "must be set: TLS between nodes needs cert_file, key_file and ca_file");
+      add_error(key, related_key,
+                "must be set: TLS between nodes needs cert_file, key_file and ca_file");
     }
   }
 
@@ -536,15 +544,16 @@ class ConfigValidator {
 
 // Applies the settings of node.profile, and returns their paths. Skips settings that the user has
 // set explicitly.
-inline std::vector<std::string_view> apply_profile(Config& config, const ExplicitlySetKeys& given) {
+inline std::vector<std::string_view> apply_profile(Config& config,
+                                                   const ExplicitlySetKeys& explicitly_set_keys) {
   std::vector<std::string_view> changed;
   if (config.node.profile != Config::Profile::kApplications) return changed;
   for (const ProfileSetting& setting : kApplicationsProfile) {
-    if (given.contains(setting.path)) continue;
+    if (explicitly_set_keys.contains(setting.path)) continue;
     find_setting(setting.path)->set(config, detail::profile_setting_value(setting));
     changed.push_back(setting.path);
   }
-  if (!given.contains("limits.max_request_size_bytes")) {
+  if (!explicitly_set_keys.contains("limits.max_request_size_bytes")) {
     config.limits.max_request_size_bytes = profile_request_limit_bytes(config.storage.memory_mb);
     config.limits.has_automatic_request_size = true;
   }
@@ -555,7 +564,7 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
 // configured sizes are normally kept. They are lowered only if they do not fit and the user has not
 // set storage.memory_mb. Returns a warning for each lowered size.
 [[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
-    Config& config, const ExplicitlySetKeys& given) {
+    Config& config, const ExplicitlySetKeys& explicitly_set_keys) {
   const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
   const MemoryBudget shares = memory_budget(memory_mb);
   // A memory setting that defaults to a share of storage.memory_mb.
@@ -571,30 +580,32 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
   const MemorySetting row_cache{"storage.row_cache_mb", config.storage.row_cache_mb,
                                 shares.row_cache_mb};
   for (const MemorySetting& share : {block_cache, raft_log}) {
-    if (!given.contains(share.key)) share.value_mb = share.default_mb;
+    if (!explicitly_set_keys.contains(share.key)) share.value_mb = share.default_mb;
   }
   // If the row cache is set above its default size, shrink the block cache, but not below 256 MB.
-  if (!given.contains(block_cache.key) && given.contains(row_cache.key)) {
+  if (!explicitly_set_keys.contains(block_cache.key) &&
+      explicitly_set_keys.contains(row_cache.key)) {
     const std::uint64_t excess_mb =
         row_cache.value_mb - std::min(row_cache.value_mb, row_cache.default_mb);
     const std::uint64_t spare_mb =
         block_cache.value_mb - std::min<std::uint64_t>(block_cache.value_mb, 256);
     block_cache.value_mb -= std::min(excess_mb, spare_mb);
   }
-  if (!given.contains(row_cache.key)) {
+  if (!explicitly_set_keys.contains(row_cache.key)) {
     const std::uint64_t others_mb = detail::memory_without_row_cache_mb(config);
     row_cache.value_mb = std::min(shares.row_cache_mb, memory_mb - std::min(memory_mb, others_mb));
   }
   std::vector<RuleViolation> warnings;
   const bool fits = detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
-  if (fits || given.contains("storage.memory_mb")) return warnings;
+  if (fits || explicitly_set_keys.contains("storage.memory_mb")) return warnings;
   for (const MemorySetting& share : {row_cache, block_cache, raft_log}) {
-    const std::uint64_t set_mb = share.value_mb;
-    share.value_mb =
-        given.contains(share.key) ? std::min(set_mb, share.default_mb) : share.default_mb;
-    if (share.value_mb >= set_mb) continue;
+    const std::uint64_t configured_mb = share.value_mb;
+    share.value_mb = explicitly_set_keys.contains(share.key)
+                         ? std::min(configured_mb, share.default_mb)
+                         : share.default_mb;
+    if (share.value_mb >= configured_mb) continue;
     warnings.push_back({RuleViolation::Severity::kWarning, std::string(share.key), "",
-                        std::to_string(set_mb),
+                        std::to_string(configured_mb),
                         "does not fit into the memory of this node, " + std::to_string(memory_mb) +
                             " MB: " + std::to_string(share.value_mb) +
                             " MB are used. Set storage.memory_mb to give the node more"});
@@ -605,8 +616,8 @@ inline std::vector<std::string_view> apply_profile(Config& config, const Explici
 // Returns all rules that `config` violates. Each single value must have passed validation_error().
 // Call this function before fill_derived_settings().
 [[nodiscard]] inline std::vector<RuleViolation> find_rule_violations(
-    const Config& config, const ExplicitlySetKeys& given) {
-  return detail::ConfigValidator(config, given).check_all_rules();
+    const Config& config, const ExplicitlySetKeys& explicitly_set_keys) {
+  return detail::ConfigValidator(config, explicitly_set_keys).check_all_rules();
 }
 
 namespace detail {
@@ -655,9 +666,9 @@ inline void fill_derived_settings(Config& config, std::string_view host_name) {
   }
   Config::Admin& admin = config.admin;
   if (admin.advertise_http_addr.empty()) {
-    const std::optional<HostPort> clients = split_host_port(node.advertise_client_addr);
-    admin.advertise_http_addr =
-        detail::replace_wildcard_host(admin.http_addr, clients ? clients->host : host_name);
+    const std::optional<HostPort> client_address = split_host_port(node.advertise_client_addr);
+    admin.advertise_http_addr = detail::replace_wildcard_host(
+        admin.http_addr, client_address ? client_address->host : host_name);
   }
   if (config.has_join_address()) config.cluster.bootstrap = false;
 }

@@ -178,15 +178,15 @@ class EmbeddedNode final : public Database::Node {
   // deadlock.
   void run_server() {
     name_this_thread("seshat");
-    const Result<void> ended = server_->run();
+    const Result<void> run_result = server_->run();
     std::unique_ptr<Server> server;
     bool was_closed = false;
     {
       const std::lock_guard lock(mutex_);
       server = std::move(server_);
       was_closed = is_closing_;
-      if (!ended) {
-        stop_reason_ = ended.error().text;
+      if (!run_result) {
+        stop_reason_ = run_result.error().text;
       } else if (!was_closed) {
         stop_reason_ = "it was removed from its cluster, or told to shut down";
       }

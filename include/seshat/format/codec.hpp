@@ -117,7 +117,7 @@ template <class Message, class Record>
 Result<Record> decode_and_validate(std::string_view bytes) {
   Record record;
   const bool ok = protobuf::decode<Message>(bytes, record) && is_valid(record);
-  if (auto fault = check_decoded_record(Message::kName, record.version, ok)) return *fault;
+  if (auto error = check_decoded_record(Message::kName, record.version, ok)) return *error;
   return record;
 }
 
@@ -175,7 +175,7 @@ namespace detail {
 
 inline Result<raft::Entry> entry_from_fields(const DecodedEntryFields& fields,
                                              std::uint32_t version, bool ok) {
-  if (auto fault = check_decoded_record("VersionedLogEntry", version, ok)) return *fault;
+  if (auto error = check_decoded_record("VersionedLogEntry", version, ok)) return *error;
   if (fields.type > raft::EntryType::kNoOp) {
     return damaged_record_error("VersionedLogEntry", "its entry type is unknown");
   }
@@ -251,7 +251,7 @@ inline Result<raft::HardState> decode_hard_state(std::string_view bytes) {
   std::uint32_t version = 0;
   raft::HardState state;
   const bool ok = read_record_and_version(bytes, state, version);
-  if (auto fault = detail::check_decoded_record("RaftHardState", version, ok)) return *fault;
+  if (auto error = detail::check_decoded_record("RaftHardState", version, ok)) return *error;
   return state;
 }
 
@@ -266,7 +266,7 @@ inline Result<StoredValue> decode_stored_value(std::string_view bytes) {
   std::uint32_t version = 0;
   StoredValue value;
   const bool ok = read_record_and_version(bytes, value, version);
-  if (auto fault = detail::check_decoded_record("StoredValue", version, ok)) return *fault;
+  if (auto error = detail::check_decoded_record("StoredValue", version, ok)) return *error;
   if (value.type <= ValueType::kPagedString) return value;
   return detail::damaged_record_error("StoredValue", "its type is unknown");
 }
@@ -328,7 +328,7 @@ inline Result<MachineState> decode_machine_state(std::string_view bytes) {
     ok = ok && indexed.database < kMaxDatabases;
     if (ok) state.databases[indexed.database] = indexed.state;
   }
-  if (auto fault = detail::check_decoded_record("MachineState", version, ok)) return *fault;
+  if (auto error = detail::check_decoded_record("MachineState", version, ok)) return *error;
   if (state.next_database_number == 0) state.next_database_number = kStandardDatabaseCount;
   state.cluster_version = cluster_version_of_record(version);
   return std::move(state);
@@ -387,9 +387,9 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
   operation.arguments.clear();
   operation = Operation{.type = {}, .arguments = std::move(operation.arguments)};
   const bool ok = read_record_and_version(bytes, operation, version);
-  if (auto fault = detail::check_decoded_record(
+  if (auto error = detail::check_decoded_record(
           "Operation", version, ok, operation_format_version(ClusterVersion::kNewest))) {
-    return *fault;
+    return *error;
   }
   if (min_operation_version(operation.type) == 0)
     return detail::damaged_record_error("Operation", "its type is unknown");

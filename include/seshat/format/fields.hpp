@@ -95,12 +95,12 @@ class FieldWriter {
     out_.number(field, value);
   }
   template <class T>
-  void operator()(std::uint32_t field, const std::vector<T>& all, std::size_t /*max_size*/ = 0) {
-    (*this)(field, std::span(all));
+  void operator()(std::uint32_t field, const std::vector<T>& list, std::size_t /*max_size*/ = 0) {
+    (*this)(field, std::span(list));
   }
   template <class T>
-  void operator()(std::uint32_t field, std::span<const T> all, std::size_t /*max_size*/ = 0) {
-    for (const T& value : all) {
+  void operator()(std::uint32_t field, std::span<const T> list, std::size_t /*max_size*/ = 0) {
+    for (const T& value : list) {
       if constexpr (TypedNumber<T>) {
         out_.number(field, std::optional(value.value));
       } else if constexpr (Text<T>) {
@@ -123,8 +123,8 @@ class FieldWriter {
   template <class Record>
   void write_nested_record(std::uint32_t field, const Record& value) {
     wire::SizeCounter size;
-    FieldWriter<wire::SizeCounter> counted(size);
-    describe(counted, value);
+    FieldWriter<wire::SizeCounter> counting_writer(size);
+    describe(counting_writer, value);
     out_.head(field, size.size_bytes());
     if constexpr (std::same_as<Out, wire::SizeCounter>) {
       out_.add_bytes(size.size_bytes());
@@ -219,19 +219,20 @@ class FieldReader {
     wire_reader_.read_value(value.emplace());
   }
   template <class T>
-  void read_field_value(std::vector<T>& all, std::size_t max_size) {
+  void read_field_value(std::vector<T>& list, std::size_t max_size) {
     if constexpr (TypedNumber<T>) {
-      wire_reader_.for_each_number([&](std::uint64_t number) { all.push_back(T{number}); });
+      wire_reader_.for_each_number([&](std::uint64_t number) { list.push_back(T{number}); });
     } else if constexpr (Text<T>) {
       std::string_view text;
       wire_reader_.read_value(text);
-      all.emplace_back(text);
+      list.emplace_back(text);
     } else {
       std::string_view bytes;
       wire_reader_.read_value(bytes);
-      if (wire_reader_.ok() && !decode_list_element(all, bytes, *this)) wire_reader_.mark_invalid();
+      if (wire_reader_.ok() && !decode_list_element(list, bytes, *this))
+        wire_reader_.mark_invalid();
     }
-    if (all.size() > max_size) wire_reader_.mark_invalid();
+    if (list.size() > max_size) wire_reader_.mark_invalid();
   }
   // Decodes the current field as a nested record. An invalid record makes the whole input invalid.
   template <class Record>
@@ -255,7 +256,7 @@ template <class Record, class Out>
   return element;  // NOLINT(bugprone-return-const-ref-from-parameter)
 }
 template <class Record>
-[[nodiscard]] bool decode_list_element(std::vector<Record>& all, std::string_view bytes,
+[[nodiscard]] bool decode_list_element(std::vector<Record>& list, std::string_view bytes,
                                        const FieldReader& by);
 
 // =================================================================================================
@@ -278,11 +279,11 @@ bool read_record_and_version(std::string_view bytes, Record&& record, std::uint3
 }
 
 template <class Record>
-bool decode_list_element(std::vector<Record>& all, std::string_view bytes,
+bool decode_list_element(std::vector<Record>& list, std::string_view bytes,
                          const FieldReader& /*by*/) {
   Record record;
   if (!read_record(bytes, record)) return false;
-  all.push_back(std::move(record));
+  list.push_back(std::move(record));
   return true;
 }
 

@@ -56,16 +56,17 @@ static_assert(
 // Returns false if either release is unknown.
 [[nodiscard]] constexpr bool can_read_data_written_by(std::string_view reader,
                                                       std::string_view writer) {
-  const Release* reads = find_release(reader);
-  const Release* writes = find_release(writer);
-  return reads != nullptr && writes != nullptr && reads->record_version >= writes->record_version &&
-         reads->operation_version >= writes->operation_version;
+  const Release* reader_release = find_release(reader);
+  const Release* writer_release = find_release(writer);
+  return reader_release != nullptr && writer_release != nullptr &&
+         reader_release->record_version >= writer_release->record_version &&
+         reader_release->operation_version >= writer_release->operation_version;
 }
 
 // Returns whether version `a` is older than `b`: "1.9.0" is older than "1.10.0". An empty version
 // counts as the oldest.
 [[nodiscard]] inline bool is_older_version(std::string_view a, std::string_view b) {
-  const auto numbers = [](std::string_view version) {
+  const auto parse_version = [](std::string_view version) {
     std::array<std::uint32_t, 3> parts{};
     const char* at = version.data();
     const char* const end = version.data() + version.size();
@@ -75,7 +76,7 @@ static_assert(
     }
     return parts;
   };
-  return numbers(a) < numbers(b);
+  return parse_version(a) < parse_version(b);
 }
 
 inline constexpr std::string_view kDataTooOldError =

@@ -70,22 +70,22 @@ inline constexpr std::size_t kDatabaseFieldsBytes = 8;
 // Returns the 64-bit FNV-1a hash of `key`. The function must never change, because row keys on disk
 // contain 48 bits of the hash.
 [[nodiscard]] inline std::uint64_t key_hash(std::string_view key) { return fnv1a(key); }
-// Writes the row key of a user's key to `out`. `number` is the storage number of the key's
+// Writes the row key of a user's key to `out`. `storage_number` is the storage number of the key's
 // database, and `slot` must be slot_of(key).
-inline void build_value_row_key(std::uint32_t number, Slot slot, std::string_view key,
+inline void build_value_row_key(std::uint32_t storage_number, Slot slot, std::string_view key,
                                 std::string& out) {
   const std::uint64_t hash = key_hash(key);
-  if (number != 0) {
+  if (storage_number != 0) {
     out.assign(1, kDatabaseValueRowPrefix);
     append_big_endian(out, slot, 2);
-    append_big_endian(out, number, 8);
+    append_big_endian(out, storage_number, 8);
     append_big_endian(out, hash, 6);
     out.append(key);
     return;
   }
-  const std::uint64_t position = std::uint64_t{slot} << 48 | hash << 16 >> 16;
+  const std::uint64_t slot_and_hash = std::uint64_t{slot} << 48 | hash << 16 >> 16;
   std::array<char, kValueRowKeyHeaderBytes> head{kValueRowPrefix};
-  std::ranges::copy(to_big_endian(position), head.begin() + 1);
+  std::ranges::copy(to_big_endian(slot_and_hash), head.begin() + 1);
   out.assign(head.data(), head.size());
   out.append(key);
 }
@@ -98,31 +98,32 @@ struct ValueRowKeyParts {
 };
 // Splits the row key of a value into its parts. Returns nullopt if `row` is not the key of a value.
 [[nodiscard]] inline std::optional<ValueRowKeyParts> parse_value_row_key(std::string_view row) {
-  const bool is_numbered = row.starts_with(kDatabaseValueRowPrefix);
-  const std::size_t head_bytes = kValueRowKeyHeaderBytes + (is_numbered ? kDatabaseFieldsBytes : 0);
-  if (row.size() < head_bytes || !(is_numbered || row.starts_with(kValueRowPrefix))) {
+  const bool has_storage_number = row.starts_with(kDatabaseValueRowPrefix);
+  const std::size_t head_bytes =
+      kValueRowKeyHeaderBytes + (has_storage_number ? kDatabaseFieldsBytes : 0);
+  if (row.size() < head_bytes || !(has_storage_number || row.starts_with(kValueRowPrefix))) {
     return std::nullopt;
   }
-  ValueRowKeyParts place;
-  if (is_numbered) {
-    place.slot_copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
-    place.storage_number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
+  ValueRowKeyParts key_parts;
+  if (has_storage_number) {
+    key_parts.slot_copy = static_cast<std::uint32_t>(read_big_endian(row.substr(3, 4)));
+    key_parts.storage_number = static_cast<std::uint32_t>(read_big_endian(row.substr(7, 4)));
   }
   const std::uint64_t slot = read_big_endian(row.substr(1, 2));
-  place.slot_and_hash = slot << 48 | read_big_endian(row.substr(head_bytes - 6, 6));
-  place.key = row.substr(head_bytes);
-  return place;
+  key_parts.slot_and_hash = slot << 48 | read_big_endian(row.substr(head_bytes - 6, 6));
+  key_parts.key = row.substr(head_bytes);
+  return key_parts;
 }
 
-// Returns the lowest row key for the slot and hash in `position`. `number` is the database's
+// Returns the lowest row key for the slot and hash in `slot_and_hash`. `storage_number` is the database's
 // storage number.
-[[nodiscard]] inline std::string value_row_key_lower_bound(std::uint32_t number,
-                                                           std::uint64_t position) {
+[[nodiscard]] inline std::string value_row_key_lower_bound(std::uint32_t storage_number,
+                                                           std::uint64_t slot_and_hash) {
   std::string bytes;
-  append_big_endian(bytes, position, 8);
-  std::string row(1, number == 0 ? kValueRowPrefix : kDatabaseValueRowPrefix);
+  append_big_endian(bytes, slot_and_hash, 8);
+  std::string row(1, storage_number == 0 ? kValueRowPrefix : kDatabaseValueRowPrefix);
   row.append(bytes, 0, 2);
-  if (number != 0) append_big_endian(row, number, 8);
+  if (storage_number != 0) append_big_endian(row, storage_number, 8);
   return row.append(bytes, 2);
 }
 
@@ -143,30 +144,31 @@ inline void build_expiry_row_key(std::uint64_t expires_at_ms, std::string_view v
 }
 
 [[nodiscard]] inline std::string expiry_to_value_row_key(std::string_view expiry_key) {
-  const bool is_numbered = expiry_key.starts_with(kDatabaseExpiryRowPrefix);
-  std::string key(1, is_numbered ? kDatabaseValueRowPrefix : kValueRowPrefix);
+  const bool has_storage_number = expiry_key.starts_with(kDatabaseExpiryRowPrefix);
+  std::string key(1, has_storage_number ? kDatabaseValueRowPrefix : kValueRowPrefix);
   return key.append(expiry_key.substr(1 + sizeof(std::uint64_t)));
 }
 
 // Returns the key of the row that records when `value_key` was last deleted. The row is chosen by a
-// 16-bit hash of the key and its database's storage `number`, so many keys share one row.
-[[nodiscard]] inline std::string last_removal_row_key(std::uint32_t number,
+// 16-bit hash of the key and its database's storage `storage_number`, so many keys share one row.
+[[nodiscard]] inline std::string last_removal_row_key(std::uint32_t storage_number,
                                                       std::string_view value_key) {
   constexpr std::uint32_t kHashMultiplier = 0x9e37;  // 2^16 divided by the golden ratio
-  const std::size_t at = (number == 0 ? 0 : kDatabaseFieldsBytes) + kValueRowKeyHeaderBytes - 2;
+  const std::size_t at =
+      (storage_number == 0 ? 0 : kDatabaseFieldsBytes) + kValueRowKeyHeaderBytes - 2;
   const std::uint64_t hash =
-      read_big_endian(value_key.substr(at, 2)) + std::uint64_t{number} * kHashMultiplier;
+      read_big_endian(value_key.substr(at, 2)) + std::uint64_t{storage_number} * kHashMultiplier;
   return {kLastRemovalRowPrefix, static_cast<char>(hash >> 8), static_cast<char>(hash)};
 }
 
 // Reads the MachineState of a data group. If no state is stored, returns kAbsent and resets `state`
 // to its default.
-[[nodiscard]] inline Lookup read_machine_state(const OrderedMap& map, std::string& storage,
+[[nodiscard]] inline Lookup read_machine_state(const OrderedMap& map, std::string& row_buffer,
                                                MachineState& state) {
   state = {};
-  const Lookup lookup = map.get(kMachineStateRowKey, storage);
+  const Lookup lookup = map.get(kMachineStateRowKey, row_buffer);
   if (lookup != Lookup::kFound) return lookup;
-  Result<MachineState> decoded = codec::decode_machine_state(storage);
+  Result<MachineState> decoded = codec::decode_machine_state(row_buffer);
   if (!decoded) return Lookup::kFailed;
   state = *std::move(decoded);
   return Lookup::kFound;

@@ -73,13 +73,13 @@ namespace seshat {
 
 // Returns whether the group ids, group kinds and key sets in `map` are in range.
 [[nodiscard]] inline bool is_valid(const ShardMap& map) {
-  const auto is_target = [](const MoveTarget& target) {
+  const auto is_valid_target = [](const MoveTarget& target) {
     return target.to.value < kMaxGroups && target.keys.is_valid();
   };
-  if (map.plan && !std::ranges::all_of(map.plan->targets, is_target)) return false;
-  if (map.move && !is_target({map.move->to, map.move->keys})) return false;
+  if (map.plan && !std::ranges::all_of(map.plan->targets, is_valid_target)) return false;
+  if (map.move && !is_valid_target({map.move->to, map.move->keys})) return false;
   return std::ranges::all_of(all_groups_of(map), [&](const GroupInfo& group) {
-    return group.kind <= GroupKind::kSql && is_target({group.id, group.owned_keys()});
+    return group.kind <= GroupKind::kSql && is_valid_target({group.id, group.owned_keys()});
   });
 }
 
@@ -114,12 +114,14 @@ namespace seshat {
 // is about to be, the script is limited to one hash slot.
 [[nodiscard]] inline KeyScope::Kind script_key_scope_of(const ShardMap& map) {
   if (key_owning_groups(map) == std::set{kFirstDataGroup}) return KeyScope::Kind::kAll;
-  const auto is_part = [](const auto& keys) {
+  const auto has_partial_slot_range = [](const auto& keys) {
     return !keys.slots.empty() && keys.slots[0] != SlotRange{0, kSlotCount - 1};
   };
   const bool is_divided =
-      std::ranges::any_of(map.shards, is_part) || (map.move && is_part(map.move->keys)) ||
-      (map.plan && std::ranges::any_of(map.plan->targets, is_part, &MoveTarget::keys));
+      std::ranges::any_of(map.shards, has_partial_slot_range) ||
+      (map.move && has_partial_slot_range(map.move->keys)) ||
+      (map.plan &&
+       std::ranges::any_of(map.plan->targets, has_partial_slot_range, &MoveTarget::keys));
   return is_divided ? KeyScope::Kind::kSlot : KeyScope::Kind::kDatabase;
 }
 

@@ -52,15 +52,15 @@ class ApplyReportQueue {
   // Removes the reports of log entries up to `applied`, and returns them merged into one. The
   // caller must first notify the requests that are waiting for these entries.
   [[nodiscard]] Report take_reports_up_to(Index applied) {
-    Report taken;
-    if (!has_queued_reports_) return taken;
+    Report merged;
+    if (!has_queued_reports_) return merged;
     const std::lock_guard lock(mutex_);
     while (!queued_reports_.empty() && queued_reports_.front().first <= applied) {
-      taken.add(std::move(queued_reports_.front().second));
+      merged.add(std::move(queued_reports_.front().second));
       queued_reports_.pop_front();
     }
     has_queued_reports_ = !queued_reports_.empty();
-    return taken;
+    return merged;
   }
   // Turns reporting off until the next try_enable_reporting(), and discards pending reports. If log
   // entries are being applied right now, one more report may still arrive.
@@ -203,12 +203,13 @@ struct ReadyKeys {
   // is then recreated.
   void add(Key key, const KeyReadiness& gain) {
     const auto [at, is_new] = keys.try_emplace(std::move(key));
-    KeyReadiness& known = at->second;
-    if (known.elements == 0) known.fill_order = ++last_fill_order;
-    if (known.elements == KeyReadiness::kWakeAllWaiters) return;
-    const std::uint64_t kept = gain.is_incremental ? known.elements : 0;
-    known.elements = kept + std::min(gain.elements, KeyReadiness::kWakeAllWaiters - kept);
-    known.is_incremental = gain.is_incremental && (is_new || known.is_incremental);
+    KeyReadiness& readiness = at->second;
+    if (readiness.elements == 0) readiness.fill_order = ++last_fill_order;
+    if (readiness.elements == KeyReadiness::kWakeAllWaiters) return;
+    const std::uint64_t earlier_elements = gain.is_incremental ? readiness.elements : 0;
+    readiness.elements = earlier_elements +
+                         std::min(gain.elements, KeyReadiness::kWakeAllWaiters - earlier_elements);
+    readiness.is_incremental = gain.is_incremental && (is_new || readiness.is_incremental);
   }
   void add(ReadyKeys&& later) {
     all_keys_changed = all_keys_changed || later.all_keys_changed;

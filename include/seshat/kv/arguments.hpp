@@ -117,8 +117,8 @@ inline std::string format_database_index_error(std::string_view text) {
   if (text.empty() || text.front() == '-' || text.front() == '+') return std::nullopt;
   double number = 0;
   const char* const end = text.data() + text.size();
-  const auto [stopped, error] = read_double(text, number, is_hex);
-  if (error != std::errc() || stopped != end || std::isnan(number)) return std::nullopt;
+  const auto [parsed_end, error] = read_double(text, number, is_hex);
+  if (error != std::errc() || parsed_end != end || std::isnan(number)) return std::nullopt;
   return negative ? -number : number;
 }
 
@@ -211,15 +211,15 @@ struct KeysAndOptions {
   Args options;
 };
 
-// Splits "numkeys key ... options", as in SINTERCARD, into keys and options. `at` is the position
+// Splits "numkeys key ... options", as in SINTERCARD, into keys and options. `numkeys_at` is the position
 // of numkeys. On failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<KeysAndOptions> parse_numkeys_arguments(Args args,
-                                                                           std::size_t at,
+                                                                           std::size_t numkeys_at,
                                                                            resp::Writer& reply) {
-  const auto count =
-      arguments::parse_integer_at_least(reply, args[at], 1, "ERR numkeys should be greater than 0");
+  const auto count = arguments::parse_integer_at_least(reply, args[numkeys_at], 1,
+                                                       "ERR numkeys should be greater than 0");
   if (!count) return std::nullopt;
-  const Args rest = args.subspan(at + 1);
+  const Args rest = args.subspan(numkeys_at + 1);
   if (static_cast<std::uint64_t>(*count) > rest.size()) {
     reply.error("ERR Number of keys can't be greater than number of args");
     return std::nullopt;

@@ -123,14 +123,14 @@ class ScriptCallRecorder {
   template <class OnCount, class OnCall>
   static void parse_report(std::string_view report, OnCount on_count, OnCall on_call) {
     for (const std::string_view line : split(report, "\n")) {
-      const std::string_view first = line.substr(0, line.find(' '));
-      if (const auto database = parse_number<std::uint32_t>(first)) {
-        on_call(*database, line.substr(first.size()));
-      } else if (const std::size_t last = line.rfind(' ');
-                 last != line.npos && last > first.size()) {
-        const std::string_view calls = line.substr(0, last).substr(first.size() + 1);
-        on_count(CallCount{first, parse_number<std::uint64_t>(calls).value_or(0),
-                           parse_number<std::uint64_t>(line.substr(last + 1)).value_or(0)});
+      const std::string_view first_word = line.substr(0, line.find(' '));
+      if (const auto database = parse_number<std::uint32_t>(first_word)) {
+        on_call(*database, line.substr(first_word.size()));
+      } else if (const std::size_t last_space = line.rfind(' ');
+                 last_space != line.npos && last_space > first_word.size()) {
+        const std::string_view calls = line.substr(0, last_space).substr(first_word.size() + 1);
+        on_count(CallCount{first_word, parse_number<std::uint64_t>(calls).value_or(0),
+                           parse_number<std::uint64_t>(line.substr(last_space + 1)).value_or(0)});
       }
     }
   }

@@ -55,8 +55,9 @@ inline constexpr std::uint64_t kMinReadStepLimit = 250'000'000;
 struct LazyReadTimes {
   const ReplicatedStore& store;
   GroupId group;
-  bool read_only;         // whether the client has sent READONLY
-  bool is_fresh = false;  // whether a log entry has advanced the clock since the request arrived
+  bool read_only;  // whether the client has sent READONLY
+  bool is_applied_time_fresh =
+      false;  // whether a log entry has advanced the clock since the request arrived
 };
 
 // The arguments and context of one call of a read command.
@@ -140,11 +141,11 @@ struct WriteCall {
   bool may_defer_slow_checks = false;
 
   [[nodiscard]] bool is_validation_only() const { return keys == nullptr; }
-  // Counts `bytes` against the work limit of the current log entry, and returns false if the limit
+  // Counts `work_units` against the work limit of the current log entry, and returns false if the limit
   // is exceeded. Counts nothing if the cluster is older than `version`.
   [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
-                                                   std::uint64_t bytes) const {
-    return entry == nullptr || entry->keys.try_charge_work_since_version(version, bytes);
+                                                   std::uint64_t work_units) const {
+    return entry == nullptr || entry->keys.try_charge_work_since_version(version, work_units);
   }
   // Returns true if a blocking command is being retried and `key` now has the wrong type. The
   // command must then skip the key. As in Redis, the client keeps waiting instead of getting
@@ -585,12 +586,14 @@ void for_each_key(const Command& command, Args args, Visit visit) {
   for_each_key_position(command, args, [&](std::size_t position) { visit(args[position]); });
 }
 
-// Updates the last access times of the command's keys. Does nothing if `uses` is null. `number` is
+// Updates the last access times of the command's keys. Does nothing if `access_times` is null. `storage_number` is
 // the database's storage number.
-inline void record_key_accesses(KeyAccessTimes* uses, const Command& command, Args args,
-                                std::uint32_t number) {
-  if (uses == nullptr || !uses->is_recording() || command.has_flag(kNoTouch)) return;
-  for_each_key(command, args, [&](std::string_view key) { uses->record_access(number, key); });
+inline void record_key_accesses(KeyAccessTimes* access_times, const Command& command, Args args,
+                                std::uint32_t storage_number) {
+  if (access_times == nullptr || !access_times->is_recording() || command.has_flag(kNoTouch))
+    return;
+  for_each_key(command, args,
+               [&](std::string_view key) { access_times->record_access(storage_number, key); });
 }
 
 // Returns whether a blocking command pushes the popped element to its second key, as BLMOVE and
@@ -603,8 +606,8 @@ inline void record_key_accesses(KeyAccessTimes* uses, const Command& command, Ar
 [[nodiscard]] inline std::vector<std::string> keys_to_block_on(const Command& command, Args args) {
   std::vector<std::string> keys;
   for_each_key(command, args, [&](std::string_view key) {
-    const bool has_source = pushes_to_destination(command) && !keys.empty();
-    if (!has_source) keys.emplace_back(key);
+    const bool is_destination = pushes_to_destination(command) && !keys.empty();
+    if (!is_destination) keys.emplace_back(key);
   });
   return keys;
 }
@@ -727,7 +730,8 @@ void for_each_key_position(const Command& command, Args args, Visit visit) {
     visit(static_cast<std::size_t>(i));
   }
   if (keys.store_at == 0) return;  // fast path: most commands have no STORE option
-  if (const std::size_t stored = store_option_key_position(keys, args); stored != 0) visit(stored);
+  if (const std::size_t destination = store_option_key_position(keys, args); destination != 0)
+    visit(destination);
 }
 
 inline Lookup ReadCall::get(std::string_view key, StoredValue& value) const {
@@ -759,7 +763,7 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
     build_value_row_key(database_storage_number, slot_of(keys[i]), keys[i], rows[i]);
   }
   std::optional<ExpiryCheckTimes> now;
-  Lookup problem = Lookup::kFound;
+  Lookup failure = Lookup::kFound;
   const Lookup lookup = map.get_many(rows, [&](Lookup found, std::string_view record) {
     if (found == Lookup::kFound) {
       found = decode_value_row(record, value);
@@ -778,17 +782,17 @@ Lookup ReadCall::get_all(Args keys, Visit visit) const {
     if (found == Lookup::kFound || found == Lookup::kAbsent) {
       return visit(found == Lookup::kFound ? &value : nullptr);
     }
-    problem = found;
+    failure = found;
     return false;
   });
-  return lookup == Lookup::kFound ? problem : lookup;
+  return lookup == Lookup::kFound ? failure : lookup;
 }
 
 inline ExpiryCheckTimes ReadCall::times() const {
-  const auto* of = std::get_if<LazyReadTimes>(&clock);
-  if (of == nullptr) return std::get<ExpiryCheckTimes>(clock);
-  ExpiryCheckTimes times = of->store.expiry_check_times(of->group, of->read_only);
-  times.is_applied_time_fresh = of->is_fresh;
+  const auto* lazy = std::get_if<LazyReadTimes>(&clock);
+  if (lazy == nullptr) return std::get<ExpiryCheckTimes>(clock);
+  ExpiryCheckTimes times = lazy->store.expiry_check_times(lazy->group, lazy->read_only);
+  times.is_applied_time_fresh = lazy->is_applied_time_fresh;
   return times;
 }
 

@@ -59,16 +59,19 @@ inline std::vector<std::string_view> flag_names(const Command& command) {
 inline std::vector<std::string> routing_policy_tips(const Command& command) {
   constexpr std::array<std::string_view, 8> kResponsePolicies = {
       "all_succeeded", "one_succeeded", "agg_sum", "agg_logical_and", "", "", "special", "special"};
-  const AccessScope reach = command.access_scope;
-  const bool is_for_all = reach == AccessScope::kDatabase || reach == AccessScope::kStoredScripts ||
-                          reach == AccessScope::kEverything;
-  if (!is_for_all && reach != AccessScope::kEachKey) return {};
-  const std::string split = command.reply_merge_policy == ReplyMergePolicy::kCursor ? "special"
-                            : is_for_all                                            ? "all_shards"
-                                                                                    : "multi_shard";
-  const std::string merge(kResponsePolicies[static_cast<std::size_t>(command.reply_merge_policy)]);
-  if (merge.empty()) return {"request_policy:" + split};
-  return {"request_policy:" + split, "response_policy:" + merge};
+  const AccessScope scope = command.access_scope;
+  const bool is_broadcast = scope == AccessScope::kDatabase ||
+                            scope == AccessScope::kStoredScripts ||
+                            scope == AccessScope::kEverything;
+  if (!is_broadcast && scope != AccessScope::kEachKey) return {};
+  const std::string request_policy = command.reply_merge_policy == ReplyMergePolicy::kCursor
+                                         ? "special"
+                                     : is_broadcast ? "all_shards"
+                                                    : "multi_shard";
+  const std::string response_policy(
+      kResponsePolicies[static_cast<std::size_t>(command.reply_merge_policy)]);
+  if (response_policy.empty()) return {"request_policy:" + request_policy};
+  return {"request_policy:" + request_policy, "response_policy:" + response_policy};
 }
 
 template <class Names>
@@ -226,11 +229,11 @@ inline void list(CommandTable commands, Args request, resp::Writer& reply) {
   if (filters.empty()) {
     for (const Command& command : commands) names.push_back(command.name);
   } else {
-    const bool known =
+    const bool is_valid_filter =
         filters.size() == 3 && equals_ignoring_case(filters[0], "filterby") &&
         (equals_ignoring_case(filters[1], "module") || equals_ignoring_case(filters[1], "aclcat") ||
          equals_ignoring_case(filters[1], "pattern"));
-    if (!known) return reply.error("ERR syntax error");
+    if (!is_valid_filter) return reply.error("ERR syntax error");
     GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
     const auto add_if_passes = [&](const Command& command) {
       if (detail::matches_filter(command, filters[1], filters[2], glob))

@@ -67,18 +67,19 @@ inline std::string encode_entry(const StreamId& id, std::string_view value) {
 
 // Encodes the stream's metadata for a backup: its last id, entries added, and highest deleted id.
 inline std::string encode_metadata(Stream& stream) {
-  const Stream::Metadata& head = stream.metadata();
+  const Stream::Metadata& metadata = stream.metadata();
   return serialize_stream_part(backup::make_stream_metadata_part(
-      format_stream_id(head.last_id), std::to_string(head.entries_added),
-      format_stream_id(head.max_deleted_id)));
+      format_stream_id(metadata.last_id), std::to_string(metadata.entries_added),
+      format_stream_id(metadata.max_deleted_id)));
 }
 
 // Encodes the consumer group `name` for a backup.
 inline std::string encode_consumer_group(Stream& stream, std::string_view name) {
   const ConsumerGroup group(stream, name);
-  const auto& read = group.entries_read();
-  return serialize_stream_part(backup::make_consumer_group_part(
-      name, format_stream_id(group.last_delivered_id()), read ? std::to_string(*read) : "-1"));
+  const auto& entries_read = group.entries_read();
+  return serialize_stream_part(
+      backup::make_consumer_group_part(name, format_stream_id(group.last_delivered_id()),
+                                       entries_read ? std::to_string(*entries_read) : "-1"));
 }
 
 // Encodes a consumer or a pending entry of `group` for a backup. Returns an empty string if
@@ -180,9 +181,9 @@ inline bool restore_pending_entry(Stream& stream, const StreamPart& part, std::u
   const auto delivered_ms = parse_number<std::uint64_t>(part[6]);
   const auto deliveries = parse_number<std::uint64_t>(part[8]);
   if (!group.exists() || !id || !delivered_ms || !deliveries) return false;
-  const auto known = group.find_consumer(part[2]);
+  const auto existing = group.find_consumer(part[2]);
   const std::uint32_t consumer =
-      known ? known->number : group.add_or_touch_consumer(part[2], now_ms);
+      existing ? existing->number : group.add_or_touch_consumer(part[2], now_ms);
   group.put_pending_entry(*id, {consumer, *delivered_ms, *deliveries},
                           group.find_pending_entry(*id));
   return true;
@@ -196,10 +197,10 @@ inline bool restore_backup_part(Stream& stream, std::string_view bytes, std::uin
   if (part->front() == "XCLAIM") return restore_pending_entry(stream, *part, now_ms);
   ConsumerGroup group(stream, (*part)[2]);
   if ((*part)[1] == "CREATECONSUMER") {
-    const auto time = [&](std::size_t at) {
+    const auto time_ms_at = [&](std::size_t at) {
       return at < part->size() ? parse_number<std::uint64_t>((*part)[at]).value_or(0) : now_ms;
     };
-    if (group.exists()) group.add_or_touch_consumer((*part)[3], time(4), time(5));
+    if (group.exists()) group.add_or_touch_consumer((*part)[3], time_ms_at(4), time_ms_at(5));
     return group.exists();
   }
   const auto last_id = parse_id((*part)[3]);
@@ -266,9 +267,9 @@ namespace dump_payloads {
 
 // Appends the RDB version and the checksum to a payload.
 inline void append_footer(std::string& payload) {
-  const bool has_times =
+  const bool has_field_expiries =
       payload.starts_with(backup::rdb_type_byte(backup::RecordType::kExpiringHash));
-  append_little_endian(payload, has_times ? kFieldExpiryRdbVersion : kRdbVersion, 2);
+  append_little_endian(payload, has_field_expiries ? kFieldExpiryRdbVersion : kRdbVersion, 2);
   append_little_endian(payload, crc64(payload), 8);
 }
 
@@ -530,13 +531,13 @@ inline void restore_hash_with_field_ttls(WriteCall& call, backup::RdbElementRead
         std::min(field.expires_at_ms, collections::kLatestFieldExpiryTimeMs)};
   }
   std::vector<Element> values;
-  std::vector<SortedSet::ScoredMember> times;
+  std::vector<SortedSet::ScoredMember> field_expiries;
   for (const auto& [name, field] : by_name) {
     values.push_back({name, field.first});
-    if (field.second != 0) times.push_back({name, static_cast<double>(field.second)});
+    if (field.second != 0) field_expiries.push_back({name, static_cast<double>(field.second)});
   }
   hash->put_all(values);
-  hash->add_field_expiries(times);
+  hash->add_field_expiries(field_expiries);
   hash.set_expiry_time_ms(expires_at_ms);
   hash.save();
 }

@@ -61,7 +61,7 @@ struct ExpiredKeys {
   // The earliest time at which a further key may expire; 0 if the scan has failed.
   std::uint64_t next_expiry_at_ms = 0;
   // For each of `keys`, the storage number of its database (DatabaseState::number).
-  std::vector<std::uint32_t> database_numbers = {};
+  std::vector<std::uint32_t> storage_numbers = {};
   ExpiryCursor begin = {};  // index position of the first key found
   ExpiryCursor end = {};    // index position after the last key found
 
@@ -74,9 +74,9 @@ struct ExpiredKeys {
 
 // Returns the position in the expiry index just before all rows with this expiry time.
 [[nodiscard]] inline std::string expiry_index_position(std::uint64_t time_ms) {
-  std::string place;
-  append_big_endian(place, time_ms, 8);
-  return place;
+  std::string position;
+  append_big_endian(position, time_ms, 8);
+  return position;
 }
 
 // Decides when the leader scans the expiry index, and tracks the removal of expired keys.
@@ -110,10 +110,10 @@ class ExpiryScheduler final : public Waiter {
       if (now_ms < next_round_at_ms_ ||
           std::min(next_expiry_at_ms_, earliest_added_expiry_ms_) > time_ms)
         return std::nullopt;
-      const std::string added =
+      const std::string earliest_added =
           expiry_index_position(std::exchange(earliest_added_expiry_ms_, Keyspace::kNeverExpires));
-      scan_request_ = {{std::min(scan_request_.start_cursor[0], added),
-                        std::min(scan_request_.start_cursor[1], added)},
+      scan_request_ = {{std::min(scan_request_.start_cursor[0], earliest_added),
+                        std::min(scan_request_.start_cursor[1], earliest_added)},
                        time_ms};
       next_round_at_ms_ = now_ms + kMinRoundIntervalMs;
     }
@@ -166,8 +166,9 @@ class ExpiryScheduler final : public Waiter {
   void end_scan() {
     if (was_removal_slow_ && keys_left_to_remove_ != 0) next_expiry_at_ms_ = next_round_at_ms_ = 0;
     if (next_expiry_at_ms_ != 0) scan_request_.start_cursor = scan_end_cursor_;
-    const bool continues = next_expiry_at_ms_ != 0 && next_expiry_at_ms_ <= scan_request_.until_ms;
-    state_ = continues ? State::kHasMore : State::kIdle;
+    const bool has_more_keys =
+        next_expiry_at_ms_ != 0 && next_expiry_at_ms_ <= scan_request_.until_ms;
+    state_ = has_more_keys ? State::kHasMore : State::kIdle;
   }
 
   State state_ = State::kIdle;
@@ -193,17 +194,17 @@ namespace expiry_detail {
 inline constexpr std::size_t kMaxObsoleteRowsPerScan = 1024;
 
 // Adds the expired keys in one part of the expiry index to `found`. Part 0 covers the database with
-// the storage number 0, and part 1 covers all others. `absent` holds the slots and databases that
+// the storage number 0, and part 1 covers all others. `unowned_keys` holds the slots and databases that
 // this shard does not own; their keys are skipped.
 inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map,
                                          const ExpiryScanRequest& scan, const MachineState& state,
-                                         const KeySet& absent, ExpiredKeys& found) {
+                                         const KeySet& unowned_keys, ExpiredKeys& found) {
   const char prefix = part == 0 ? kExpiryRowPrefix : kDatabaseExpiryRowPrefix;
   const std::size_t keys_before = found.keys.size();
-  std::size_t dead_rows = 0;
+  std::size_t obsolete_rows = 0;
   std::size_t size_bytes = 0;
   found.end[part] = expiry_index_position(scan.until_ms + 1);
-  const auto end_at = [&](std::string_view row) {
+  const auto stop_scan_at = [&](std::string_view row) {
     found.next_expiry_at_ms =
         std::min(found.next_expiry_at_ms, std::max<std::uint64_t>(parse_expiry_time_ms(row), 1));
     if (parse_expiry_time_ms(row) <= scan.until_ms) found.end[part] = row.substr(1);
@@ -212,25 +213,26 @@ inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map
   const auto visit = [&](std::string_view row, std::string_view, std::string&) {
     if (row.size() < kExpiryRowKeyHeaderBytes) return true;
     const std::string value_row = expiry_to_value_row_key(row);
-    const std::optional<ValueRowKeyParts> place = parse_value_row_key(value_row);
-    if (!place) return true;
-    const auto database = state.databases.find_by_storage_number(place->storage_number);
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(value_row);
+    if (!key_parts) return true;
+    const auto database = state.databases.find_by_storage_number(key_parts->storage_number);
     if (!database || state.is_importing_database(*database) ||
-        absent.contains(key_unit_of(*database, static_cast<Slot>(place->slot_and_hash >> 48))))
-      return ++dead_rows <= kMaxObsoleteRowsPerScan || end_at(row);
+        unowned_keys.contains(
+            key_unit_of(*database, static_cast<Slot>(key_parts->slot_and_hash >> 48))))
+      return ++obsolete_rows <= kMaxObsoleteRowsPerScan || stop_scan_at(row);
     const std::size_t keys = found.keys.size() - keys_before;
     if (parse_expiry_time_ms(row) > scan.until_ms || keys == scan.max_keys ||
         size_bytes >= ExpiryScanRequest::kMaxKeyBytesPerIndexPart)
-      return end_at(row);
+      return stop_scan_at(row);
     if (keys == 0) found.begin[part] = row.substr(1);
-    size_bytes += place->key.size();
-    found.keys.emplace_back(place->key);
-    found.database_numbers.push_back(place->storage_number);
+    size_bytes += key_parts->key.size();
+    found.keys.emplace_back(key_parts->key);
+    found.storage_numbers.push_back(key_parts->storage_number);
     return true;
   };
-  const Lookup lookup =
-      map.scan_with_tombstone_limit(prefix + scan.start_cursor[part],
-                                    std::string(1, static_cast<char>(prefix + 1)), visit, end_at);
+  const Lookup lookup = map.scan_with_tombstone_limit(prefix + scan.start_cursor[part],
+                                                      std::string(1, static_cast<char>(prefix + 1)),
+                                                      visit, stop_scan_at);
   if (found.keys.size() == keys_before) found.begin[part] = found.end[part];
   return lookup;
 }
@@ -258,19 +260,20 @@ inline Lookup find_expired_in_index_part(std::size_t part, const OrderedMap& map
 }
 
 // Returns an operation that removes expired keys. The keys in `found` may need several log entries,
-// and `entry` selects one of them, counting from 0. `numbers` is a buffer that receives the keys'
-// database numbers. The operation's arguments point into `found` and `numbers`.
+// and `entry` selects one of them, counting from 0. `number_texts` is a buffer that receives the keys'
+// database numbers. The operation's arguments point into `found` and `number_texts`.
 [[nodiscard]] inline Operation make_removal_operation(const ExpiredKeys& found,
-                                                      std::vector<std::string>& numbers,
+                                                      std::vector<std::string>& number_texts,
                                                       std::size_t entry = 0) {
   Operation operation;
   operation.type = OperationType::kRemoveExpired;
-  numbers.clear();
-  numbers.reserve(ExpiryScanRequest::kKeysPerLogEntry);
+  number_texts.clear();
+  number_texts.reserve(ExpiryScanRequest::kKeysPerLogEntry);
   const std::size_t end =
       std::min(found.keys.size(), (entry + 1) * ExpiryScanRequest::kKeysPerLogEntry);
   for (std::size_t i = entry * ExpiryScanRequest::kKeysPerLogEntry; i < end; ++i) {
-    operation.arguments.push_back(numbers.emplace_back(std::to_string(found.database_numbers[i])));
+    operation.arguments.push_back(
+        number_texts.emplace_back(std::to_string(found.storage_numbers[i])));
     operation.arguments.push_back(found.keys[i]);
   }
   return operation;

@@ -35,11 +35,11 @@ class KeyAccessTimes {
     now_s_.store(static_cast<std::uint32_t>(now_ms / 1000), std::memory_order_relaxed);
   }
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
-  // Records that `key` is used now. `number` is the storage number of the key's database. Requires
+  // Records that `key` is used now. `storage_number` is the storage number of the key's database. Requires
   // is_recording().
-  void record_access(std::uint32_t number, std::string_view key) {
+  void record_access(std::uint32_t storage_number, std::string_view key) {
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
-    std::atomic<std::uint32_t>& last_s = access_time_bucket(number, key);
+    std::atomic<std::uint32_t>& last_s = access_time_bucket(storage_number, key);
     std::uint32_t before_s = last_s.load(std::memory_order_relaxed);
     while (before_s < now_s &&
            !last_s.compare_exchange_weak(before_s, now_s, std::memory_order_relaxed)) {
@@ -48,10 +48,11 @@ class KeyAccessTimes {
   // Returns a lower bound for the seconds since `key` was last used. The first call starts the
   // recording of access times. The result is reduced by 2 s, because times are rounded down and the
   // clock may lag by a second.
-  [[nodiscard]] std::uint32_t idle_seconds(std::uint32_t number, std::string_view key) {
+  [[nodiscard]] std::uint32_t idle_seconds(std::uint32_t storage_number, std::string_view key) {
     std::call_once(start_recording_once_, [this] { start_recording(); });
-    const std::uint32_t last_s = std::max(
-        recording_started_at_s_, access_time_bucket(number, key).load(std::memory_order_relaxed));
+    const std::uint32_t last_s =
+        std::max(recording_started_at_s_,
+                 access_time_bucket(storage_number, key).load(std::memory_order_relaxed));
     const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
     constexpr std::uint32_t kClockSlackSeconds = 2;
     return now_s > last_s + kClockSlackSeconds ? now_s - last_s - kClockSlackSeconds : 0;
@@ -62,11 +63,11 @@ class KeyAccessTimes {
   // The last access time of each hash bucket, in seconds; 0 if no access was recorded.
   using AccessTimes = std::array<std::atomic<std::uint32_t>, kBucketCount>;
 
-  // Returns the last access time, in seconds, of the hash bucket of `key`. `number` is the storage
+  // Returns the last access time, in seconds, of the hash bucket of `key`. `storage_number` is the storage
   // number of the key's database.
-  [[nodiscard]] std::atomic<std::uint32_t>& access_time_bucket(std::uint32_t number,
+  [[nodiscard]] std::atomic<std::uint32_t>& access_time_bucket(std::uint32_t storage_number,
                                                                std::string_view key) {
-    return (*last_access_times_)[(fnv1a(key) + number * kSplitmix64Step) % kBucketCount];
+    return (*last_access_times_)[(fnv1a(key) + storage_number * kSplitmix64Step) % kBucketCount];
   }
   void start_recording() {
     last_access_times_ = std::make_unique<AccessTimes>();

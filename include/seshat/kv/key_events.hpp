@@ -199,10 +199,10 @@ class KeyEventCollector {
   // ---- While entries are applied
   // Starts collecting the events of the log entry `index`. If the entry is being retried, drops the
   // old events from `index` onwards.
-  void begin_log_entry(raft::Index index, PubSubMessageId after = {}) {
+  void begin_log_entry(raft::Index index, PubSubMessageId preceding_message = {}) {
     drop_events_from_index(index);
     entry_index_ = index;
-    preceding_message_id_ = after;
+    preceding_message_id_ = preceding_message;
     has_published_message_ = false;
     are_notifications_on_ = (enabled_event_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
     if (are_notifications_on_) event_names_ = source_key_event_names_ = {};
@@ -265,7 +265,8 @@ class KeyEventCollector {
   }
   using Args = std::span<const std::string_view>;
   void set_event_names_from_args(Args args);
-  void set_element_move_event_names(Args args, std::string_view taken, std::string_view added);
+  void set_element_move_event_names(Args args, std::string_view source_event,
+                                    std::string_view destination_event);
 
   std::atomic<KeyEventClasses> enabled_event_classes_{0};
   bool are_notifications_on_ = false;
@@ -288,9 +289,11 @@ void visit_notifications(const KeyEvent& event, KeyEventClasses classes, Visit v
   if (event.kind != KeyEvent::Kind::kChange) {
     return visit(event.kind == KeyEvent::Kind::kShardMessage, event.name, event.key);
   }
-  const std::string place = "@" + std::to_string(event.database) + "__:";
-  if ((classes & kKeyspaceEvents) != 0) visit(false, "__keyspace" + place + event.key, event.name);
-  if ((classes & kKeyeventEvents) != 0) visit(false, "__keyevent" + place + event.name, event.key);
+  const std::string database_infix = "@" + std::to_string(event.database) + "__:";
+  if ((classes & kKeyspaceEvents) != 0)
+    visit(false, "__keyspace" + database_infix + event.key, event.name);
+  if ((classes & kKeyeventEvents) != 0)
+    visit(false, "__keyevent" + database_infix + event.name, event.key);
 }
 
 // ---- Names --------------------------------------------------------------------------------------
@@ -354,14 +357,15 @@ inline std::string_view xgroup_event_name(std::string_view subcommand) {
 }  // namespace key_event_detail
 
 // Sets the event names for a command that moves an element from the key args[1] to args[2].
-inline void KeyEventCollector::set_element_move_event_names(Args args, std::string_view taken,
-                                                            std::string_view added) {
-  event_names_.write_event = added;
+inline void KeyEventCollector::set_element_move_event_names(Args args,
+                                                            std::string_view source_event,
+                                                            std::string_view destination_event) {
+  event_names_.write_event = destination_event;
   if (args[1] == args[2]) {
-    event_names_.second_write_event = taken;
+    event_names_.second_write_event = source_event;
   } else {
     source_key_event_names_ = event_names_;
-    source_key_event_names_.write_event = taken;
+    source_key_event_names_.write_event = source_event;
     source_key_ = args[1];
   }
 }

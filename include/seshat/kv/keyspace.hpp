@@ -129,10 +129,11 @@ class Keyspace {
   [[nodiscard]] Index entry_index() const { return entry_index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return machine_state_.time_ms; }
   [[nodiscard]] ClusterVersion cluster_version() const { return machine_state_.cluster_version; }
-  // Charges `bytes` of work to the log entry if the cluster version is at least `version`. Returns
+  // Charges `work_units` of work to the log entry if the cluster version is at least `version`. Returns
   // false if the entry's work limit is exceeded.
-  [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version, std::uint64_t bytes) {
-    return cluster_version() < version || rows_.try_charge_work(bytes);
+  [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
+                                                   std::uint64_t work_units) {
+    return cluster_version() < version || rows_.try_charge_work(work_units);
   }
   // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
@@ -275,9 +276,9 @@ class Keyspace {
   // memory limits.
   [[nodiscard]] Batch& unbudgeted_rows() { return unbudgeted_rows_; }
   void attach_observer(KeyAccessObserver& observer) { key_access_observer_ = &observer; }
-  // Sets the high bits of each new collection id to `tag`, which is this shard's group id. New ids
+  // Sets the high bits of each new collection id to `prefix`, which is this shard's group id. New ids
   // then can't collide with the ids of collections that were moved here from another shard.
-  void set_collection_id_prefix(std::uint64_t tag) { collection_id_prefix_ = tag; }
+  void set_collection_id_prefix(std::uint64_t prefix) { collection_id_prefix_ = prefix; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry) { random_seed_ = entry.value; }
   // Makes sure that the scan for expired keys finds keys that expire at `at_ms` or later, even if
@@ -320,9 +321,7 @@ class Keyspace {
 
   // ---- For scripts
   [[nodiscard]] ScriptCompileTracker& script_compile_tracker() { return script_compile_tracker_; }
-  void attach_observer(ScriptCallRecorder& called_commands) {
-    script_call_recorder_ = &called_commands;
-  }
+  void attach_observer(ScriptCallRecorder& recorder) { script_call_recorder_ = &recorder; }
   // Returns the recorder of a script's commands, or null if no client waits for this log entry.
   [[nodiscard]] ScriptCallRecorder* script_call_recorder() const { return script_call_recorder_; }
 
@@ -332,8 +331,8 @@ class Keyspace {
   }
 
   // ---- For OBJECT IDLETIME
-  void attach_observer(KeyAccessTimes& uses) {
-    if (uses.is_recording()) key_access_times_ = &uses;
+  void attach_observer(KeyAccessTimes& access_times) {
+    if (access_times.is_recording()) key_access_times_ = &access_times;
   }
   // Returns the recorder of key access times, or null if they are not recorded.
   [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
@@ -461,15 +460,15 @@ struct WatchToken {
   Index watch_index;
   std::uint32_t database = 0;
   // The database's storage number, which changes when the database is flushed or swapped.
-  std::uint32_t database_number = 0;
+  std::uint32_t storage_number = 0;
 
   friend bool operator==(const WatchToken&, const WatchToken&) = default;
 };
-// Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `number`
+// Reads what WATCH must remember about `key` into `token`, and returns kFound on success. `storage_number`
 // is the database's storage number. The caller must set `token.database`.
 [[nodiscard]] Lookup read_watch_token(const OrderedMap& map, std::string_view key,
                                       const ExpiryCheckTimes& times, WatchToken& token,
-                                      std::uint32_t number = 0);
+                                      std::uint32_t storage_number = 0);
 
 // =================================================================================================
 // Bodies
@@ -477,17 +476,17 @@ struct WatchToken {
 
 inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
                                const ExpiryCheckTimes& times, WatchToken& token,
-                               std::uint32_t number) {
-  std::string storage;
+                               std::uint32_t storage_number) {
+  std::string row_buffer;
   StoredValue value;
   token = {};
-  token.database_number = number;
+  token.storage_number = storage_number;
   // Read the MachineState before the value. In the opposite order, a key created between the two
   // reads would seem older than the WATCH, and EXEC could miss the change.
   MachineState state;
-  Lookup lookup = read_machine_state(map, storage, state);
+  Lookup lookup = read_machine_state(map, row_buffer, state);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-  lookup = read_value(map, key, storage, value, number);
+  lookup = read_value(map, key, row_buffer, value, storage_number);
   if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
   if (lookup == Lookup::kFound) {
     token.mod_index = value.mod_index;
@@ -514,9 +513,10 @@ inline void Keyspace::load_key(std::string_view key) {
                                   unbudgeted_rows_, loaded_row_key_, loaded_row_, loaded_value_);
   loaded_row_exists_ = lookup == Lookup::kFound;
   if (!loaded_row_exists_ && lookup != Lookup::kAbsent) has_read_failed_ = true;
-  const bool is_changed = loaded_row_exists_ && loaded_value_.mod_index == entry_index_;
-  (void)rows_.try_charge_work((is_changed ? kWorkPerLookup : unchanged_row_read_cost(lookup)) +
-                              kWorkPerKeyByte * key.size());
+  const bool was_written_by_entry = loaded_row_exists_ && loaded_value_.mod_index == entry_index_;
+  (void)rows_.try_charge_work(
+      (was_written_by_entry ? kWorkPerLookup : unchanged_row_read_cost(lookup)) +
+      kWorkPerKeyByte * key.size());
   if (loaded_row_exists_) {
     add_copied_bytes(loaded_value_.data.size());
     // Charge only half the value's size, because a read makes fewer copies than put().
@@ -670,16 +670,17 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
 
 inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& next) {
   if (!loaded_row_exists_ || loaded_value_.type == ValueType::kString) return;
-  const auto drop = [this](std::string_view before, std::string_view after) {
+  const auto drop_if_replaced = [this](std::string_view before, std::string_view after) {
     const auto header = collections::decode_tree_header(before);
     if (!header) return;
     const auto next_header = collections::decode_tree_header(after);
     if (!next_header || next_header->id != header->id)
       collections::mark_pages_as_garbage(unbudgeted_rows_, header->id);
   };
-  drop(loaded_value_.data, next.type == ValueType::kString ? "" : next.data);
+  drop_if_replaced(loaded_value_.data, next.type == ValueType::kString ? "" : next.data);
   if (has_field_expiry_times(loaded_value_))
-    drop(field_expiry_times(loaded_value_).sorted_set, field_expiry_times(next).sorted_set);
+    drop_if_replaced(field_expiry_times(loaded_value_).sorted_set,
+                     field_expiry_times(next).sorted_set);
 }
 
 // Reports how many of the clients that are blocked on the loaded key should be woken. Removing a
@@ -815,8 +816,9 @@ inline void Keyspace::record_key_removal(Index index) {
 // counts as changed if any key at all was created between the WATCH and the flush.
 inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const WatchToken& token) {
   select(token.database);
-  const bool was_emptied = database_storage_number_ != token.database_number;
-  if (was_emptied && (token.is_present || machine_state_.creation_before_flush > token.watch_index))
+  const bool was_flushed_or_swapped = database_storage_number_ != token.storage_number;
+  if (was_flushed_or_swapped &&
+      (token.is_present || machine_state_.creation_before_flush > token.watch_index))
     return false;
   const bool is_present = get(key) != nullptr;
   const Index mod_index = loaded_row_exists_ ? loaded_value_.mod_index : Index{};
@@ -824,9 +826,10 @@ inline bool Keyspace::is_watched_key_unchanged(std::string_view key, const Watch
   // An expired hash field counts as a change, because it may have expired after WATCH. The field is
   // removed here, so that the client's retry can succeed.
   if (is_present) return mod_index == token.mod_index && !remove_expired_fields(key);
-  const bool is_recorded =
+  const bool are_removals_tracked =
       token.watch_index != Index{} && machine_state_.removals_since <= token.watch_index;
-  return is_recorded && mod_index <= token.watch_index && last_removal_index() <= token.watch_index;
+  return are_removals_tracked && mod_index <= token.watch_index &&
+         last_removal_index() <= token.watch_index;
 }
 
 }  // namespace seshat

@@ -34,9 +34,9 @@ class LeaderClock {
   // clock, and `applied_ms` is the highest timestamp that was applied.
   [[nodiscard]] std::uint64_t next_timestamp_ms(raft::Term term, std::uint64_t monotonic_ms,
                                                 std::uint64_t applied_ms) {
-    const bool new_term = term != last_timestamp_term_ || last_timestamp_ms_ == 0;
-    if (new_term) last_timestamp_ms_ = std::max(last_timestamp_ms_, wall_clock_());
-    if (!new_term) last_timestamp_ms_ += monotonic_ms - last_monotonic_ms_;
+    const bool is_new_term = term != last_timestamp_term_ || last_timestamp_ms_ == 0;
+    if (is_new_term) last_timestamp_ms_ = std::max(last_timestamp_ms_, wall_clock_());
+    if (!is_new_term) last_timestamp_ms_ += monotonic_ms - last_monotonic_ms_;
     last_timestamp_term_ = term;
     last_monotonic_ms_ = monotonic_ms;
     // Never go below the highest applied timestamp. It may come from an earlier leader whose clock

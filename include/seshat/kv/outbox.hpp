@@ -60,12 +60,13 @@ inline constexpr char kProgressKeyPrefix = '\x78';
   return key_unit_of(database, slot_of_command(args));
 }
 
-// Returns the row key of a DeliveryProgress. `unit` is the slot or database, and `source` is the
+// Returns the row key of a DeliveryProgress. `unit` is the slot or database, and `source_table` is the
 // outbox table.
-[[nodiscard]] inline std::string delivery_progress_key(KeyUnit unit, std::string_view source) {
+[[nodiscard]] inline std::string delivery_progress_key(KeyUnit unit,
+                                                       std::string_view source_table) {
   std::string key(1, kProgressKeyPrefix);
   append_big_endian(key, unit, 2);
-  return key.append(source);
+  return key.append(source_table);
 }
 
 // Extracts the slot or database from `key`, which must be a result of delivery_progress_key().
@@ -90,17 +91,17 @@ struct CommandBatch {
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
   const auto source = in.take_arguments(1);
-  CommandBatch record;
-  record.batch_number = in.take_number();
+  CommandBatch batch;
+  batch.batch_number = in.take_number();
   while (!in.failed() && !in.at_end()) {
-    CommandBatch::Row& row = record.rows.emplace_back();
+    CommandBatch::Row& row = batch.rows.emplace_back();
     row.id = in.take_number();
     row.database = in.take_database_index();
     row.args = in.take_arguments(in.take_number());
   }
   if (in.failed()) return std::nullopt;
-  record.source_table = source[0];
-  return record;
+  batch.source_table = source[0];
+  return batch;
 }
 
 // Tracks which outbox commands have run for one slot or database, so that none runs twice. Also

@@ -74,22 +74,22 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   if (is_container) return {"@slow"};
   const auto has = [&](CommandFlag flag) { return command.has_flag(flag); };
   const std::string_view group = command.group;
-  const bool sorts = detail::is_one_of(command, detail::kSortCommands);
-  const bool is_generic = group == "generic" && !has(kConnectionCategory) && !sorts;
+  const bool is_sort = detail::is_one_of(command, detail::kSortCommands);
+  const bool is_generic = group == "generic" && !has(kConnectionCategory) && !is_sort;
   const bool reads_or_writes =
       (group != "scripting" && group != "cluster" && group != "transactions") ||
       detail::is_one_of(command, detail::kFunctionWriteCommands);
   const bool is_for_admins = has(kAdmin) || detail::is_one_of(command, detail::kExtraAdminCommands);
   std::vector<std::string_view> names;
-  const auto add_if = [&](bool holds, std::string_view name) {
-    if (holds) names.push_back(name);
+  const auto add_if = [&](bool condition, std::string_view name) {
+    if (condition) names.push_back(name);
   };
   add_if(is_generic || detail::is_one_of(command, detail::kWholeDatabaseCommands), "@keyspace");
   add_if(has(kReadOnly) && reads_or_writes, "@read");
   add_if(has(kWrite) && reads_or_writes, "@write");
-  add_if(group == "set" || sorts, "@set");
-  add_if(group == "sorted-set" || sorts, "@sortedset");
-  add_if(group == "list" || sorts, "@list");
+  add_if(group == "set" || is_sort, "@set");
+  add_if(group == "sorted-set" || is_sort, "@sortedset");
+  add_if(group == "list" || is_sort, "@list");
   add_if(group == "hash", "@hash");
   add_if(group == "string", "@string");
   add_if(group == "bitmap", "@bitmap");
@@ -186,16 +186,16 @@ class Permissions {
   static constexpr std::uint64_t kMaxGlobSteps = 32 * GlobMatcher::kMaxStepsOnEventLoop;
 
   [[nodiscard]] AclCheckResult check(const Command& command, Args args, GlobMatcher& glob) const {
-    AclCheckResult closest{DenialReason::kCommand, 0};
+    AclCheckResult best_denial{DenialReason::kCommand, 0};
     for (const CompiledSelector& selector : selectors_) {
       const AclCheckResult verdict = selector.check(command, args, glob);
       if (verdict.is_allowed()) return verdict;
-      const bool is_closer = verdict.denial_reason > closest.denial_reason ||
-                             (verdict.denial_reason == closest.denial_reason &&
-                              verdict.argument_index > closest.argument_index);
-      if (is_closer) closest = verdict;
+      const bool is_more_specific = verdict.denial_reason > best_denial.denial_reason ||
+                                    (verdict.denial_reason == best_denial.denial_reason &&
+                                     verdict.argument_index > best_denial.argument_index);
+      if (is_more_specific) best_denial = verdict;
     }
-    return closest;
+    return best_denial;
   }
 
   // One ACL selector (a set of command, key and channel rules), prepared for checking requests.
@@ -235,8 +235,10 @@ namespace permissions_detail {
 
 // Parses the access flags of a key specification (KeyPositions::access). A command that only checks
 // whether a key exists neither reads nor writes it.
-inline KeyAccess key_access_of(std::string_view words) {
-  const auto has = [&](std::string_view word) { return words.find(word) != words.npos; };
+inline KeyAccess key_access_of(std::string_view access_flags) {
+  const auto has = [&](std::string_view word) {
+    return access_flags.find(word) != access_flags.npos;
+  };
   return {has("access"), has("insert") || has("update") || has("delete")};
 }
 
@@ -541,17 +543,17 @@ class ScriptPermissions {
 // cached_script_permissions() again.
 [[nodiscard]] inline const ScriptPermissions* cached_script_permissions(
     std::string_view permissions, CommandTable commands) {
-  thread_local std::string text;
-  // The command table for which `last` was built.
-  thread_local const Command* table = nullptr;
-  thread_local std::optional<ScriptPermissions> last;
+  thread_local std::string cached_rules;
+  // The command table for which `cached` was built.
+  thread_local const Command* cached_table = nullptr;
+  thread_local std::optional<ScriptPermissions> cached;
   if (permissions.empty()) return nullptr;
-  if (!last || text != permissions || table != commands.data()) {
-    last.emplace(permissions, commands);
-    text = permissions;
-    table = commands.data();
+  if (!cached || cached_rules != permissions || cached_table != commands.data()) {
+    cached.emplace(permissions, commands);
+    cached_rules = permissions;
+    cached_table = commands.data();
   }
-  return &*last;
+  return &*cached;
 }
 
 }  // namespace script_commands

@@ -118,9 +118,10 @@ class ReplicatedStore {
   [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
-  // Returns whether this node may have led the group within the last `ms` milliseconds. If so, a
+  // Returns whether this node may have led the group within the last `period_ms` milliseconds. If so, a
   // Redis Cluster client whose slot map is that old may still list this node as the master.
-  [[nodiscard]] virtual bool was_announced_master_within(GroupId group, std::uint64_t ms) const = 0;
+  [[nodiscard]] virtual bool was_announced_master_within(GroupId group,
+                                                         std::uint64_t period_ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
   // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
   // and reads must use read_remotely().

@@ -86,31 +86,34 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 
 // Returns whether `user` may run the command, for redis.acl_check_cmd(). Returns nullopt if the
 // command is unknown. A null `user` may do everything.
-[[nodiscard]] inline std::optional<bool> is_permitted_by_acl(const CommandIndex& known, Args args,
+[[nodiscard]] inline std::optional<bool> is_permitted_by_acl(const CommandIndex& known_commands,
+                                                             Args args,
                                                              const ScriptPermissions* user) {
-  const Command* const command = known.find(args);
+  const Command* const command = known_commands.find(args);
   if (command == nullptr) return std::nullopt;
   return user == nullptr || user->find_permission_error(*command, args).empty();
 }
 
 // Returns the extra steps (Lua instructions) to charge when a script calls COMMAND. The charge
 // grows with the number of table entries inspected. Returns 0 for all other calls.
-[[nodiscard]] inline std::uint64_t introspection_cost_steps(const CommandIndex& known, Args args) {
+[[nodiscard]] inline std::uint64_t introspection_cost_steps(const CommandIndex& known_commands,
+                                                            Args args) {
   constexpr std::uint64_t kStepsPerInspectedCommand = 400;
   constexpr std::uint64_t kStepsPerByteOfPattern = 4;
   if (!equals_ignoring_case(args[0], "command")) return 0;
-  const std::uint64_t all = known.all_commands().size();
+  const std::uint64_t command_count = known_commands.all_commands().size();
   if (args.size() > 1 && equals_ignoring_case(args[1], "list")) {
-    return all * (kStepsPerInspectedCommand + kStepsPerByteOfPattern * args.back().size());
+    return command_count *
+           (kStepsPerInspectedCommand + kStepsPerByteOfPattern * args.back().size());
   }
-  return (args.size() > 2 ? args.size() - 2 : all) * kStepsPerInspectedCommand;
+  return (args.size() > 2 ? args.size() - 2 : command_count) * kStepsPerInspectedCommand;
 }
 
 // Answers a script's call of a command that uses no keys, such as PING. TIME replies `now_ms`. The
 // caller must handle SELECT, PUBLISH and SPUBLISH itself.
-inline void run_keyless_command(const CommandIndex& known, const Command& command, Args args,
-                                std::uint64_t now_ms, resp::Writer& reply) {
-  const CommandTable all = known.all_commands();
+inline void run_keyless_command(const CommandIndex& known_commands, const Command& command,
+                                Args args, std::uint64_t now_ms, resp::Writer& reply) {
+  const CommandTable table = known_commands.all_commands();
   const std::string_view name = command.short_name;
   if (name == "time") {
     reply.array(2);
@@ -126,12 +129,12 @@ inline void run_keyless_command(const CommandIndex& known, const Command& comman
   if (name == "wait") return reply.integer(0);
   if (name == "waitaof") return reply.raw("*2\r\n:0\r\n:0\r\n");
   if (name == "keyslot") return reply.integer(slot_of(args[2]));
-  if (name == "count") return command_info::count(all, args, reply);
-  if (name == "getkeys") return command_info::get_keys(all, args, reply);
-  if (name == "getkeysandflags") return command_info::get_keys_and_flags(all, args, reply);
-  if (name == "info") return command_info::info(all, args, reply);
-  if (name == "list") return command_info::list(all, args, reply);
-  command_info::write_all_command_info(all, args, reply);
+  if (name == "count") return command_info::count(table, args, reply);
+  if (name == "getkeys") return command_info::get_keys(table, args, reply);
+  if (name == "getkeysandflags") return command_info::get_keys_and_flags(table, args, reply);
+  if (name == "info") return command_info::info(table, args, reply);
+  if (name == "list") return command_info::list(table, args, reply);
+  command_info::write_all_command_info(table, args, reply);
 }
 
 }  // namespace seshat::script_commands

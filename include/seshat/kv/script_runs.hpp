@@ -61,13 +61,13 @@ struct ParsedShebang {
   std::string error = {};   // error text if the script is invalid, else empty
 };
 
-inline void parse_shebang_flags(std::string_view flags, ParsedShebang& header) {
-  while (!flags.empty() && header.error.empty()) {
+inline void parse_shebang_flags(std::string_view flags, ParsedShebang& shebang) {
+  while (!flags.empty() && shebang.error.empty()) {
     const std::string_view flag = flags.substr(0, flags.find(','));
     flags.remove_prefix(std::min(flag.size() + 1, flags.size()));
-    header.flags |= script::parse_function_flag(flag);
+    shebang.flags |= script::parse_function_flag(flag);
     if (script::parse_function_flag(flag) == 0) {
-      header.error = "ERR Unexpected flag in script shebang: " + std::string(flag);
+      shebang.error = "ERR Unexpected flag in script shebang: " + std::string(flag);
     }
   }
 }
@@ -79,12 +79,12 @@ inline constexpr std::string_view kScriptTooLargeError =
 
 // Checks the size of a script, and parses its optional shebang line ("#!lua flags=...").
 inline ParsedShebang parse_shebang(std::string_view body) {
-  ParsedShebang header{body};
+  ParsedShebang shebang{body};
   if (body.size() > kMaxScriptBytes) return {body, 0, std::string(kScriptTooLargeError)};
-  if (!body.starts_with("#!")) return header;
+  if (!body.starts_with("#!")) return shebang;
   const std::size_t end = body.find('\n');
   if (end == body.npos) return {body, 0, "ERR Invalid script shebang"};
-  header.source = body.substr(end);
+  shebang.source = body.substr(end);
   std::string_view rest = body.substr(2, end - 2);
   const auto take_word = [&] {
     const std::string_view word = rest.substr(0, rest.find(' '));
@@ -93,17 +93,17 @@ inline ParsedShebang parse_shebang(std::string_view body) {
   };
   const std::string_view engine = take_word();
   if (engine != "lua") {
-    header.error = "ERR Unexpected engine in script shebang: " + std::string(engine);
+    shebang.error = "ERR Unexpected engine in script shebang: " + std::string(engine);
   }
-  while (!rest.empty() && header.error.empty()) {
+  while (!rest.empty() && shebang.error.empty()) {
     const std::string_view option = take_word();
     if (option.starts_with("flags=")) {
-      parse_shebang_flags(option.substr(6), header);
+      parse_shebang_flags(option.substr(6), shebang);
     } else if (!option.empty()) {
-      header.error = "ERR Unknown lua shebang option: " + std::string(option);
+      shebang.error = "ERR Unknown lua shebang option: " + std::string(option);
     }
   }
-  return header;
+  return shebang;
 }
 
 // The position of the first key in "EVAL script numkeys key ... arg ...".
@@ -158,12 +158,12 @@ inline script::Interpreter& thread_local_interpreter(
 inline std::string validate_without_compiling(std::string_view body) {
   std::string error;
   resp::Writer reply(error, resp::Protocol::kResp3);
-  const ParsedShebang header = parse_shebang(body);
+  const ParsedShebang shebang = parse_shebang(body);
   script::Interpreter& lua = thread_local_interpreter();
   if (!lua.init_error().empty()) {
     reply.error("ERR scripts can't run here: " + std::string(lua.init_error()));
-  } else if (!header.error.empty()) {
-    reply.error(header.error);
+  } else if (!shebang.error.empty()) {
+    reply.error(shebang.error);
   }
   return error;
 }
@@ -191,7 +191,8 @@ inline std::string validate_without_compiling(std::string_view body) {
 // between replicas. In a cluster with several shards, a script cannot switch databases.
 [[nodiscard]] inline std::optional<std::uint32_t> run_select(Args args,
                                                              const ScriptPermissions* user,
-                                                             KeyScope scope, std::uint32_t current,
+                                                             KeyScope scope,
+                                                             std::uint32_t current_database,
                                                              resp::Writer& reply) {
   const auto database = arguments::parse_database_index(args[1]);
   const std::string_view denial = user == nullptr ? "" : user->find_permission_error(args);
@@ -199,10 +200,10 @@ inline std::string validate_without_compiling(std::string_view body) {
     reply.error(denial);
   } else if (!database) {
     reply.error(arguments::format_database_index_error(args[1]));
-  } else if (scope.kind != KeyScope::Kind::kAll && *database != current) {
+  } else if (scope.kind != KeyScope::Kind::kAll && *database != current_database) {
     reply.error(key_scope::kCrossDatabaseError);
   } else if (*database < 0 ||
-             (*database >= std::int64_t{kStandardDatabaseCount} && *database != current)) {
+             (*database >= std::int64_t{kStandardDatabaseCount} && *database != current_database)) {
     reply.error("ERR DB index is out of range");
   } else {
     reply.simple_string("OK");
@@ -254,12 +255,13 @@ class BudgetedScriptHost : public script::ScriptHost {
   }
   // Charges the script's recent work against the work limit, and returns how many more Lua
   // instructions the script may run. The charge covers the instructions and ACL checks since the
-  // previous call. `left` is the unused part of the previous allowance.
-  std::int64_t sync_step_budget(std::int64_t left) final {
-    const std::uint64_t checks_bytes =
+  // previous call. `unused_steps` is the unused part of the previous allowance.
+  std::int64_t sync_step_budget(std::int64_t unused_steps) final {
+    const std::uint64_t acl_work_units =
         user_permissions_ != nullptr ? user_permissions_->take_spent_work_units() : 0;
-    (void)rows_.try_charge_work(
-        static_cast<std::uint64_t>(granted_steps_ - left) * kWorkPerLuaInstruction + checks_bytes);
+    (void)rows_.try_charge_work(static_cast<std::uint64_t>(granted_steps_ - unused_steps) *
+                                    kWorkPerLuaInstruction +
+                                acl_work_units);
     return granted_steps_ = steps_left();
   }
 
@@ -283,14 +285,14 @@ class BudgetedScriptHost : public script::ScriptHost {
 
  protected:
   BudgetedScriptHost(const BudgetedRows<Rows>& rows, std::string_view permissions,
-                     ScriptCallRecorder* called, ClusterVersion version,
+                     ScriptCallRecorder* recorder, ClusterVersion version,
                      std::uint64_t max_steps_at_once = Budget::kUnlimited)
       : known_commands_(commands_for_scripts(version)),
         user_permissions_(cached_script_permissions(permissions, known_commands_.all_commands())),
         rows_(rows),
         max_steps_between_commands_(max_steps_at_once),
         granted_steps_(steps_left()),
-        script_call_recorder_(called) {}
+        script_call_recorder_(recorder) {}
 
   // Executes one command that the script has called. Returns whether the script may continue.
   // `command` is null if the command is unknown.
@@ -300,19 +302,20 @@ class BudgetedScriptHost : public script::ScriptHost {
 
   // Records whether the command uses a database or slot that the script has not declared. `seshat
   // reshard` warns about such scripts. `script` holds the arguments of EVAL or FCALL.
-  void record_if_undeclared_access(const Command* command, Args args, Args script) {
+  void record_if_undeclared_access(const Command* command, Args args, Args script_args) {
     if (script_call_recorder_ == nullptr || command == nullptr ||
         !has_valid_arity(*command, args.size()))
       return;
-    const bool selects = is_select(args) && resp::parse_integer(args[1]) != selected_database();
-    if (selects || !key_scope::find_cross_shard_error(*command, args, true).empty())
+    const bool switches_database =
+        is_select(args) && resp::parse_integer(args[1]) != selected_database();
+    if (switches_database || !key_scope::find_cross_shard_error(*command, args, true).empty())
       return script_call_recorder_->record_cross_shard_marker(
           ScriptCallRecorder::kCrossDatabaseMarker);
     if (selected_database() != 0) return;
     const KeyScope scope =
-        script.size() <= kFirstKeyPosition || script[kFirstKeyPosition - 1] == "0"
+        script_args.size() <= kFirstKeyPosition || script_args[kFirstKeyPosition - 1] == "0"
             ? KeyScope{KeyScope::Kind::kNone}
-            : KeyScope{KeyScope::Kind::kSlot, slot_of(script[kFirstKeyPosition])};
+            : KeyScope{KeyScope::Kind::kSlot, slot_of(script_args[kFirstKeyPosition])};
     if (!key_scope::find_script_scope_error(scope, *command, args).empty())
       script_call_recorder_->record_cross_shard_marker(ScriptCallRecorder::kCrossSlotMarker);
   }
@@ -396,11 +399,11 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       return true;
     }
     if (command->is_write()) {
-      WriteCall check{nullptr, command->name,
-                      args,    script_invocation_.max_value_size_bytes,
-                      writer,  script_invocation_.keys.selected_database()};
-      check.entry = &script_invocation_;
-      command->write(check);
+      WriteCall validation{nullptr, command->name,
+                           args,    script_invocation_.max_value_size_bytes,
+                           writer,  script_invocation_.keys.selected_database()};
+      validation.entry = &script_invocation_;
+      command->write(validation);
       if (!reply.empty()) return true;
     }
     if (command->has_flag(kDenyOom) &&
@@ -462,9 +465,9 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
     keys.mark_read_failed();
     return false;
   }
-  LogEntryScriptHost entry_commands(to_apply, flags);
+  LogEntryScriptHost host(to_apply, flags);
   script::Limits limits;
-  limits.max_steps = entry_commands.steps_left();
+  limits.max_steps = host.steps_left();
   limits.must_finish_quickly = keys.rows().budget().must_finish_quickly;
   const bool is_version_1_0 = keys.cluster_version() == ClusterVersion::k1_0;
   if (!is_version_1_0 || to_apply.budget->max_memory_bytes < limits.max_reply_bytes)
@@ -473,7 +476,7 @@ inline bool run_script_for_log_entry(const CommandToApply& to_apply,
   limits.seed = static_cast<std::uint32_t>(keys.next_random());
   resp::Writer reply(to_apply.reply, resp::Protocol::kResp3);
   const script::StopReason stopped =
-      thread_local_interpreter(keys.cluster_version()).run(script, limits, entry_commands, reply);
+      thread_local_interpreter(keys.cluster_version()).run(script, limits, host, reply);
   if (stopped == script::StopReason::kStepLimit && !is_version_1_0)
     keys.mark_limit_exceeded(Outcome::kOutOfSteps);
   if (stopped == script::StopReason::kReplyTooLarge && !is_version_1_0)
@@ -525,8 +528,8 @@ class RepeatableReadMap final : public OrderedMap {
     return is_base_map_snapshot_ ? base_map_.scan_with_skips(from, to, visit)
                                  : Lookup::kNotInMemory;
   }
-  [[nodiscard]] bool try_charge_work(std::uint64_t bytes) const override {
-    return base_map_.try_charge_work(bytes);
+  [[nodiscard]] bool try_charge_work(std::uint64_t work_units) const override {
+    return base_map_.try_charge_work(work_units);
   }
 
   // Returns whether all rows read so far still have the same values.
@@ -591,14 +594,14 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
                           writer);
       return true;
     }
-    const std::uint32_t number =
+    const std::uint32_t storage_number =
         read_call_.database_storage_numbers->storage_number(selected_database_);
-    record_key_accesses(read_call_.key_access_times, *command, args, number);
+    record_key_accesses(read_call_.key_access_times, *command, args, storage_number);
     ReadScratch scratch;
     ReadCall call{budgeted_map_, args, 0, scratch, expiry_check_times_};
     call.first_key_position = kNoKeyPosition;
     call.database = selected_database_;
-    call.database_storage_number = number;
+    call.database_storage_number = storage_number;
     call.is_in_transaction_or_script = true;
     call.budget = {read_call_.budget.max_memory_bytes, Budget::kUnlimited,
                    read_call_.budget.must_finish_quickly};
@@ -651,17 +654,17 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   limits.must_finish_quickly = call.budget.must_finish_quickly;
   limits.max_steps =
       limits.must_finish_quickly ? kMaxEventLoopSteps : static_cast<std::int64_t>(call.max_steps);
-  const BudgetedMap limited(map,
-                            static_cast<std::uint64_t>(limits.max_steps) * kWorkPerLuaInstruction);
-  ReadPathScriptHost read_commands(call, limited, is_read_only);
+  const BudgetedMap budgeted_map(
+      map, static_cast<std::uint64_t>(limits.max_steps) * kWorkPerLuaInstruction);
+  ReadPathScriptHost host(call, budgeted_map, is_read_only);
   limits.max_reply_bytes = call.budget.max_memory_bytes;
   if (call.max_memory_bytes != 0) limits.max_memory_bytes = call.max_memory_bytes;
   limits.seed = static_cast<std::uint32_t>(call.times().latest_time_ms());
   const std::size_t begin = reply.size();
-  const std::uint64_t version = call.database_storage_numbers->seqlock_version();
-  const script::StopReason stopped = lua.run(script, limits, read_commands, reply);
-  if (read_commands.stop_reason() == Lookup::kAbsent) lua.record_script_write(script);
-  if (read_commands.stop_reason() != Lookup::kFound) return read_commands.stop_reason();
+  const std::uint64_t seqlock_version = call.database_storage_numbers->seqlock_version();
+  const script::StopReason stopped = lua.run(script, limits, host, reply);
+  if (host.stop_reason() == Lookup::kAbsent) lua.record_script_write(script);
+  if (host.stop_reason() != Lookup::kFound) return host.stop_reason();
   if (stopped != script::StopReason::kNone) {
     if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
     if (stopped == script::StopReason::kReplyTooLarge)
@@ -669,9 +672,10 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
                               std::string(kScriptStoppedErrorPrefix).append(kReplySizeLimitReason));
     return reply_with_error(
         reply, std::string(kScriptStoppedErrorPrefix)
-                   .append(limited.is_over_budget() ? kStepLimitReason : kMemoryLimitReason));
+                   .append(budgeted_map.is_over_budget() ? kStepLimitReason : kMemoryLimitReason));
   }
-  if (map.is_read_set_unchanged() && call.database_storage_numbers->is_unchanged_since(version))
+  if (map.is_read_set_unchanged() &&
+      call.database_storage_numbers->is_unchanged_since(seqlock_version))
     return Lookup::kFound;
   reply.cut_back(begin);
   return Lookup::kNotInMemory;

@@ -63,14 +63,14 @@ class ScriptStore {
     return record_if_read_failed(read_script(batch_, sha1, body));
   }
   // Stores a script. Returns false if SCRIPT LOAD has already stored kMaxLoadedScripts scripts.
-  bool add(std::string_view sha1, std::string_view body, Origin source);
+  bool add(std::string_view sha1, std::string_view body, Origin origin);
   void erase_all() {
-    for (const Origin source : {Origin::kEval, Origin::kLoad}) {
-      const std::string list = read_sha1_list(source);
+    for (const Origin origin : {Origin::kEval, Origin::kLoad}) {
+      const std::string list = read_sha1_list(origin);
       for (std::size_t i = 0; i < list.size(); i += kSha1Bytes) {
         batch_.erase(kScriptPrefix + list.substr(i, kSha1Bytes));
       }
-      if (!list.empty()) batch_.erase(sha1_list_key(source));
+      if (!list.empty()) batch_.erase(sha1_list_key(origin));
     }
   }
   // Returns whether a read has failed. If so, the changes of this log entry must be discarded.
@@ -80,16 +80,16 @@ class ScriptStore {
   static constexpr std::size_t kSha1Bytes = 20;
 
   // Returns the row key of the SHA-1 list for EVAL or for SCRIPT LOAD.
-  [[nodiscard]] static std::string sha1_list_key(Origin source) {
-    return {kScriptPrefix, static_cast<char>(source)};
+  [[nodiscard]] static std::string sha1_list_key(Origin origin) {
+    return {kScriptPrefix, static_cast<char>(origin)};
   }
   [[nodiscard]] Lookup record_if_read_failed(Lookup lookup) {
     has_read_failed_ = has_read_failed_ || (lookup != Lookup::kFound && lookup != Lookup::kAbsent);
     return lookup;
   }
-  [[nodiscard]] std::string read_sha1_list(Origin source) {
+  [[nodiscard]] std::string read_sha1_list(Origin origin) {
     std::string list;
-    const Lookup lookup = record_if_read_failed(batch_.get(sha1_list_key(source), list));
+    const Lookup lookup = record_if_read_failed(batch_.get(sha1_list_key(origin), list));
     if (lookup != Lookup::kFound) list.clear();
     return list;
   }
@@ -105,27 +105,27 @@ class ScriptStore {
   bool has_read_failed_ = false;
 };
 
-inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origin source) {
-  std::string known;
-  const bool is_known = find(sha1, known) == Lookup::kFound;
-  if (has_read_failed_ || (is_known && source == Origin::kEval)) return true;
-  std::string list = read_sha1_list(source);
-  if (source == Origin::kLoad) {
+inline bool ScriptStore::add(std::string_view sha1, std::string_view body, Origin origin) {
+  std::string stored_body;
+  const bool is_known = find(sha1, stored_body) == Lookup::kFound;
+  if (has_read_failed_ || (is_known && origin == Origin::kEval)) return true;
+  std::string list = read_sha1_list(origin);
+  if (origin == Origin::kLoad) {
     if (find_sha1_offset(list, sha1) != list.npos) return true;
     if (list.size() >= kMaxLoadedScripts * kSha1Bytes) return false;
     // A script from SCRIPT LOAD is never evicted, so remove it from the list of evictable scripts.
-    std::string evaluated = read_sha1_list(Origin::kEval);
-    const std::size_t position = find_sha1_offset(evaluated, sha1);
-    if (position != evaluated.npos) {
-      evaluated.erase(position, kSha1Bytes);
-      batch_.put(sha1_list_key(Origin::kEval), evaluated);
+    std::string eval_sha1s = read_sha1_list(Origin::kEval);
+    const std::size_t position = find_sha1_offset(eval_sha1s, sha1);
+    if (position != eval_sha1s.npos) {
+      eval_sha1s.erase(position, kSha1Bytes);
+      batch_.put(sha1_list_key(Origin::kEval), eval_sha1s);
     }
   } else if (list.size() >= kMaxEvalScripts * kSha1Bytes) {
     batch_.erase(kScriptPrefix + list.substr(0, kSha1Bytes));
     list.erase(0, kSha1Bytes);
   }
   list += sha1;
-  batch_.put(sha1_list_key(source), list);
+  batch_.put(sha1_list_key(origin), list);
   batch_.put(kScriptPrefix + std::string(sha1), body);
   return true;
 }

@@ -149,31 +149,31 @@ class KeyValueStateMachine final : public StateMachine {
   // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
                                             const ApplyOptions& options, BatchCost& cost);
-  // Returns an operation's memory and work limits. `is_urgent` means that the entry is applied on
+  // Returns an operation's memory and work limits. `must_finish_quickly` means that the entry is applied on
   // the event loop. `is_first` means that the entry is the first of its batch.
   [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
-                                                   std::size_t entry_bytes, bool is_urgent,
-                                                   bool is_first);
+                                                   std::size_t entry_bytes,
+                                                   bool must_finish_quickly, bool is_first);
   // Adds a log entry's memory use and work to `cost`, and decides whether more log entries fit into
   // the current batch. Also sets `outcome.was_slow`.
   static void add_entry_cost(Keyspace& keys, Outcome& outcome, const ApplyOptions& options,
                              BatchCost& cost);
-  [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& work);
+  [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& context);
   // Applies a SET without options.
   [[nodiscard]] Outcome apply_set(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Outcome apply_delete(const Operation& operation, Keyspace& keys);
   // Executes one command and appends its reply to `reply`.
-  [[nodiscard]] Result<void> execute_command(const EntryContext& work,
+  [[nodiscard]] Result<void> execute_command(const EntryContext& context,
                                              std::span<const std::string_view> args,
                                              std::string& reply, const Budget* budget = nullptr);
-  [[nodiscard]] Result<Outcome> run_single_command(const EntryContext& work);
-  [[nodiscard]] Result<Outcome> run_transaction(const EntryContext& work);
-  [[nodiscard]] Result<Outcome> run_transaction_commands(const EntryContext& work,
+  [[nodiscard]] Result<Outcome> run_single_command(const EntryContext& context);
+  [[nodiscard]] Result<Outcome> run_transaction(const EntryContext& context);
+  [[nodiscard]] Result<Outcome> run_transaction_commands(const EntryContext& context,
                                                          const DecodedTransaction& transaction);
   // Runs the Redis commands that committed SQL transactions have queued (kv/outbox.hpp).
-  [[nodiscard]] Result<Outcome> run_outbox_commands(const EntryContext& work);
+  [[nodiscard]] Result<Outcome> run_outbox_commands(const EntryContext& context);
   // Applies one two-phase commit step of a multi-shard transaction.
-  [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& work);
+  [[nodiscard]] Result<Outcome> apply_commit_step(const EntryContext& context);
   [[nodiscard]] Result<Outcome> remove_expired_keys(const Operation& operation, Keyspace& keys);
   [[nodiscard]] Result<Outcome> apply_acl_user_change(const Operation& operation, Keyspace& keys);
   // Rolls back the changes to key locks and key ownership, and the rows recorded for a key move.
@@ -282,9 +282,9 @@ Result<std::vector<Outcome>> apply_entry_batch(Batch& batch, std::span<const raf
   outcomes.reserve(entries.size());
   for (const raft::Entry& entry : entries) {
     if (entry.index != state.applied_index + 1) {
-      const MachineState at = std::exchange(state, std::move(before));
+      const MachineState reached = std::exchange(state, std::move(before));
       return Error{"log entry " + std::to_string(entry.index.value) + " came after entry " +
-                   std::to_string(at.applied_index.value) + " was applied: out of order"};
+                   std::to_string(reached.applied_index.value) + " was applied: out of order"};
     }
     Result<Outcome> outcome =
         entry.type == raft::EntryType::kNormal ? apply_entry(entry, cost) : Outcome{};
@@ -342,11 +342,11 @@ inline void KeyValueStateMachine::publish_applied_state() {
   database_storage_numbers_.finish_renumbering(state_.databases);
   applied_time_ms_ = state_.time_ms;
   may_have_expiring_keys_ = state_.key_count != 0 && !state_.is_importing_all_databases();
-  const std::uint64_t next_ms =
+  const std::uint64_t batch_earliest_ms =
       std::exchange(earliest_expiry_in_batch_ms_, Keyspace::kNeverExpires);
-  std::uint64_t soonest_ms = earliest_new_expiry_ms_;
-  while (next_ms < soonest_ms &&
-         !earliest_new_expiry_ms_.compare_exchange_weak(soonest_ms, next_ms)) {
+  std::uint64_t published_ms = earliest_new_expiry_ms_;
+  while (batch_earliest_ms < published_ms &&
+         !earliest_new_expiry_ms_.compare_exchange_weak(published_ms, batch_earliest_ms)) {
   }
 }
 
@@ -354,9 +354,9 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
     Batch& batch, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
   std::uint64_t work_units = 0;
   const auto apply = [&](const raft::Entry& entry, BatchCost& cost) {
-    const std::uint64_t before_bytes = cost.work_units;
+    const std::uint64_t work_units_before = cost.work_units;
     Result<Outcome> outcome = apply_entry(batch, entry, options, cost);
-    work_units += cost.work_units - before_bytes;
+    work_units += cost.work_units - work_units_before;
     return outcome;
   };
   ready_key_reports_.begin_batch();
@@ -425,17 +425,18 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   // yet learned of an upgrade.
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
-  const std::string_view bytes = detail::entry_payload(entry);
+  const std::string_view payload = detail::entry_payload(entry);
   const bool has_access_state = access_state_writer_->version != 0;
-  const bool is_recorded =
+  const bool is_recording_move =
       has_access_state && access_state_writer_->ownership->role == Ownership::Role::kSending &&
       move_change_recorder_.is_recording(access_state_writer_->ownership->move);
-  if (is_recorded)
+  if (is_recording_move)
     move_change_recorder_.begin_log_entry(batch, *access_state_writer_->ownership, state_);
-  Keyspace keys(is_recorded ? move_change_recorder_ : batch, state_, entry.index, scratch_buffers_,
-                budget_for_operation(decoded_operation_, bytes.size(), options.is_urgent,
-                                     cost.is_first_entry));
-  if (is_recorded) keys.attach_observer(move_change_recorder_);
+  Keyspace keys(is_recording_move ? move_change_recorder_ : batch, state_, entry.index,
+                scratch_buffers_,
+                budget_for_operation(decoded_operation_, payload.size(),
+                                     options.must_finish_quickly, cost.is_first_entry));
+  if (is_recording_move) keys.attach_observer(move_change_recorder_);
   if (has_access_state) keys.set_collection_id_prefix(access_state_writer_->ownership->id_tag);
   keys.attach_observer(ready_key_reports_);
   keys.attach_observer(changed_key_reports_);
@@ -448,10 +449,10 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
                                                                 keys.unbudgeted_rows())
           ? apply_operation({decoded_operation_, keys, options, is_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
-                    .reply = std::string(is_awaited ? bytes : ""),
+                    .reply = std::string(is_awaited ? payload : ""),
                     .detail = entry.index};
   if (keys.is_over_budget()) {
-    if (options.is_urgent) return detail::too_slow_for_event_loop_error();
+    if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
     outcome = Outcome{Outcome::Kind::kTooLarge, 0, {}};
   } else if (keys.failed()) {
     return Error{"the disk failed"};
@@ -472,7 +473,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
       peak_entry_written_bytes_ = keys.written_bytes();
   }
   add_entry_cost(keys, *outcome, options, cost);
-  if (options.is_urgent && cost.must_end_batch) return detail::too_slow_for_event_loop_error();
+  if (options.must_finish_quickly && cost.must_end_batch)
+    return detail::too_slow_for_event_loop_error();
   earliest_expiry_in_batch_ms_ =
       std::min(earliest_expiry_in_batch_ms_, keys.earliest_new_expiry_ms());
   if (keys.new_expiry_count() != 0) new_expiry_count_ += keys.new_expiry_count();
@@ -490,18 +492,19 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keys, Outcome& outcom
   cost.size_bytes +=
       outcome.reply.size() + outcome.called_commands.size() + keys.charged_memory_bytes();
   cost.work_units += work_units;
-  const bool is_long =
-      options.is_urgent ? cost.work_units > kEventLoopBatchWorkLimit
-                        : cost.work_units > kMaxBatchWork || work_units > kEntryWorkThatEndsBatch;
-  cost.must_end_batch = is_long || cost.size_bytes > options.max_batch_bytes;
+  const bool is_too_much_work =
+      options.must_finish_quickly
+          ? cost.work_units > kEventLoopBatchWorkLimit
+          : cost.work_units > kMaxBatchWork || work_units > kEntryWorkThatEndsBatch;
+  cost.must_end_batch = is_too_much_work || cost.size_bytes > options.max_batch_bytes;
 }
 
 // Returns a log entry's limits for memory and work. An entry that exceeds them is retried at the
 // start of the next batch. If it was already first in its batch, it fails.
 inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operation,
-                                                         std::size_t entry_bytes, bool is_urgent,
-                                                         bool is_first) {
-  if (is_urgent) return {kEventLoopMemoryLimitBytes, kEventLoopEntryWorkLimit, true};
+                                                         std::size_t entry_bytes,
+                                                         bool must_finish_quickly, bool is_first) {
+  if (must_finish_quickly) return {kEventLoopMemoryLimitBytes, kEventLoopEntryWorkLimit, true};
   Budget budget{kBaseEntryMemoryLimitBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
   // SET and DEL are too small to need a work limit. remove_expired_keys() limits itself.
   const bool has_limit =
@@ -522,8 +525,8 @@ inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operat
   return budget;
 }
 
-inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext& work) {
-  const auto& [operation, keys, options, is_reply_awaited, is_first_in_batch] = work;
+inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext& context) {
+  const auto& [operation, keys, options, is_reply_awaited, is_first_in_batch] = context;
   switch (operation.type) {
     case OperationType::kSet:
       if (operation.arguments.size() != 2) return Error{"SET needs a key and a value"};
@@ -533,24 +536,24 @@ inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext&
     case OperationType::kCommand:
       if (operation.database >= kMaxDatabases) return Error{"its database does not exist"};
       keys.select(operation.database);
-      return run_single_command(work);
+      return run_single_command(context);
     case OperationType::kTransaction:
-      return run_transaction(work);
+      return run_transaction(context);
     case OperationType::kScripts: {
-      ScriptCallRecorder called(operation.is_monitored, operation.tracks_keys);
-      if (is_reply_awaited) keys.attach_observer(called);
-      Result<Outcome> outcome = run_transaction(work);
-      if (outcome) outcome->called_commands = called.encode_report();
+      ScriptCallRecorder recorder(operation.is_monitored, operation.tracks_keys);
+      if (is_reply_awaited) keys.attach_observer(recorder);
+      Result<Outcome> outcome = run_transaction(context);
+      if (outcome) outcome->called_commands = recorder.encode_report();
       return outcome;
     }
     case OperationType::kOutbox:
     case OperationType::kOutboxScripts:
-      return run_outbox_commands(work);
+      return run_outbox_commands(context);
     case OperationType::kCommitStep:
     case OperationType::kCommitScripts:
-      return apply_commit_step(work);
+      return apply_commit_step(context);
     case OperationType::kMoveStep:
-      if (options.is_urgent) return detail::too_slow_for_event_loop_error();
+      if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
       return MoveStepApplier(keys, state_, access_state_writer_).apply(operation);
     case OperationType::kAdvanceClock:
       return Outcome{};
@@ -587,141 +590,146 @@ inline Outcome KeyValueStateMachine::apply_delete(const Operation& operation, Ke
   return outcome;
 }
 
-inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& work,
+inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& context,
                                                           std::span<const std::string_view> args,
                                                           std::string& reply,
                                                           const Budget* budget) {
-  const std::uint64_t max_value_size_bytes = work.operation.max_value_size_bytes;
-  const bool known =
+  const std::uint64_t max_value_size_bytes = context.operation.max_value_size_bytes;
+  const bool is_known_command =
       !args.empty() &&
       kv::apply_command(
-          {work.keys, args, max_value_size_bytes, reply, budget,
-           work.is_reply_awaited || budget != nullptr, work.operation.max_key_size_bytes,
-           resp::Protocol::kResp3, work.operation.permissions, work.operation.has_waited,
-           work.operation.max_memory_bytes,
-           key_scope_of_command(work.operation.scope, work.keys.selected_database(), args),
-           work.operation.disk_state});
-  if (known) return {};
+          {context.keys, args, max_value_size_bytes, reply, budget,
+           context.is_reply_awaited || budget != nullptr, context.operation.max_key_size_bytes,
+           resp::Protocol::kResp3, context.operation.permissions, context.operation.has_waited,
+           context.operation.max_memory_bytes,
+           key_scope_of_command(context.operation.scope, context.keys.selected_database(), args),
+           context.operation.disk_state});
+  if (is_known_command) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +
                "': use the newer version that wrote it"};
 }
 
-inline Result<Outcome> KeyValueStateMachine::run_single_command(const EntryContext& work) {
+inline Result<Outcome> KeyValueStateMachine::run_single_command(const EntryContext& context) {
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   discarded_reply_buffer_.clear();
-  std::string& reply = work.is_reply_awaited ? outcome.reply : discarded_reply_buffer_;
-  const Result<void> done = execute_command(work, work.operation.arguments, reply);
+  std::string& reply = context.is_reply_awaited ? outcome.reply : discarded_reply_buffer_;
+  const Result<void> done = execute_command(context, context.operation.arguments, reply);
   if (!done) return done.error();
   return outcome;
 }
 
-inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext& work) {
-  const auto transaction = decode_transaction(work.operation.arguments);
+inline Result<Outcome> KeyValueStateMachine::run_transaction(const EntryContext& context) {
+  const auto transaction = decode_transaction(context.operation.arguments);
   if (!transaction) return Error{"a transaction is damaged"};
   for (const auto& [key, token] : transaction->watched) {
-    if (!work.keys.is_watched_key_unchanged(key, token))
+    if (!context.keys.is_watched_key_unchanged(key, token))
       return Outcome{Outcome::Kind::kNone, 0, {}};
   }
-  return run_transaction_commands(work, *transaction);
+  return run_transaction_commands(context, *transaction);
 }
 
 // Runs the commands of a transaction. The replies count towards the transaction's size limit. All
 // replicas must compute the same size, so a replica builds the replies even if no client waits.
 // Short error replies are not counted, because their texts may differ between releases.
 inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
-    const EntryContext& work, const DecodedTransaction& transaction) {
-  std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
-  if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
+    const EntryContext& context, const DecodedTransaction& transaction) {
+  std::uint64_t max_bytes = context.operation.max_transaction_size_bytes;
+  if (context.options.must_finish_quickly)
+    max_bytes = std::min(max_bytes, context.options.max_batch_bytes);
   const std::uint64_t max_total_bytes =
-      work.keys.memory_limit_bytes(max_bytes, work.operation.max_memory_bytes);
+      context.keys.memory_limit_bytes(max_bytes, context.operation.max_memory_bytes);
   Outcome replies{Outcome::Kind::kReply, 0, {}};
   std::uint64_t reply_bytes = 0;
   std::uint64_t reply_values = 0;
   for (const auto& [database, args] : transaction.commands) {
-    work.keys.select(database);
+    context.keys.select(database);
     discarded_reply_buffer_.clear();
-    std::string& reply = work.is_reply_awaited ? replies.reply : discarded_reply_buffer_;
+    std::string& reply = context.is_reply_awaited ? replies.reply : discarded_reply_buffer_;
     const std::size_t begin = reply.size();
     const std::uint64_t left_bytes = max_bytes - reply_bytes;
     const Budget budget{left_bytes, left_bytes * Keyspace::kWriteToCopyCostRatio};
-    const Result<void> done = execute_command(work, args, reply, &budget);
+    const Result<void> done = execute_command(context, args, reply, &budget);
     if (!done) return done.error();
     const std::string_view new_reply = std::string_view(reply).substr(begin);
-    const bool is_version_1_0 = work.keys.cluster_version() == ClusterVersion::k1_0;
+    const bool is_version_1_0 = context.keys.cluster_version() == ClusterVersion::k1_0;
     if (!new_reply.starts_with('-') || (!is_version_1_0 && new_reply.size() > kMaxErrorBytes))
       reply_bytes += new_reply.size();
     const std::uint64_t values = count_resp_values(new_reply);
-    (void)work.keys.rows().try_charge_work(kWorkPerReplyValue * values);
+    (void)context.keys.rows().try_charge_work(kWorkPerReplyValue * values);
     reply_values += values;
     if (!is_version_1_0 && (reply_bytes > max_bytes || reply_values > max_reply_values(max_bytes)))
-      work.keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
-    const bool is_exceeded = work.keys.has_exceeded_limit() || work.keys.is_over_budget();
-    if (!is_exceeded && reply_bytes + work.keys.charged_memory_bytes() <= max_total_bytes) continue;
-    if (work.options.is_urgent) return detail::too_slow_for_event_loop_error();
-    return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = work.keys.exceeded_limit()};
+      context.keys.mark_limit_exceeded(Outcome::kReplyTooLarge);
+    const bool is_exceeded = context.keys.has_exceeded_limit() || context.keys.is_over_budget();
+    if (!is_exceeded && reply_bytes + context.keys.charged_memory_bytes() <= max_total_bytes)
+      continue;
+    if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
+    return Outcome{.kind = Outcome::Kind::kTooLarge, .detail = context.keys.exceeded_limit()};
   }
-  if (key_event_collector_.has_published_message()) replies.detail = work.keys.entry_index();
+  if (key_event_collector_.has_published_message()) replies.detail = context.keys.entry_index();
   return replies;
 }
 
-inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContext& work) {
+inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContext& context) {
   const auto run_part = [&](const Operation& operation, const DecodedTransaction& part,
                             Keyspace& keys) {
-    return run_transaction_commands({operation, keys, work.options, work.is_reply_awaited}, part);
+    return run_transaction_commands({operation, keys, context.options, context.is_reply_awaited},
+                                    part);
   };
   const auto budget = [&](const Operation& operation, std::size_t size_bytes) {
-    return budget_for_operation(operation, size_bytes, work.options.is_urgent,
-                                work.is_first_in_batch);
+    return budget_for_operation(operation, size_bytes, context.options.must_finish_quickly,
+                                context.is_first_in_batch);
   };
-  return CommitStepApplier{work.keys, state_, access_state_writer_, run_part, budget}.apply(
-      work.operation);
+  return CommitStepApplier{context.keys, state_, access_state_writer_, run_part, budget}.apply(
+      context.operation);
 }
 
-inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryContext& work) {
-  const std::optional<outbox::CommandBatch> record =
-      outbox::decode_command_batch(work.operation.arguments);
-  if (!record) return Error{"the commands of an outbox are damaged"};
-  std::map<std::string, outbox::DeliveryProgress> marks;
-  const auto mark_at = [&](const std::string& key) -> outbox::DeliveryProgress& {
-    const auto [at, is_new] = marks.try_emplace(key);
+inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryContext& context) {
+  const std::optional<outbox::CommandBatch> batch =
+      outbox::decode_command_batch(context.operation.arguments);
+  if (!batch) return Error{"the commands of an outbox are damaged"};
+  std::map<std::string, outbox::DeliveryProgress> progress_by_key;
+  const auto progress_at = [&](const std::string& key) -> outbox::DeliveryProgress& {
+    const auto [at, is_new] = progress_by_key.try_emplace(key);
     std::string row;
-    const Lookup lookup = is_new ? work.keys.rows().get(key, row) : Lookup::kAbsent;
+    const Lookup lookup = is_new ? context.keys.rows().get(key, row) : Lookup::kAbsent;
     if (lookup == Lookup::kFound) at->second = outbox::DeliveryProgress(row);
-    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) work.keys.mark_read_failed();
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) context.keys.mark_read_failed();
     return at->second;
   };
-  std::uint64_t max_bytes = work.operation.max_transaction_size_bytes;
-  if (work.options.is_urgent) max_bytes = std::min(max_bytes, work.options.max_batch_bytes);
+  std::uint64_t max_bytes = context.operation.max_transaction_size_bytes;
+  if (context.options.must_finish_quickly)
+    max_bytes = std::min(max_bytes, context.options.max_batch_bytes);
   const Budget budget{max_bytes,
                       max_bytes * Keyspace::kWriteToCopyCostRatio};  // limits for scripts
-  for (const auto& [id, database, args] : record->rows) {
-    outbox::DeliveryProgress& mark = mark_at(outbox::delivery_progress_key(
-        outbox::key_unit_of_command(database, args), record->source_table));
-    if (work.keys.is_over_budget() || !mark.try_mark_executed(record->batch_number, id)) continue;
+  for (const auto& [id, database, args] : batch->rows) {
+    outbox::DeliveryProgress& progress = progress_at(outbox::delivery_progress_key(
+        outbox::key_unit_of_command(database, args), batch->source_table));
+    if (context.keys.is_over_budget() || !progress.try_mark_executed(batch->batch_number, id))
+      continue;
     if (outbox::is_publish_command(args)) {
-      work.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
+      context.keys.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
       continue;
     }
-    work.keys.select(database);
+    context.keys.select(database);
     discarded_reply_buffer_.clear();
-    const Result<void> done = execute_command({work.operation, work.keys, work.options, true}, args,
-                                              discarded_reply_buffer_,
-                                              has_scripts(work.operation.type) ? &budget : nullptr);
+    const Result<void> done = execute_command(
+        {context.operation, context.keys, context.options, true}, args, discarded_reply_buffer_,
+        has_scripts(context.operation.type) ? &budget : nullptr);
     if (!done) return done.error();
-    if (work.keys.has_exceeded_limit()) {
-      if (work.options.is_urgent) return detail::too_slow_for_event_loop_error();
+    if (context.keys.has_exceeded_limit()) {
+      if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
       return Outcome{Outcome::Kind::kTooLarge, 0, {}};
     }
-    if (has_scripts(work.operation.type))
-      (void)work.keys.rows().try_charge_work(kWorkPerReplyValue *
-                                             count_resp_values(discarded_reply_buffer_));
-    mark.record_if_error(discarded_reply_buffer_);
+    if (has_scripts(context.operation.type))
+      (void)context.keys.rows().try_charge_work(kWorkPerReplyValue *
+                                                count_resp_values(discarded_reply_buffer_));
+    progress.record_if_error(discarded_reply_buffer_);
   }
   Outcome errors{Outcome::Kind::kReply};
-  for (const auto& [key, mark] : marks) {
-    work.keys.rows().put(key, mark.serialize());
-    errors.reply += mark.errors_of_batch(record->batch_number);
+  for (const auto& [key, progress] : progress_by_key) {
+    context.keys.rows().put(key, progress.serialize());
+    errors.reply += progress.errors_of_batch(batch->batch_number);
   }
   return errors;
 }
@@ -734,10 +742,10 @@ inline Result<Outcome> KeyValueStateMachine::remove_expired_keys(const Operation
   Outcome outcome{Outcome::Kind::kInteger, 0, {}};
   ArgumentReader in(operation.arguments);
   while (!in.at_end() && keys.rows().used_work_units() <= kMaxBatchWork) {
-    const auto number = in.take_number<std::uint32_t>();
+    const auto storage_number = in.take_number<std::uint32_t>();
     const auto key = in.take_arguments(1);
     if (in.failed()) return Error{"an expired key has no database"};
-    if (!keys.select_by_storage_number(number) || keys.is_locked_by_import()) continue;
+    if (!keys.select_by_storage_number(storage_number) || keys.is_locked_by_import()) continue;
     constexpr std::uint64_t kAnyRoutingEpoch = ~std::uint64_t{0};
     if (access_state_writer_->version != 0 &&
         access_state_writer_->check_access(

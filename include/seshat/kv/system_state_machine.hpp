@@ -94,12 +94,12 @@ inline Result<Outcome> SystemStateMachine::apply_entry(Batch& batch, const raft:
 inline Result<Outcome> SystemStateMachine::set_membership(Batch& batch, std::string_view record) {
   Result<ClusterMembership> next = codec::decode_membership(record);
   if (!next) return next.error();
-  Result<std::optional<ClusterMembership>> now = read_membership(batch);
-  if (!now) return now.error();
-  const std::uint64_t version = *now ? (*now)->membership_version : 0;
-  const bool follows = next->membership_version == version + 1;
-  if (follows) batch.put(kMembershipKey, record);
-  return Outcome{Outcome::Kind::kInteger, follows ? 1 : 0, {}};
+  Result<std::optional<ClusterMembership>> stored = read_membership(batch);
+  if (!stored) return stored.error();
+  const std::uint64_t version = *stored ? (*stored)->membership_version : 0;
+  const bool is_next_version = next->membership_version == version + 1;
+  if (is_next_version) batch.put(kMembershipKey, record);
+  return Outcome{Outcome::Kind::kInteger, is_next_version ? 1 : 0, {}};
 }
 
 // Stores a new shard map. Checks first that the record can be decoded, because a node can't restart

@@ -179,18 +179,18 @@ class ArgumentReader {
   bool failed_ = false;
 };
 
-// Encodes a transaction as the arguments of a log entry. `numbers` receives the text of all numeric
-// arguments. The returned views point into `watched`, `numbers` and the commands' words, so the
+// Encodes a transaction as the arguments of a log entry. `number_texts` receives the text of all numeric
+// arguments. The returned views point into `watched`, `number_texts` and the commands' words, so the
 // caller must not change these afterwards.
 [[nodiscard]] inline std::vector<std::string_view> encode_transaction(
     const std::vector<WatchedKey>& watched, const std::vector<CommandInDatabase>& commands,
-    std::vector<std::string>& numbers) {
+    std::vector<std::string>& number_texts) {
   constexpr std::size_t kNumbersPerWatchToken = 5;
-  numbers.clear();
-  numbers.reserve(1 + kNumbersPerWatchToken * watched.size() + 2 * commands.size());
+  number_texts.clear();
+  number_texts.reserve(1 + kNumbersPerWatchToken * watched.size() + 2 * commands.size());
   std::vector<std::string_view> arguments;
   const auto add = [&](std::uint64_t number) {
-    arguments.push_back(numbers.emplace_back(std::to_string(number)));
+    arguments.push_back(number_texts.emplace_back(std::to_string(number)));
   };
   add(watched.size());
   for (const WatchedKey& key : watched) {
@@ -199,7 +199,7 @@ class ArgumentReader {
     add(key.token.is_present ? 1 : 0);
     add(key.token.watch_index.value);
     add(key.token.database);
-    add(key.token.database_number);
+    add(key.token.storage_number);
   }
   for (const auto& [database, words] : commands) {
     add(database);
@@ -213,7 +213,7 @@ class ArgumentReader {
 [[nodiscard]] inline std::optional<DecodedTransaction> decode_transaction(
     std::span<const std::string_view> arguments) {
   ArgumentReader in(arguments);
-  DecodedTransaction record;
+  DecodedTransaction transaction;
   const std::uint64_t watched = in.take_number();
   for (std::uint64_t i = 0; i < watched && !in.failed(); ++i) {
     const auto key = in.take_arguments(1);
@@ -222,15 +222,15 @@ class ArgumentReader {
     token.is_present = in.take_number() != 0;
     token.watch_index.value = in.take_number();
     token.database = in.take_database_index();
-    token.database_number = in.take_number<std::uint32_t>();
-    if (!in.failed()) record.watched.emplace_back(key[0], token);
+    token.storage_number = in.take_number<std::uint32_t>();
+    if (!in.failed()) transaction.watched.emplace_back(key[0], token);
   }
   while (!in.failed() && !in.at_end()) {
     const std::uint32_t database = in.take_database_index();
-    record.commands.push_back({database, in.take_arguments(in.take_number())});
+    transaction.commands.push_back({database, in.take_arguments(in.take_number())});
   }
   if (in.failed()) return std::nullopt;
-  return record;
+  return transaction;
 }
 
 // ---- Replies ------------------------------------------------------------------------------------

@@ -118,24 +118,24 @@ struct RuleError {
 
 // Converts the arguments of ACL SETUSER to rules. A selector that spans several arguments, such as
 // "(+set" and "~a)", becomes one rule. If a parenthesis is not closed, returns nullopt and sets
-// `unmatched` to the index of the argument that opens it.
+// `unmatched_index` to the index of the argument that opens it.
 [[nodiscard]] inline std::optional<std::vector<std::string>> merge_selector_arguments(
-    std::span<const std::string_view> arguments, std::size_t& unmatched) {
+    std::span<const std::string_view> arguments, std::size_t& unmatched_index) {
   std::vector<std::string> rules;
-  bool is_open = false;
+  bool is_in_selector = false;
   for (std::size_t i = 0; i < arguments.size(); ++i) {
     const std::string_view argument = arguments[i];
     const bool is_end = argument.ends_with(')');
-    if (is_open) {
+    if (is_in_selector) {
       rules.back().append(" ").append(argument);
-      is_open = !is_end;
+      is_in_selector = !is_end;
       continue;
     }
     rules.emplace_back(argument);
-    is_open = argument.starts_with('(') && !is_end;
-    if (is_open) unmatched = i;
+    is_in_selector = argument.starts_with('(') && !is_end;
+    if (is_in_selector) unmatched_index = i;
   }
-  if (is_open) return std::nullopt;
+  if (is_in_selector) return std::nullopt;
   return rules;
 }
 
@@ -199,15 +199,16 @@ inline std::string_view add_key_pattern(Selector& selector, std::string_view rul
   added.pattern = rule.substr(tilde + 1);
   if (has_whitespace_or_nul(added.pattern) || (!added.allows_read && !added.allows_write))
     return kSyntaxError;
-  const auto same = std::ranges::find(selector.key_patterns, added.pattern, &KeyPattern::pattern);
-  if (same == selector.key_patterns.end()) {
+  const auto existing =
+      std::ranges::find(selector.key_patterns, added.pattern, &KeyPattern::pattern);
+  if (existing == selector.key_patterns.end()) {
     const std::string_view why =
         validate_pattern_limits(added.pattern, selector.key_patterns.size());
     if (!why.empty()) return why;
     selector.key_patterns.push_back(added);
   } else {
-    same->allows_read = same->allows_read || added.allows_read;
-    same->allows_write = same->allows_write || added.allows_write;
+    existing->allows_read = existing->allows_read || added.allows_read;
+    existing->allows_write = existing->allows_write || added.allows_write;
   }
   return {};
 }
@@ -229,8 +230,8 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
 }  // namespace detail
 
 // Applies one rule to a selector. Returns why the rule is invalid, or an empty string.
-[[nodiscard]] inline std::string_view apply_selector_rule(Selector& selector, std::string_view rule,
-                                                          const CommandNameValidator& check = {}) {
+[[nodiscard]] inline std::string_view apply_selector_rule(
+    Selector& selector, std::string_view rule, const CommandNameValidator& validate_name = {}) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (is("allkeys") || is("~*") || is("resetkeys")) {
     selector.allows_all_keys = !is("resetkeys");
@@ -247,7 +248,8 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
   } else if (rule.starts_with('+') || rule.starts_with('-')) {
     const std::string name = to_lower(rule.substr(1));
     if (name.empty() || has_whitespace_or_nul(name)) return kUnknownCommandError;
-    const std::string_view why = check ? check(name, rule[0] == '+') : std::string_view();
+    const std::string_view why =
+        validate_name ? validate_name(name, rule[0] == '+') : std::string_view();
     if (!why.empty()) return why;
     detail::add_command_rule(selector, rule[0], name);
   } else {
@@ -288,10 +290,10 @@ inline std::string_view apply_password_rule(User& user, std::string_view rule) {
 
 // Adds a selector from a rule such as "(+set ~a*)". Returns an error text, or an empty string.
 inline std::string_view add_selector(User& user, std::string_view rule,
-                                     const CommandNameValidator& check) {
+                                     const CommandNameValidator& validate_name) {
   Selector selector;
   for (const std::string_view inner : split(rule.substr(1, rule.size() - 2), " ")) {
-    const std::string_view why = apply_selector_rule(selector, inner, check);
+    const std::string_view why = apply_selector_rule(selector, inner, validate_name);
     if (!why.empty()) return why;
   }
   user.selectors.push_back(std::move(selector));
@@ -300,7 +302,7 @@ inline std::string_view add_selector(User& user, std::string_view rule,
 
 // Applies one rule of ACL SETUSER to `user`. Returns an error text, or "" on success.
 inline std::string_view apply_user_rule(User& user, std::string_view rule,
-                                        const CommandNameValidator& check) {
+                                        const CommandNameValidator& validate_name) {
   const auto is = [&](std::string_view word) { return equals_ignoring_case(rule, word); };
   if (rule.empty()) return {};
   if (is("on") || is("off")) {
@@ -319,9 +321,9 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
   } else if (std::string_view("><#!").find(rule[0]) != std::string_view::npos) {
     return apply_password_rule(user, rule);
   } else if (rule.size() > 1 && rule.starts_with('(') && rule.ends_with(')')) {
-    return add_selector(user, rule, check);
+    return add_selector(user, rule, validate_name);
   } else {
-    return apply_selector_rule(user.selectors[0], rule, check);
+    return apply_selector_rule(user.selectors[0], rule, validate_name);
   }
   return {};
 }
@@ -330,10 +332,11 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
 
 // Applies ACL rules to `user`. If a rule is invalid, returns its error and leaves `user` unchanged.
 [[nodiscard]] inline std::optional<RuleError> apply_user_rules(
-    User& user, std::span<const std::string_view> rules, const CommandNameValidator& check = {}) {
+    User& user, std::span<const std::string_view> rules,
+    const CommandNameValidator& validate_name = {}) {
   User changed = user;
   for (const std::string_view rule : rules) {
-    const std::string_view why = detail::apply_user_rule(changed, rule, check);
+    const std::string_view why = detail::apply_user_rule(changed, rule, validate_name);
     if (!why.empty()) return RuleError{std::string(rule), why};
   }
   user = std::move(changed);
@@ -385,11 +388,11 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
   std::vector<std::string> rules = flags_of(user);
   for (const std::string& hash : user.password_hashes) rules.push_back("#" + hash);
   for (std::size_t i = 0; i < user.selectors.size(); ++i) {
-    const std::vector<std::string> own = rules_of(user.selectors[i]);
+    const std::vector<std::string> selector_rules = rules_of(user.selectors[i]);
     if (i == 0) {
-      rules.insert(rules.end(), own.begin(), own.end());
+      rules.insert(rules.end(), selector_rules.begin(), selector_rules.end());
     } else {
-      rules.push_back("(" + join_strings(own, " ") + ")");
+      rules.push_back("(" + join_strings(selector_rules, " ") + ")");
     }
   }
   return rules;
@@ -583,7 +586,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
   UserRows rows(batch);
   std::vector<std::string> remaining_names = rows.read_user_names();
   if (rows.failed()) return false;
-  const std::size_t before = remaining_names.size();
+  const std::size_t count_before = remaining_names.size();
   for (const std::string_view name : names) {
     const auto found = std::ranges::find(remaining_names, name);
     if (found == remaining_names.end()) continue;
@@ -591,8 +594,8 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
     batch.erase(user_row_key(name));
     changes.record_change(name, std::nullopt);
   }
-  if (remaining_names.size() != before) rows.write_user_names(remaining_names);
-  reply.integer(static_cast<std::int64_t>(before - remaining_names.size()));
+  if (remaining_names.size() != count_before) rows.write_user_names(remaining_names);
+  reply.integer(static_cast<std::int64_t>(count_before - remaining_names.size()));
   return true;
 }
 

@@ -48,13 +48,14 @@ struct ReadScratch {
   bool is_budget_exceeded = false;  // the command exceeded its Budget, so its reply is invalid
 };
 
-// Reads the value of a key, even if it has expired. `number` is the database's storage number.
+// Reads the value of a key, even if it has expired. `storage_number` is the database's storage number.
 // `value.data` points into `scratch.encoded_row`.
-[[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
+[[nodiscard]] Lookup read_value(const OrderedMap& map, std::uint32_t storage_number, Slot slot,
                                 std::string_view key, ReadScratch& scratch, StoredValue& value);
-// Reads the value of a key, even if it has expired. `value.data` points into `storage`.
-[[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
-                                StoredValue& value, std::uint32_t number = 0);
+// Reads the value of a key, even if it has expired. `value.data` points into `row_buffer`.
+[[nodiscard]] Lookup read_value(const OrderedMap& map, std::string_view key,
+                                std::string& row_buffer, StoredValue& value,
+                                std::uint32_t storage_number = 0);
 // Decodes the stored row `record` into `value`, whose data then points into `record`. Returns
 // kFailed if the row is damaged.
 [[nodiscard]] Lookup decode_value_row(std::string_view record, StoredValue& value);
@@ -112,24 +113,24 @@ inline Lookup decode_value_row(std::string_view record, StoredValue& value) {
 
 namespace keyspace_detail {
 
-inline Lookup read_and_decode_row(const OrderedMap& map, std::string_view map_key,
-                                  std::string& storage, StoredValue& value) {
-  const Lookup lookup = map.get(map_key, storage);
-  return lookup == Lookup::kFound ? decode_value_row(storage, value) : lookup;
+inline Lookup read_and_decode_row(const OrderedMap& map, std::string_view row_key,
+                                  std::string& row_buffer, StoredValue& value) {
+  const Lookup lookup = map.get(row_key, row_buffer);
+  return lookup == Lookup::kFound ? decode_value_row(row_buffer, value) : lookup;
 }
 
 }  // namespace keyspace_detail
 
-inline Lookup read_value(const OrderedMap& map, std::string_view key, std::string& storage,
-                         StoredValue& value, std::uint32_t number) {
-  std::string map_key;
-  build_value_row_key(number, slot_of(key), key, map_key);
-  return keyspace_detail::read_and_decode_row(map, map_key, storage, value);
+inline Lookup read_value(const OrderedMap& map, std::string_view key, std::string& row_buffer,
+                         StoredValue& value, std::uint32_t storage_number) {
+  std::string row_key;
+  build_value_row_key(storage_number, slot_of(key), key, row_key);
+  return keyspace_detail::read_and_decode_row(map, row_key, row_buffer, value);
 }
 
-inline Lookup read_value(const OrderedMap& map, std::uint32_t number, Slot slot,
+inline Lookup read_value(const OrderedMap& map, std::uint32_t storage_number, Slot slot,
                          std::string_view key, ReadScratch& scratch, StoredValue& value) {
-  build_value_row_key(number, slot, key, scratch.row_key);
+  build_value_row_key(storage_number, slot, key, scratch.row_key);
   return keyspace_detail::read_and_decode_row(map, scratch.row_key, scratch.encoded_row, value);
 }
 

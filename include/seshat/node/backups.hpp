@@ -2,7 +2,7 @@
 // seshat/node/backups.hpp - the backups that clients are reading from this node, and BGSAVE.
 //
 //   begin_backup()        waits until this node has applied all acknowledged writes, then takes a
-//                         snapshot of each shard with Storage::freeze()
+//                         snapshot of each shard with Storage::open_point_in_time_view()
 //   read_next_records()   returns the next 256 kB or so of records (backup/record.hpp); users and
 //                         function libraries come first
 //   end_backup()          releases the snapshots
@@ -92,14 +92,15 @@ class BackupRecordReader {
     });
     return info;
   }
-  // Returns whether the snapshot is consistent enough for a backup. With several shards, `hold` is
+  // Returns whether the snapshot is consistent enough for a backup. With several shards, `write_hold_id` is
   // the transaction that blocks writes to all of them. That transaction must still be open in the
-  // snapshot. With one shard, `hold` is empty, and the shard must own all keys. Call
+  // snapshot. With one shard, `write_hold_id` is empty, and the shard must own all keys. Call
   // load_snapshot_info() first.
-  [[nodiscard]] bool is_snapshot_consistent(TransactionId hold) const {
+  [[nodiscard]] bool is_snapshot_consistent(TransactionId write_hold_id) const {
     std::string row;
-    if (hold == TransactionId{}) return key_ownership_.absent.empty() && !key_ownership_.is_closed;
-    return snapshot_->get(transaction_row_key(hold), row) == Lookup::kFound;
+    if (write_hold_id == TransactionId{})
+      return key_ownership_.absent.empty() && !key_ownership_.is_closed;
+    return snapshot_->get(transaction_row_key(write_hold_id), row) == Lookup::kFound;
   }
   // Makes read_next_chunk() also return the ACL users.
   void include_acl_users() { must_load_users_ = true; }
@@ -166,10 +167,10 @@ class BackupRecordReader {
   // Appends a record per remaining ACL user, up to `size_bytes`. Returns false on a read error.
   [[nodiscard]] bool append_user_records(std::size_t size_bytes, std::string& records) {
     if (std::exchange(must_load_users_, false)) {
-      UserChangeQueue all;
-      if (!load_stored_users(*snapshot_, all)) return false;
-      all.publish();
-      unsent_acl_users_ = all.take_changes();
+      UserChangeQueue stored_users;
+      if (!load_stored_users(*snapshot_, stored_users)) return false;
+      stored_users.publish();
+      unsent_acl_users_ = stored_users.take_changes();
     }
     while (!unsent_acl_users_.users.empty() && records.size() < size_bytes) {
       const auto user = unsent_acl_users_.users.extract(unsent_acl_users_.users.begin());
@@ -323,10 +324,10 @@ class BackupService final : public BackupSource {
     begin_full_backup(done, 1, environment_.clock.now_ms());
   }
   void begin_backup_of_groups(const std::vector<GroupId>& groups, const StartCallback& done,
-                              TransactionId hold = {}) {
+                              TransactionId write_hold_id = {}) {
     const std::uint64_t id = ++last_backup_id_;
     ActiveBackup& job = active_backups_.try_emplace(id, *this, id, done).first->second;
-    job.write_hold_id = hold;
+    job.write_hold_id = write_hold_id;
     job.first_shard_has_keys = environment_.routing.find_group(kFirstDataGroup)->owns_keys();
     std::map<NodeId, std::vector<GroupId>> remote_shards;
     for (const GroupId group : groups) {
@@ -351,11 +352,11 @@ class BackupService final : public BackupSource {
     ActiveBackup& job = found->second;
     job.is_busy = true;
     run_on_backup_thread([this, &job, done] {
-      Result<std::string> piece = read_local_chunk(job);
-      environment_.post([this, &job, done, piece = std::move(piece)]() mutable {
-        if (piece && piece->empty()) return read_remote_chunk(job, done);
+      Result<std::string> chunk = read_local_chunk(job);
+      environment_.post([this, &job, done, chunk = std::move(chunk)]() mutable {
+        if (chunk && chunk->empty()) return read_remote_chunk(job, done);
         mark_idle_and_delete_if_ended(job);
-        done(std::move(piece));
+        done(std::move(chunk));
       });
     });
   }
@@ -376,7 +377,7 @@ class BackupService final : public BackupSource {
   // Runs pending retries, sends keepalives to other nodes that serve a backup, and ends idle
   // backups.
   void tick() {
-    for (const auto& repeat : std::exchange(retries_for_next_tick_, {})) repeat();
+    for (const auto& retry : std::exchange(retries_for_next_tick_, {})) retry();
     const std::uint64_t now_ms = environment_.clock.now_ms();
     for (auto at = active_backups_.begin(); at != active_backups_.end();) {
       auto& [id, job] = *at++;
@@ -397,7 +398,7 @@ class BackupService final : public BackupSource {
   struct ActiveBackup;
   // A Raft group that a running backup reads from this node's own replica.
   struct LocalGroupBackup final : Waiter {
-    LocalGroupBackup(ActiveBackup& of, GroupId its_id) : job(of), id(its_id) {}
+    LocalGroupBackup(ActiveBackup& backup_job, GroupId group_id) : job(backup_job), id(group_id) {}
     void on_done(const Outcome& /*outcome*/) override {}
     void on_read_allowed() override { job.owner.on_group_or_peer_ready(job); }
     void on_failed(Refusal refusal) override {
@@ -416,8 +417,8 @@ class BackupService final : public BackupSource {
     backup::BackupInfo info;
   };
   struct ActiveBackup {
-    ActiveBackup(BackupService& its_owner, std::uint64_t its_id, StartCallback begun)
-        : owner(its_owner), id(its_id), on_started(std::move(begun)) {}
+    ActiveBackup(BackupService& service, std::uint64_t backup_id, StartCallback start_callback)
+        : owner(service), id(backup_id), on_started(std::move(start_callback)) {}
 
     BackupService& owner;
     const std::uint64_t id;
@@ -445,7 +446,7 @@ class BackupService final : public BackupSource {
     constexpr int kMaxAttempts = 8;
     // How long to retry while a shard has no leader, as happens after its replicas have moved.
     constexpr std::uint64_t kLeaderWaitTimeoutMs = 2'000;
-    const auto begun = [=, this](Result<StartedBackup> start) {
+    const auto finish_or_retry = [=, this](Result<StartedBackup> start) {
       if (start || is_stopping_) return done(std::move(start));
       const bool awaits_leader = start.error().text.starts_with("CLUSTERDOWN") &&
                                  !environment_.routing.is_unsharded_cluster() &&
@@ -461,30 +462,31 @@ class BackupService final : public BackupSource {
       });
     };
     const std::vector<GroupId> groups = environment_.routing.data_groups();
-    if (environment_.routing.is_unsharded_cluster()) return begin_backup_of_groups(groups, begun);
+    if (environment_.routing.is_unsharded_cluster())
+      return begin_backup_of_groups(groups, finish_or_retry);
     // Start flushing the applied changes to RocksDB now. Taking the snapshots requires that flush,
     // so an early start shortens the time for which writes are blocked.
     for (const GroupId group : groups) environment_.storage.request_flush(group);
-    const TransactionId hold = environment_.coordinator->next_transaction_id();
-    const auto frozen = [=, this,
-                         shards = environment_.routing.shards()](Result<StartedBackup> start) {
-      environment_.coordinator->release_locks(hold, shards);
-      begun(std::move(start));
-    };
+    const TransactionId write_hold_id = environment_.coordinator->next_transaction_id();
+    const auto on_snapshots_taken =
+        [=, this, shards = environment_.routing.shards()](Result<StartedBackup> start) {
+          environment_.coordinator->release_locks(write_hold_id, shards);
+          finish_or_retry(std::move(start));
+        };
     ++starting_backup_count_;
     environment_.coordinator->block_all_writes(
-        hold,
+        write_hold_id,
         waiters_.create_waiter([=, this, routing_epoch = environment_.routing.routing_epoch()](
                                    const Outcome* outcome) {
           --starting_backup_count_;
           if (outcome == nullptr)
-            return begun(
+            return finish_or_retry(
                 Error{"CLUSTERDOWN a shard has no leader, or does not answer; see seshat shards"});
           if (outcome->kind != Outcome::Kind::kOk)
-            return begun(Error{std::string(kInconsistentSnapshotError)});
+            return finish_or_retry(Error{std::string(kInconsistentSnapshotError)});
           routing_epoch == environment_.routing.routing_epoch()
-              ? begin_backup_of_groups(groups, frozen, hold)
-              : frozen(Error{std::string(kInconsistentSnapshotError)});
+              ? begin_backup_of_groups(groups, on_snapshots_taken, write_hold_id)
+              : on_snapshots_taken(Error{std::string(kInconsistentSnapshotError)});
         }));
   }
   [[nodiscard]] bool is_group_on_subset_of_nodes(GroupId id) const {
@@ -525,14 +527,14 @@ class BackupService final : public BackupSource {
   // Takes a snapshot of the group's data. Redis function libraries are backed up only from the
   // first data group, because the other shards store the same libraries.
   void take_group_snapshot(LocalGroupBackup& group) {
-    environment_.storage.freeze(group.id, [this, &group](const auto& map) {
-      auto records = std::make_shared<BackupRecordReader>(map, group.id == kFirstDataGroup);
+    environment_.storage.open_point_in_time_view(group.id, [this, &group](const auto& map) {
+      auto reader = std::make_shared<BackupRecordReader>(map, group.id == kFirstDataGroup);
       Result<backup::BackupInfo> info =
-          map != nullptr ? records->load_snapshot_info() : Error{"ERR storage failure"};
-      if (info && group.has_keys() && !records->is_snapshot_consistent(group.job.write_hold_id))
+          map != nullptr ? reader->load_snapshot_info() : Error{"ERR storage failure"};
+      if (info && group.has_keys() && !reader->is_snapshot_consistent(group.job.write_hold_id))
         info = Error{std::string(kInconsistentSnapshotError)};
-      environment_.post([this, &group, records = std::move(records), info = std::move(info)] {
-        group.record_reader = records;
+      environment_.post([this, &group, reader = std::move(reader), info = std::move(info)] {
+        group.record_reader = reader;
         if (info) group.info = *info;
         if (!info) group.job.start_error = info.error().text;
         if (--group.job.pending_steps == 0) report_start_result(group.job);
@@ -569,9 +571,9 @@ class BackupService final : public BackupSource {
   // `backup_thread_`.
   [[nodiscard]] static Result<std::string> read_local_chunk(ActiveBackup& job) {
     for (; job.next_group_index < job.groups.size(); ++job.next_group_index) {
-      Result<std::string> piece =
+      Result<std::string> chunk =
           job.groups[job.next_group_index].record_reader->read_next_chunk(kChunkSizeBytes);
-      if (!piece || !piece->empty()) return piece;
+      if (!chunk || !chunk->empty()) return chunk;
     }
     return std::string();
   }
@@ -586,7 +588,7 @@ class BackupService final : public BackupSource {
     // Release the snapshots on the backup thread, because releasing one may delete files.
     for (LocalGroupBackup& group : job.groups) {
       if (group.record_reader != nullptr)
-        run_on_backup_thread([records = std::move(group.record_reader)] {});
+        run_on_backup_thread([reader = std::move(group.record_reader)] {});
     }
     active_backups_.erase(job.id);
   }
@@ -656,12 +658,12 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
   const auto reply = [&waiter](const BackupStep& answer) {
     waiter.on_done({Outcome::Kind::kReply, 0, protobuf::encode<proto::BackupStep>(answer)});
   };
-  const auto is_here = [this](GroupId id) {
+  const auto has_local_replica = [this](GroupId id) {
     return is_group_on_subset_of_nodes(id) && !environment_.remote_leader(id);
   };
   BackupStep step;
   if (!protobuf::decode<proto::BackupStep>(request, step) ||
-      !std::ranges::all_of(step.shards, is_here)) {
+      !std::ranges::all_of(step.shards, has_local_replica)) {
     return reply({.problem = "ERR a replica was just moved away; try again"});
   }
   if (step.kind == Step::kBegin) {
@@ -733,13 +735,13 @@ class BackgroundSave {
   // Reads the next chunk of the backup and writes it on a background thread. Repeats until the
   // backup ends or fails.
   void save_next_chunk() {
-    backup_service_.read_next_records(backup_.id, [this](const Result<std::string>& piece) {
-      if (!piece) return finish_save(piece.error());
+    backup_service_.read_next_records(backup_.id, [this](const Result<std::string>& chunk) {
+      if (!chunk) return finish_save(chunk.error());
       if (!std::exchange(is_save_thread_started_, true)) {
         save_thread_.start(1, "seshat-save");
         save_thread_.post(lower_thread_priority);
       }
-      save_thread_.post([this, records = *piece] {
+      save_thread_.post([this, records = *chunk] {
         environment_.post(
             [this, written = write_chunk_or_finish_file(records), is_last = records.empty()] {
               written && !is_last ? save_next_chunk() : finish_save(written);

@@ -32,19 +32,20 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     Storage& storage;
     ClusterMember& cluster;
     SnapshotExchange& snapshot_exchange;
-    KeyChangeTracker& key_change_reports;
+    KeyChangeTracker& key_change_tracker;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
   };
 
-  // Creates the store. `origin` becomes part of transaction ids, and `first_id` is the id of the
+  // Creates the store. `coordinator_id` becomes part of transaction ids, and `first_request_id` is the id of the
   // first forwarded request. Both must be random, so that ids differ in each process.
-  ClientStore(Environment node, RaftListener& listener, std::uint64_t origin,
-              std::uint64_t first_id)
-      : environment_(std::move(node)),
-        coordinator_(*this, environment_.clock, origin),
+  ClientStore(Environment environment, RaftListener& listener, std::uint64_t coordinator_id,
+              std::uint64_t first_request_id)
+      : environment_(std::move(environment)),
+        coordinator_(*this, environment_.clock, coordinator_id),
         forwarding_(environment_.groups.replicas(), environment_.clock,
-                    environment_.limits.forwarding_timeout_ms(), first_id, *this, &listener) {
+                    environment_.limits.forwarding_timeout_ms(), first_request_id, *this,
+                    &listener) {
     forwarding_.set_slow_leader_timeout_ms(environment_.config.limits.request_timeout_secs * 1000);
   }
 
@@ -63,11 +64,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   void tick() {
     std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards;
     for (const Shard* shard : environment_.groups.shards()) {
-      const std::shared_ptr<const ShardAccessState>& guard = shard->access_state().current();
-      if (guard->prepared.empty() && guard->committed.empty()) continue;
+      const std::shared_ptr<const ShardAccessState>& shard_access = shard->access_state().current();
+      if (shard_access->prepared.empty() && shard_access->committed.empty()) continue;
       const bool is_current = shard->raft().leader() != NodeId{} &&
                               shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
-      shards.push_back({shard->id(), guard, shard->raft().is_leader(), is_current});
+      shards.push_back({shard->id(), shard_access, shard->raft().is_leader(), is_current});
     }
     wake_shard_change_waiters(true);
     coordinator_.tick(shards);
@@ -88,12 +89,12 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     for (const GroupInfo& before : std::exchange(
              previous_shards_, routing_table().has_shard_map() ? routing_table().shard_map().shards
                                                                : std::vector<GroupInfo>())) {
-      const GroupInfo* now = routing_table().find_group(before.id);
-      if (now == nullptr || now->slots == before.slots ||
+      const GroupInfo* after = routing_table().find_group(before.id);
+      if (after == nullptr || after->slots == before.slots ||
           !was_announced_master_within(before.id, 0))
         continue;
       recently_moved_slots_ =
-          recently_moved_slots() | (KeySet{before.slots} - now->owned_keys()).to_bitset();
+          recently_moved_slots() | (KeySet{before.slots} - after->owned_keys()).to_bitset();
       moved_slots_expire_at_ms_ = environment_.clock.now_ms() + Shard::kMaxScanDurationMs;
     }
   }
@@ -133,7 +134,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.cluster.routing();
   }
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
-    return environment_.key_change_reports;
+    return environment_.key_change_tracker;
   }
   [[nodiscard]] BackupService& backup_source() override { return *backup_service_; }
   // Returns whether this node leads the group, or nullopt if no leader is known.
@@ -219,10 +220,10 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                             Waiter& waiter) override {
     if (!placement().has_local_replica(group))
       return waiter.on_failed(refusal_for_remote_group(group));
-    const bool reads_here =
+    const bool may_read_on_follower =
         read_only && environment_.config.client.follower_reads != Config::FollowerReadMode::kOff;
     if (!environment_.lifecycle.is_stopping && can_forward_to_leader(group) &&
-        (reads_here || should_forward_request(waiter))) {
+        (may_read_on_follower || should_forward_request(waiter))) {
       return forwarding_.request_read_index(group, after.forwarded_request_id, waiter);
     }
     environment_.groups.replica(group).start_linearizable_read(after.index, waiter);
@@ -267,9 +268,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Returns the state machine's time and the leader's time. A read uses both to check key expiry.
   [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId group, bool read_only) const override {
     if (group == kSystemGroup) return {};
-    const Shard& data = environment_.groups[group];
-    const std::uint64_t state_ms = data.last_applied_time_ms();
-    if (data.raft().is_leader()) return {state_ms, data.leader_time_ms()};
+    const Shard& shard = environment_.groups[group];
+    const std::uint64_t state_ms = shard.last_applied_time_ms();
+    if (shard.raft().is_leader()) return {state_ms, shard.leader_time_ms()};
     const bool stale = read_only && allows_stale_reads();
     return {state_ms, stale ? state_ms : forwarding_.last_seen_leader_clock_ms(group)};
   }
@@ -280,12 +281,12 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.cluster.membership().all_members_support_lua();
   }
   [[nodiscard]] std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
-                                                 Refusal refusal, bool by_tls) const override {
+                                                 Refusal refusal, bool uses_tls) const override {
     return refusals::error_text(
         {environment_.cluster, environment_.groups.replica(group), environment_.config.client.moved,
          environment_.snapshot_exchange.has_incoming_snapshot(group),
          environment_.lifecycle.fatal_error.has_value()},
-        slot, refusal, by_tls);
+        slot, refusal, uses_tls);
   }
   void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) override {
     if (request.action == AdminAction::kSnapshot)
@@ -298,9 +299,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.config.sql.enabled ||
            (record && (record->sql_founder != 0 || record->has_restored_sql));
   }
-  void read_from_disk(GroupId group, DiskReadKind how,
+  void read_from_disk(GroupId group, DiskReadKind read_kind,
                       std::function<void(const OrderedMap&)> work) override {
-    environment_.storage.read_from_disk(group, how, std::move(work));
+    environment_.storage.read_from_disk(group, read_kind, std::move(work));
   }
   void post(std::function<void()> work) override { environment_.post(std::move(work)); }
   // Returns whether the group's voters that still have disk space are too few for a majority.
@@ -310,19 +311,19 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         placement().has_local_replica(group)
             ? environment_.groups[group].raft().configuration().voters
             : routing_table().find_group(group)->replicas;
-    const auto with_room = std::ranges::count_if(voters, [this](NodeId voter) {
+    const auto voters_with_space = std::ranges::count_if(voters, [this](NodeId voter) {
       return voter == environment_.cluster.id() ? !environment_.storage.disk_low()
                                                 : placement().has_disk_space(voter);
     });
     return !voters.empty() &&
-           static_cast<std::size_t>(with_room) < raft::majority_of(voters.size());
+           static_cast<std::size_t>(voters_with_space) < raft::majority_of(voters.size());
   }
   // Pauses writes to the group if too many are pending, and returns whether it did. On a leader,
   // the limit is the log's size in memory. On a follower, the limit is on forwarded requests.
   [[nodiscard]] bool pause_if_backlog_full(GroupId group) override {
-    Shard& data = environment_.groups[group];
-    if (data.raft().is_leader() || !forwarding_.should_delay_writes(group))
-      return data.pause_if_log_full();
+    Shard& shard = environment_.groups[group];
+    if (shard.raft().is_leader() || !forwarding_.should_delay_writes(group))
+      return shard.pause_if_log_full();
     write_paused_groups_.insert(group);
     return true;
   }
@@ -398,9 +399,10 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
     const kv::Limits limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
                             routing_table().database_count()};
-    const bool is_served = operation && (!has_scripts(operation->type) || all_nodes_have_lua()) &&
-                           kv::is_proposable(*operation, limits);
-    if (!is_served) {
+    const bool is_valid_operation = operation &&
+                                    (!has_scripts(operation->type) || all_nodes_have_lua()) &&
+                                    kv::is_proposable(*operation, limits);
+    if (!is_valid_operation) {
       waiter.on_failed(Refusal::kNotLeader);
       return {};
     }
@@ -469,14 +471,14 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         routing_table().find_group(group)->changed_in)
       return false;
     const raft::Raft& raft = environment_.groups.replica(group).raft();
-    const bool has_state = !environment_.lifecycle.fatal_error &&
-                           !environment_.cluster.is_joining() &&
-                           !environment_.snapshot_exchange.has_incoming_snapshot(group) &&
-                           placement().has_local_replica(group);
+    const bool has_usable_replica = !environment_.lifecycle.fatal_error &&
+                                    !environment_.cluster.is_joining() &&
+                                    !environment_.snapshot_exchange.has_incoming_snapshot(group) &&
+                                    placement().has_local_replica(group);
     const bool forwarded = after.forwarded_request_id != 0;
-    const Index written =
+    const Index last_write_index =
         std::max(after.index, forwarded ? forwarding_.last_answered_write_index(group) : Index{});
-    return has_state && !raft.is_leader() && raft.last_applied() >= written &&
+    return has_usable_replica && !raft.is_leader() && raft.last_applied() >= last_write_index &&
            !(forwarded && forwarding_.has_write_in_flight(after.forwarded_request_id));
   }
   [[nodiscard]] bool should_forward_request(const Waiter& waiter) const {

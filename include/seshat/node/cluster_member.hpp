@@ -134,8 +134,8 @@ class ClusterMember final : public Group,
     return network_ != nullptr && network_->is_connected(node);
   }
   [[nodiscard]] std::ptrdiff_t connected_peer_count() const {
-    const auto& dialed = peer_statuses_.peer_addrs();
-    return std::count_if(dialed.begin(), dialed.end(),
+    const auto& addrs = peer_statuses_.peer_addrs();
+    return std::count_if(addrs.begin(), addrs.end(),
                          [&](const auto& peer) { return is_connected(peer.first); });
   }
   // Returns whether `node` is this node, or is connected and has reported its status recently.
@@ -232,10 +232,11 @@ class ClusterMember final : public Group,
   // Sends an RPC to `node`, and passes the reply to `answer` on the event loop.
   void call(NodeId node, CallRequest request, std::function<void(CallReply)> answer) override {
     const auto on_reply = [this, answer = std::move(answer)](Result<CallReply> reply) {
-      const CallStatus no_answer =
+      const CallStatus failure_status =
           network_ != nullptr ? CallStatus::kInProgress : CallStatus::kNotReady;
       if (!reply)
-        reply = CallReply{no_answer, reply.error().text + "; it may have received the request"};
+        reply =
+            CallReply{failure_status, reply.error().text + "; it may have received the request"};
       environment_.post([answer, reply = *std::move(reply)] { answer(reply); });
     };
     if (network_ == nullptr) return on_reply(Error{"this node has no connection to other nodes"});
@@ -245,19 +246,19 @@ class ClusterMember final : public Group,
   // Returns whether all local Raft logs are empty, and whether any replica has voted for another
   // node.
   [[nodiscard]] LogAndVoteSummary log_and_vote_summary() const {
-    LogAndVoteSummary history;
+    LogAndVoteSummary summary;
     for (const auto& [group, replica] : replicas_) {
       const raft::Raft& raft = replica->raft();
-      history.log_is_empty = history.log_is_empty && raft.log().last_index() == Index{};
-      history.voted_for_another =
-          history.voted_for_another || (raft.voted_for() != NodeId{} && raft.voted_for() != id());
+      summary.log_is_empty = summary.log_is_empty && raft.log().last_index() == Index{};
+      summary.voted_for_another =
+          summary.voted_for_another || (raft.voted_for() != NodeId{} && raft.voted_for() != id());
     }
-    return history;
+    return summary;
   }
   // Returns this node's handshake message for its peers.
   [[nodiscard]] Hello own_hello() const {
-    const LogAndVoteSummary now = log_and_vote_summary();
-    return membership_.make_hello(now.log_is_empty, now.voted_for_another);
+    const LogAndVoteSummary summary = log_and_vote_summary();
+    return membership_.make_hello(summary.log_is_empty, summary.voted_for_another);
   }
   // Returns the groups in `map`. Omits the SQL group if SQL is disabled. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& map) const {
@@ -287,9 +288,9 @@ class ClusterMember final : public Group,
   // Checks accepted peers against the new membership record, and disconnects those that fail.
   void disconnect_refused_peers() {
     for (const auto& [peer, addr] : peer_statuses_.peer_addrs()) {
-      const auto seen = membership_.peer_hello(peer);
-      if (!seen) continue;
-      if (const auto problem = membership_.why_peer_is_refused(*seen)) {
+      const auto hello = membership_.peer_hello(peer);
+      if (!hello) continue;
+      if (const auto problem = membership_.why_peer_is_refused(*hello)) {
         membership_.forget_peer(peer);
         network_->disconnect(peer, *problem);
       }
@@ -331,9 +332,9 @@ class ClusterMember final : public Group,
     joiner_->tick(environment_.clock.now_ms(), own_hello());
     if (joiner_->fatal_error())
       return environment_.stop_on_fatal_error(*joiner_->fatal_error(), kJoinFailedMessage);
-    if (const FoundingDecider* founding = joiner_->founding_decider();
-        founding != nullptr && founding->node_origin())
-      return bootstrap_cluster(*founding->node_origin());
+    if (const FoundingDecider* decider = joiner_->founding_decider();
+        decider != nullptr && decider->node_origin())
+      return bootstrap_cluster(*decider->node_origin());
     if (!joiner_->membership()) return;
     if (Result<void> opened = adopt_shard_map(joiner_->shard_map()); !opened)
       return environment_.stop_on_fatal_error(opened.error().text, kJoinFailedMessage);
@@ -441,11 +442,11 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
-  const StoredFoundingState past{
+  const StoredFoundingState stored{
       identity.origin, identity.cluster_id, membership_.record(), storage.is_new(),
       routing_.has_shard_map() ? initial_shard_count(routing_.shard_map()) : 0};
   const Result<ReconciledOrigin> resolved =
-      seshat::reconcile_origin_with_settings(past, make_founding_settings(environment_.config));
+      seshat::reconcile_origin_with_settings(stored, make_founding_settings(environment_.config));
   if (!resolved) return resolved.error();
   if (!resolved->warning.empty()) logger_.warn(resolved->warning);
   if (Result<void> recorded = storage.record_origin(resolved->origin); !recorded) return recorded;
@@ -546,7 +547,7 @@ inline void ClusterMember::join() {
 
 inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
   const auto shards = static_cast<std::uint32_t>(environment_.config.cluster.shards);
-  environment_.storage.set_founded(origin, shards);
+  environment_.storage.set_founding_config(origin, shards);
   membership_.set_founders(origin.founders, origin.incarnations);
   std::vector<NodeId> voters;
   for (const auto& [founder, addr] : origin.founders) voters.push_back(founder);
@@ -625,18 +626,19 @@ inline void ClusterMember::refresh_hello_and_voting() {
   }
   has_contacted_majority_ = has_contacted_majority_ || can_reach_majority(*replica_);
   may_vote_ = membership_.may_vote(kSystemGroup, has_voted_);
-  const bool in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
+  const bool may_vote_in_data_groups = membership_.may_vote(kFirstDataGroup, has_voted_);
   for (const auto& [group, replica] : replicas_) {
-    const bool in_group = group == kSystemGroup ? may_vote_ : in_data_groups;
+    const bool may_vote_in_group = group == kSystemGroup ? may_vote_ : may_vote_in_data_groups;
     const bool may_be_fenced = replica->is_on_selected_nodes() && !has_contacted_majority_;
-    replica->set_may_vote(in_group && !may_be_fenced && !placement_.is_self_removed_from(group));
+    replica->set_may_vote(may_vote_in_group && !may_be_fenced &&
+                          !placement_.is_self_removed_from(group));
   }
   if (network_ == nullptr) return;
-  const HelloInputs now{log_and_vote_summary(),
-                        membership_.record() ? membership_.record()->membership_version : 0,
-                        !membership_.cluster_id().empty(), routing_.has_shard_map()};
-  if (now == last_hello_inputs_) return;
-  last_hello_inputs_ = now;
+  const HelloInputs inputs{log_and_vote_summary(),
+                           membership_.record() ? membership_.record()->membership_version : 0,
+                           !membership_.cluster_id().empty(), routing_.has_shard_map()};
+  if (inputs == last_hello_inputs_) return;
+  last_hello_inputs_ = inputs;
   network_->set_hello(own_hello());
 }
 
@@ -653,11 +655,11 @@ inline bool ClusterMember::has_lost_entries(NodeId node, const Replica& replica)
 // ---- Peers --------------------------------------------------------------------------------------
 
 inline std::map<NodeId, std::string> ClusterMember::peer_dial_addrs() const {
-  std::map<NodeId, std::string> dialed;
+  std::map<NodeId, std::string> addrs;
   for (const auto& [member, addr] : membership_.member_addrs()) {
-    if (member != id() && !addr.empty()) dialed[member] = dial_addr(member);
+    if (member != id() && !addr.empty()) addrs[member] = dial_addr(member);
   }
-  return dialed;
+  return addrs;
 }
 
 inline void ClusterMember::handle_rpc(const CallRequest& request,
@@ -666,10 +668,10 @@ inline void ClusterMember::handle_rpc(const CallRequest& request,
   const std::function<void(CallReply)> send = [this, is_automatic, from = request.from,
                                                answer = std::move(answer)](CallReply reply) {
     if (reply.membership) reply.map = routing_.shard_map();
-    FoundingDecider* founding = joiner_ ? joiner_->founding_decider() : nullptr;
+    FoundingDecider* decider = joiner_ ? joiner_->founding_decider() : nullptr;
     if (is_automatic)
-      reply.founder = founding != nullptr ? founding->make_report_for(from)
-                                          : make_founder_report(environment_.storage.identity());
+      reply.founder = decider != nullptr ? decider->make_report_for(from)
+                                         : make_founder_report(environment_.storage.identity());
     answer(std::move(reply));
   };
   const bool has_lost_disk =
@@ -831,10 +833,11 @@ inline bool ClusterMember::can_reach_majority(const Replica& replica) const {
   if (raft.lost_quorum()) return false;
   const raft::Configuration& members = raft.configuration();
   for (const std::vector<NodeId>* voters : {&members.voters, &members.outgoing}) {
-    const auto reached = std::count_if(voters->begin(), voters->end(), [&](NodeId voter) {
+    const auto reachable_count = std::count_if(voters->begin(), voters->end(), [&](NodeId voter) {
       return can_reach(voter) && !has_lost_entries(voter, replica);
     });
-    if (static_cast<std::size_t>(reached) < raft::majority_of(voters->size()) && !voters->empty())
+    if (static_cast<std::size_t>(reachable_count) < raft::majority_of(voters->size()) &&
+        !voters->empty())
       return false;
   }
   return !members.voters.empty();

@@ -77,9 +77,10 @@ class TransactionCoordinator {
     bool is_caught_up = false;  // the replica knows a leader and is not far behind it
   };
 
-  // Creates a coordinator. `origin` is a random number that makes its transaction ids unique.
-  TransactionCoordinator(ReplicatedStore& store, const NodeClock& clock, std::uint64_t origin)
-      : store_(store), clock_(clock), coordinator_id_(origin) {}
+  // Creates a coordinator. `coordinator_id` is a random number that makes its transaction ids unique.
+  TransactionCoordinator(ReplicatedStore& store, const NodeClock& clock,
+                         std::uint64_t coordinator_id)
+      : store_(store), clock_(clock), coordinator_id_(coordinator_id) {}
 
   // Makes one attempt to commit a multi-shard operation, and reports the result to `waiter` as
   // Replica::propose() does. `waited_ms` is how long the request has already waited.
@@ -112,11 +113,11 @@ class TransactionCoordinator {
   // kTransactionTimeoutMs. When `waiter` is notified of success, no other multi-shard transaction
   // is in flight.
   void block_all_writes(TransactionId id, Waiter& waiter) {
-    const Operation nothing{.type = OperationType::kTransaction,
-                            .arguments = {"0"},
-                            .routing_epoch = store_.routing_table().routing_epoch()};
+    const Operation empty_operation{.type = OperationType::kTransaction,
+                                    .arguments = {"0"},
+                                    .routing_epoch = store_.routing_table().routing_epoch()};
     const auto attempt =
-        std::make_shared<CommitAttempt>(id, nothing, store_.routing_table(), waiter);
+        std::make_shared<CommitAttempt>(id, empty_operation, store_.routing_table(), waiter);
     for (const GroupId shard : store_.routing_table().shards())
       attempt->split_operation.parts_by_shard()[shard];
     // Pass a huge `waited_ms`, so that this attempt gets the highest lock priority.
@@ -134,8 +135,8 @@ class TransactionCoordinator {
   }
 
   void tick(const std::vector<ShardWithOpenTransactions>& shards) {
-    for (auto& [home, ids] : std::exchange(finished_transactions_, {}))
-      propose_with_retries(home, {.kind = Kind::kForget, .forgotten = std::move(ids)});
+    for (auto& [decision_shard, ids] : std::exchange(finished_transactions_, {}))
+      propose_with_retries(decision_shard, {.kind = Kind::kForget, .forgotten = std::move(ids)});
     resolve_stalled_transactions(shards);
   }
   [[nodiscard]] bool is_idle() const {
@@ -149,13 +150,13 @@ class TransactionCoordinator {
 
   // One attempt to commit a multi-shard operation.
   struct CommitAttempt {
-    CommitAttempt(TransactionId its_id, const Operation& original, const RoutingTable& routing,
-                  Waiter& its_waiter)
-        : id(its_id),
+    CommitAttempt(TransactionId transaction_id, const Operation& original,
+                  const RoutingTable& routing, Waiter& result_waiter)
+        : id(transaction_id),
           encoded_operation(codec::encode(original)),
           operation(*codec::decode_operation(encoded_operation)),
           split_operation(original, routing),
-          waiter(its_waiter) {
+          waiter(result_waiter) {
       operation.arguments.clear();
     }
 
@@ -267,7 +268,7 @@ class TransactionCoordinator {
   // Tells all participants that the transaction has committed, and replies to the client. A
   // read-only participant has nothing to apply, so it only releases its locks.
   void on_committed(const AttemptPtr& attempt) {
-    const auto writes = [&](GroupId shard) {
+    const auto shard_has_writes = [&](GroupId shard) {
       return attempt->split_operation.parts_by_shard().at(shard).has_writes;
     };
     const auto reply = [attempt](bool is_visible) {
@@ -276,8 +277,9 @@ class TransactionCoordinator {
     };
     if (attempt->split_operation.is_broadcast())
       return finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards,
-                                 writes, reply);
-    finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards, writes);
+                                 shard_has_writes, reply);
+    finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards,
+                        shard_has_writes);
     reply(true);
   }
 
@@ -294,12 +296,12 @@ class TransactionCoordinator {
     std::vector<CommandInDatabase> commands;
     commands.reserve(part.commands.size());
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});
-    std::vector<std::string> numbers;
+    std::vector<std::string> number_buffers;
     const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
     Operation operation = attempt.operation;
     operation.type =
         has_scripts(operation.type) ? OperationType::kCommitScripts : OperationType::kCommitStep;
-    operation.arguments = encode_transaction(part.watched, commands, numbers);
+    operation.arguments = encode_transaction(part.watched, commands, number_buffers);
     operation.arguments.insert(operation.arguments.begin(), encoded_step);
     operation.awaits_locks = operation.awaits_locks || shard == attempt.decision_shard;
     return store_.propose(shard, std::move(operation), waiter);
@@ -354,44 +356,49 @@ class TransactionCoordinator {
 
   // ---- After the decision. Any node may take these steps, and repeat them.
 
-  // Tells all participants of a committed transaction to apply it and release their locks. `home`
-  // is the decision shard, and `writes` says whether a participant has changes to apply. Calls
-  // `then` with true if all participants have finished, and otherwise with false.
+  // Tells all participants of a committed transaction to apply it and release their locks. `decision_shard`
+  // is the decision shard, and `shard_has_writes` says whether a participant has changes to apply. Calls
+  // `on_finished` with true if all participants have finished, and otherwise with false.
   void finish_participants(
-      TransactionId id, GroupId home, const std::vector<GroupId>& participants,
-      const std::function<bool(GroupId)>& writes,
-      const std::function<void(bool)>& then = [](bool) {}) {
+      TransactionId id, GroupId decision_shard, const std::vector<GroupId>& participants,
+      const std::function<bool(GroupId)>& shard_has_writes,
+      const std::function<void(bool)>& on_finished = [](bool) {}) {
     // Counts the outstanding replies of the participants, and records whether all succeeded.
     struct ParticipantReplyTally {
       std::size_t pending_replies;
       bool ok = true;
     };
-    const auto count =
+    const auto tally =
         std::make_shared<ParticipantReplyTally>(ParticipantReplyTally{participants.size() + 1});
-    const auto ended = [=, this](bool ok) {
-      count->ok = count->ok && ok;
-      if (--count->pending_replies != 0) return;
-      if (count->ok) finished_transactions_[home].push_back(id);
-      then(count->ok);
+    const auto on_participant_done = [=, this](bool ok) {
+      tally->ok = tally->ok && ok;
+      if (--tally->pending_replies != 0) return;
+      if (tally->ok) finished_transactions_[decision_shard].push_back(id);
+      on_finished(tally->ok);
     };
     for (const GroupId shard : participants) {
-      propose_with_retries(shard, {.kind = Kind::kFinish, .id = id, .is_committed = writes(shard)},
-                           [ended](const Outcome* outcome) { ended(outcome != nullptr); });
+      propose_with_retries(
+          shard, {.kind = Kind::kFinish, .id = id, .is_committed = shard_has_writes(shard)},
+          [on_participant_done](const Outcome* outcome) {
+            on_participant_done(outcome != nullptr);
+          });
     }
-    ended(true);
+    on_participant_done(true);
   }
 
-  // Resolves an in-doubt transaction. Proposes kAbort to the decision shard (`home`). The reply
+  // Resolves an in-doubt transaction. Proposes kAbort to the decision shard (`decision_shard`). The reply
   // says whether the transaction had already committed. The participants then commit or abort
   // accordingly.
-  void resolve_in_doubt(TransactionId id, GroupId home, const std::vector<GroupId>& participants) {
-    if (home == GroupId{}) return release_locks(id, participants);
-    propose_with_retries(home, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* commits) {
-      if (commits == nullptr) return;
-      for (const GroupId shard : participants)
-        propose_with_retries(
-            shard, {.kind = Kind::kFinish, .id = id, .is_committed = commits->integer == 1});
-    });
+  void resolve_in_doubt(TransactionId id, GroupId decision_shard,
+                        const std::vector<GroupId>& participants) {
+    if (decision_shard == GroupId{}) return release_locks(id, participants);
+    propose_with_retries(
+        decision_shard, {.kind = Kind::kAbort, .id = id}, [=, this](const Outcome* decision) {
+          if (decision == nullptr) return;
+          for (const GroupId shard : participants)
+            propose_with_retries(
+                shard, {.kind = Kind::kFinish, .id = id, .is_committed = decision->integer == 1});
+        });
   }
 
   // Proposes a two-phase commit entry to `shard`, and retries for up to kTransactionTimeoutMs.
@@ -404,8 +411,8 @@ class TransactionCoordinator {
     if (store_.routing_table().find_group(shard) == nullptr)
       return done(nullptr);  // the shard map is stale
     // A shard that the cluster no longer uses has nothing to commit or unlock, so report success.
-    if (const Outcome nothing; store_.routing_table().find_group(shard)->is_abandoned)
-      return done(&nothing);
+    if (const Outcome success; store_.routing_table().find_group(shard)->is_abandoned)
+      return done(&success);
     Waiter& waiter = proposal_waiters_.create_waiter(
         [done](const Outcome& outcome) { done(&outcome); },
         [=, this](Refusal) {
@@ -419,19 +426,19 @@ class TransactionCoordinator {
   }
 
   // Stores the ticket of the latest commit step proposed to `shard`. Ignores a rejected proposal.
-  void record_commit_step_ticket(GroupId shard, WriteTicket mark) {
-    if (!mark.was_refused()) last_commit_step_tickets_.at(shard.value) = mark;
+  void record_commit_step_ticket(GroupId shard, WriteTicket ticket) {
+    if (!ticket.was_refused()) last_commit_step_tickets_.at(shard.value) = ticket;
   }
 
   // Completes transactions that have been open in a local shard for too long. The
   // shard's leader acts after kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
-    const auto before = std::exchange(transaction_seen_at_ms_, {});
+    const auto previously_seen = std::exchange(transaction_seen_at_ms_, {});
     for (const ShardWithOpenTransactions& shard : shards) {
       const auto is_due = [&](TransactionId id) {
-        const auto known = before.find({shard.id, id});
-        const std::uint64_t since_ms = known == before.end() ? now_ms : known->second;
+        const auto known = previously_seen.find({shard.id, id});
+        const std::uint64_t since_ms = known == previously_seen.end() ? now_ms : known->second;
         const bool due = shard.is_leader ? now_ms >= since_ms + kTransactionTimeoutMs
                                          : shard.is_caught_up &&
                                                now_ms >= since_ms + kTransactionTimeoutMs * 3 / 2;

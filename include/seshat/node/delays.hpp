@@ -50,10 +50,10 @@ class ApplyLagTracker {
   // leader, or has not caught up since it found a leader.
   [[nodiscard]] std::uint64_t lag_ms(std::uint64_t now_ms, Index applied) const {
     if (samples_.empty() || (!has_caught_up_ && applied < catch_up_index_)) return kUnknownLagMs;
-    const auto missing =
+    const auto oldest_unapplied =
         std::find_if(samples_.begin(), samples_.end(),
                      [&](const CommitSample& sample) { return sample.commit_index > applied; });
-    return missing == samples_.end() ? 0 : now_ms - missing->at_ms;
+    return oldest_unapplied == samples_.end() ? 0 : now_ms - oldest_unapplied->at_ms;
   }
 
  private:
@@ -74,11 +74,11 @@ class CommitStallDetector {
  public:
   static constexpr std::uint64_t kStallThresholdMs = 5000;
 
-  // Samples the commit index; call it every tick. `has_work` means that some entries are not
+  // Samples the commit index; call it every tick. `has_pending_writes` means that some entries are not
   // committed yet, or that the log refuses new ones.
-  void record_sample(std::uint64_t now_ms, bool has_work, Index commit_index) {
-    if (!has_work || commit_index != last_commit_index_) no_progress_since_ms_.reset();
-    if (has_work && !no_progress_since_ms_) no_progress_since_ms_ = now_ms;
+  void record_sample(std::uint64_t now_ms, bool has_pending_writes, Index commit_index) {
+    if (!has_pending_writes || commit_index != last_commit_index_) no_progress_since_ms_.reset();
+    if (has_pending_writes && !no_progress_since_ms_) no_progress_since_ms_ = now_ms;
     last_commit_index_ = commit_index;
   }
   [[nodiscard]] bool is_stalled(std::uint64_t now_ms) const {
@@ -186,18 +186,18 @@ class BatchingPolicy {
   // deadline().
   [[nodiscard]] bool should_wait_for_more_writes(const LogIndexes& log, Clock::time_point now) {
     update_average_round_time(log.committed, now);
-    const std::uint64_t waiting = log.last - log.last_dispatched;
-    if (waiting == 0) {
+    const std::uint64_t waiting_count = log.last - log.last_dispatched;
+    if (waiting_count == 0) {
       deadline_.reset();
       return false;
     }
     expected_batch_size_ = std::max(expected_batch_size_, log.last - log.committed);
     const bool all_arrived = expected_batch_size_ < kMinConcurrentWrites ||
-                             waiting >= expected_batch_size_ - expected_batch_size_ / 16;
-    const bool begins = !deadline_;
-    if (begins) deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
+                             waiting_count >= expected_batch_size_ - expected_batch_size_ / 16;
+    const bool is_new_wait = !deadline_;
+    if (is_new_wait) deadline_ = now + std::min<Clock::duration>(2 * average_round_time_, kMaxWait);
     if (is_enabled_ && !all_arrived && now < *deadline_) {
-      if (begins) ++delayed_round_count_;
+      if (is_new_wait) ++delayed_round_count_;
       return true;
     }
     begin_replication_round(log, now);
@@ -232,8 +232,8 @@ class BatchingPolicy {
   // Ends the wait for a batch, and starts timing its replication. Also lets `expected_batch_size_`
   // decay, so that batches shrink when fewer clients write.
   void begin_replication_round(const LogIndexes& log, Clock::time_point now) {
-    const std::uint64_t unanswered = log.last - log.committed;
-    expected_batch_size_ -= (expected_batch_size_ - unanswered + 7) / 8;
+    const std::uint64_t uncommitted_count = log.last - log.committed;
+    expected_batch_size_ -= (expected_batch_size_ - uncommitted_count + 7) / 8;
     deadline_.reset();
     if (!round_being_timed_) round_being_timed_ = {log.last, now};
   }

@@ -56,28 +56,28 @@ struct DigestComparison {
 
 // Compares this replica's digests with those of the other voters. `is_voter` says whether this
 // replica counts towards the majority.
-[[nodiscard]] inline DigestComparison compare_digests(const std::vector<StateDigest>& own,
+[[nodiscard]] inline DigestComparison compare_digests(const std::vector<StateDigest>& own_digests,
                                                       const std::vector<ReportedDigests>& others,
                                                       std::size_t voter_count, bool is_voter) {
   const std::size_t majority = raft::majority_of(voter_count);
   DigestComparison comparison;
-  for (const StateDigest& digest : own) {
+  for (const StateDigest& digest : own_digests) {
     std::map<std::uint64_t, std::size_t> votes;  // number of voters for each hash
     if (is_voter) ++votes[digest.hash];
-    DigestMismatch difference{digest, {}, false};
+    DigestMismatch mismatch{digest, {}, false};
     for (const ReportedDigests& other : others) {
       const auto same_entries = std::ranges::find_if(other.digests, [&](const StateDigest& theirs) {
         return theirs.first == digest.first && theirs.last == digest.last;
       });
       if (same_entries == other.digests.end()) continue;
       const bool differs = same_entries->hash != digest.hash;
-      if (differs) difference.disagreeing_voters.push_back(other.node);
+      if (differs) mismatch.disagreeing_voters.push_back(other.node);
       const bool has_majority = ++votes[same_entries->hash] >= majority;
-      difference.is_outvoted = difference.is_outvoted || (differs && has_majority);
+      mismatch.is_outvoted = mismatch.is_outvoted || (differs && has_majority);
     }
     if (votes[digest.hash] >= majority) comparison.confirmed_index = digest.last;
-    if (!difference.disagreeing_voters.empty()) comparison.mismatch = difference;
-    if (difference.is_outvoted) break;
+    if (!mismatch.disagreeing_voters.empty()) comparison.mismatch = mismatch;
+    if (mismatch.is_outvoted) break;
   }
   return comparison;
 }
@@ -88,13 +88,13 @@ class DivergenceDetector {
  public:
   explicit DivergenceDetector(const Logger& logger) : logger_(logger) {}
 
-  // Compares the digests in `own` with the last reports of other nodes. Returns an error text if a
+  // Compares the digests in `own_status` with the last reports of other nodes. Returns an error text if a
   // majority contradicts this node's data, and nullopt otherwise. Skips a group while its
   // membership is changing.
   [[nodiscard]] std::optional<std::string> find_divergence(
-      const NodeStatus& own, const ClusterMember& cluster,
+      const NodeStatus& own_status, const ClusterMember& cluster,
       const std::map<GroupId, Replica*>& replicas, std::uint64_t now_ms) {
-    for (const GroupStatus& status : own.groups) {
+    for (const GroupStatus& status : own_status.groups) {
       const raft::Configuration& members = replicas.at(status.group)->raft().configuration();
       if (members.is_joint()) continue;
       const DigestComparison comparison = compare_digests(
@@ -149,22 +149,24 @@ class DivergenceDetector {
   }
   // Counts a mismatch between the data of replicas. Also logs a rate-limited warning. If this node
   // is outvoted, the caller reports an error instead.
-  void record_mismatch(GroupId group, const DigestMismatch& difference, std::uint64_t now_ms) {
-    if (difference.own_digest.last <= progress_by_group_[group].last_counted_index) return;
-    progress_by_group_[group].last_counted_index = difference.own_digest.last;
+  void record_mismatch(GroupId group, const DigestMismatch& mismatch, std::uint64_t now_ms) {
+    if (mismatch.own_digest.last <= progress_by_group_[group].last_counted_index) return;
+    progress_by_group_[group].last_counted_index = mismatch.own_digest.last;
     ++mismatch_count_;
-    if (difference.is_outvoted || now_ms < next_warning_at_ms_) return;
+    if (mismatch.is_outvoted || now_ms < next_warning_at_ms_) return;
     next_warning_at_ms_ = now_ms + kWarningIntervalMs;
     std::string nodes;
-    for (const NodeId node : difference.disagreeing_voters) {
+    for (const NodeId node : mismatch.disagreeing_voters) {
       nodes += (nodes.empty() ? "" : ",") + std::to_string(node.value);
     }
-    const bool is_right = progress_by_group_[group].confirmed_index >= difference.own_digest.last;
+    const bool is_own_data_confirmed =
+        progress_by_group_[group].confirmed_index >= mismatch.own_digest.last;
     logger_.warn(
-        is_right ? "the data of another node is wrong: a majority has written something else"
-                 : "nodes have different data, and no majority says which is right: find "
-                   "out which node is wrong, and rebuild it from the others",
-        {{"group", group}, {"entries", entry_range_text(difference.own_digest)}, {"nodes", nodes}});
+        is_own_data_confirmed
+            ? "the data of another node is wrong: a majority has written something else"
+            : "nodes have different data, and no majority says which is right: find "
+              "out which node is wrong, and rebuild it from the others",
+        {{"group", group}, {"entries", entry_range_text(mismatch.own_digest)}, {"nodes", nodes}});
   }
   [[nodiscard]] static std::string entry_range_text(const StateDigest& digest) {
     return std::to_string(digest.first.value) + " to " + std::to_string(digest.last.value);

@@ -34,7 +34,7 @@ class PendingElections {
   [[nodiscard]] bool update(const LocalGroups& groups, bool may_wait) {
     // Check each leader's connection only once: this runs in every iteration of the event loop.
     connected_leaders_.assign(1, cluster_.id());
-    std::uint64_t awaited = 0;
+    std::uint64_t electing_mask = 0;
     for (const auto& shard : groups.shards()) {
       const Replica& replica = shard->replica();
       const std::optional<Leadership> remote =
@@ -45,15 +45,15 @@ class PendingElections {
       if (remote ? remote->leader != NodeId{} : has_usable_leader(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());
       } else if (may_wait && expects_leader_soon(replica, remote)) {
-        awaited |= group_mask_bit(shard->id());
+        electing_mask |= group_mask_bit(shard->id());
       }
     }
     // When all groups stop waiting, the return value tells the caller to resume their requests.
     // When only some groups stop waiting, the return value stays true, so set a flag instead.
-    has_leader_wait_ended_ =
-        has_leader_wait_ended_ || (awaited != 0 && (electing_groups_mask_ & ~awaited) != 0);
-    electing_groups_mask_ = awaited;
-    return awaited != 0;
+    has_leader_wait_ended_ = has_leader_wait_ended_ ||
+                             (electing_mask != 0 && (electing_groups_mask_ & ~electing_mask) != 0);
+    electing_groups_mask_ = electing_mask;
+    return electing_mask != 0;
   }
   // Returns whether requests for `group` are waiting for an election.
   [[nodiscard]] bool is_awaiting_leader(GroupId group) const {

@@ -30,19 +30,21 @@ class LostEntriesLogger {
         groups_with_pending_warning_.insert(group);
         continue;
       }
-      std::vector<NodeId> now = raft.members_that_forgot();
+      std::vector<NodeId> members_with_loss = raft.members_that_forgot();
       // This node's own warning was postponed above, until the loss was on disk. Log that warning
       // even if the node has caught up by now. The next call then reports the catch-up.
       if (groups_with_pending_warning_.erase(group) != 0 && !raft.has_forgotten())
-        now.push_back(raft.id());
-      if (now.empty() && members_with_logged_loss_.empty()) continue;
-      const std::vector<NodeId> before = std::exchange(members_with_logged_loss_[group], now);
-      if (now.empty()) members_with_logged_loss_.erase(group);
-      for (const NodeId member : now) {
-        if (std::ranges::count(before, member) == 0) warn_of_lost_entries(group, member, raft);
+        members_with_loss.push_back(raft.id());
+      if (members_with_loss.empty() && members_with_logged_loss_.empty()) continue;
+      const std::vector<NodeId> previously_logged =
+          std::exchange(members_with_logged_loss_[group], members_with_loss);
+      if (members_with_loss.empty()) members_with_logged_loss_.erase(group);
+      for (const NodeId member : members_with_loss) {
+        if (std::ranges::count(previously_logged, member) == 0)
+          warn_of_lost_entries(group, member, raft);
       }
-      for (const NodeId member : before) {
-        if (std::ranges::count(now, member) != 0) continue;
+      for (const NodeId member : previously_logged) {
+        if (std::ranges::count(members_with_loss, member) != 0) continue;
         if (member == raft.id()) {
           logger_.info("this node has caught up, and votes again", {{"group", group}});
         } else if (raft.is_leader() && raft.configuration().has(member)) {

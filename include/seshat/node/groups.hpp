@@ -52,10 +52,10 @@ class LocalGroups final : public LogStore {
   [[nodiscard]] Shard& operator[](GroupId id) const {
     return static_cast<Shard&>(*groups_by_id_.at(id.value));
   }
-  // Returns the sum of the getter `value` over all shards.
-  [[nodiscard]] std::uint64_t sum_over_shards(std::uint64_t (Shard::*value)() const) const {
+  // Returns the sum of the getter `getter` over all shards.
+  [[nodiscard]] std::uint64_t sum_over_shards(std::uint64_t (Shard::*getter)() const) const {
     std::uint64_t sum = 0;
-    for (const auto& shard : shards_) sum += (*shard.*value)();
+    for (const auto& shard : shards_) sum += (*shard.*getter)();
     return sum;
   }
 
@@ -68,18 +68,19 @@ class LocalGroups final : public LogStore {
   }
   // Makes each idle leader do a test write if the node's pending disk work has made no progress for
   // a while. Without a write, an idle leader would not notice that its disk has stalled. Call this
-  // function every tick. `is_reading` means that the membership and shard map are being read from
+  // function every tick. `is_reading_metadata` means that the membership and shard map are being read from
   // the disk.
-  void probe_disk_if_stalled(bool is_reading) {
+  void probe_disk_if_stalled(bool is_reading_metadata) {
     constexpr std::uint64_t kStallBeforeProbeMs = 2'000;
-    bool is_waiting = is_reading;
+    bool has_pending_disk_work = is_reading_metadata;
     std::uint64_t progress = 0;
     for (const Group* group : groups_) {
       const raft::Raft& raft = group->raft();
-      is_waiting = is_waiting || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
+      has_pending_disk_work =
+          has_pending_disk_work || raft.disk_stalled() || raft.last_applied() < raft.commit_index();
       progress += raft.last_applied().value + raft.durable_index().value;
     }
-    if (std::exchange(previous_progress_total_, progress) != progress || !is_waiting)
+    if (std::exchange(previous_progress_total_, progress) != progress || !has_pending_disk_work)
       last_disk_progress_at_ms_ = clock_.now_ms();
     if (clock_.now_ms() < last_disk_progress_at_ms_ + kStallBeforeProbeMs) return;
     last_disk_progress_at_ms_ = clock_.now_ms();
@@ -115,17 +116,19 @@ class LocalGroups final : public LogStore {
   // entry counts of all shards that this node leads.
   [[nodiscard]] bool should_delay_proposals() {
     BatchingPolicy::LogIndexes log{};
-    std::uint64_t led = 0;  // bit mask of the shards that this node leads
+    std::uint64_t led_shards_mask = 0;  // bit mask of the shards that this node leads
     for (const auto& shard : shards_) {
       const raft::Raft& raft = shard->raft();
       if (!raft.is_leader() || is_stopping_) continue;
-      led |= std::uint64_t{1} << shard->id().value;
+      led_shards_mask |= std::uint64_t{1} << shard->id().value;
       log.committed += raft.commit_index().value;
       log.last_dispatched += raft.handed_out_index().value;
       log.last += raft.log().last_index().value;
     }
-    if (std::exchange(locally_led_shards_mask_, led) != led) batching_policy_.reset();
-    return led != 0 && batching_policy_.should_wait_for_more_writes(log, clock_.steady_now());
+    if (std::exchange(locally_led_shards_mask_, led_shards_mask) != led_shards_mask)
+      batching_policy_.reset();
+    return led_shards_mask != 0 &&
+           batching_policy_.should_wait_for_more_writes(log, clock_.steady_now());
   }
   // Warns the groups of a large write, so that they do not mistake the busy disk for a stalled one.
   // `except` names a group to skip.

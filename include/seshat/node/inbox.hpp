@@ -41,7 +41,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     decltype(ClusterMember::Environment::stop_on_fatal_error) stop_on_fatal_error;
   };
 
-  explicit NodeEventInbox(Environment node) : environment_(std::move(node)) {}
+  explicit NodeEventInbox(Environment environment) : environment_(std::move(environment)) {}
 
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
@@ -56,11 +56,11 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     });
   }
   // Makes the event loop process the queued storage events. If the calling thread has time to spare
-  // (`has_time`), it runs an iteration of the event loop itself. Otherwise it wakes the loop's own
+  // (`may_run_long`), it runs an iteration of the event loop itself. Otherwise it wakes the loop's own
   // thread.
-  void on_batch_end(bool has_time) override {
+  void on_batch_end(bool may_run_long) override {
     if (environment_.mailbox.try_claim_wake_up())
-      has_time ? environment_.callbacks.run_loop_iteration() : environment_.callbacks.wake();
+      may_run_long ? environment_.callbacks.run_loop_iteration() : environment_.callbacks.wake();
   }
   void on_entries_fetched(GroupId group, NodeId peer, Term prev_log_term,
                           std::vector<raft::Entry> entries) override {

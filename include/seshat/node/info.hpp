@@ -50,8 +50,9 @@ struct NodeComponents {
   // Clients need neither the SQL group nor the shards that own no keys.
   [[nodiscard]] bool hosts_group_needed_by_clients(GroupId group) const {
     const GroupInfo* info = cluster.routing().find_group(group);
-    const bool is_spare = info != nullptr && info->is_placed && !info->owns_keys();
-    return groups.replica(group).group_kind() != GroupKind::kSql && has_replica(group) && !is_spare;
+    const bool is_empty_shard = info != nullptr && info->is_placed && !info->owns_keys();
+    return groups.replica(group).group_kind() != GroupKind::kSql && has_replica(group) &&
+           !is_empty_shard;
   }
 };
 
@@ -91,8 +92,8 @@ inline void append_raft_group_fields(std::string& out, const Replica& replica, c
   add("log_memory_bytes", raft.log().size_bytes());
   add("waiting_requests", replica.pending_request_count());
   add("lease", lease ? 1 : 0);
-  const bool counts_down = lease && raft.lease_until_ms() > now_ms;
-  add("lease_left_ms", counts_down ? raft.lease_until_ms() - now_ms : 0);
+  const bool has_time_left = lease && raft.lease_until_ms() > now_ms;
+  add("lease_left_ms", has_time_left ? raft.lease_until_ms() - now_ms : 0);
   if (!raft.is_leader()) return;
   for (const raft::PeerStatus& peer : raft.peers()) {
     append_field(out, prefix + "peer_" + std::to_string(peer.id.value),
@@ -109,9 +110,9 @@ inline void append_replication_section(std::string& out, const NodeComponents& n
   std::vector<GroupId> shards = node.cluster.routing().shards();
   std::erase_if(shards, [&](GroupId id) { return !node.has_replica(id); });
   if (shards.empty()) shards = {kFirstDataGroup};
-  const auto led =
+  const auto led_shard =
       std::ranges::find_if(shards, [&](GroupId id) { return node.groups[id].raft().is_leader(); });
-  const GroupId shard = led != shards.end() ? *led : shards.front();
+  const GroupId shard = led_shard != shards.end() ? *led_shard : shards.front();
   const raft::Raft& raft = node.groups[shard].raft();
   const ClusterMember& cluster = node.cluster;
   append_field(out, "role", raft.is_leader() ? "master" : "slave");
@@ -423,10 +424,11 @@ inline std::string why_unsafe_to_stop_a_peer(const NodeComponents& node, const T
         cluster.placement().can_any_node_reach(voter))
       return "this node does not reach node " + std::to_string(voter.value) + " yet";
   }
-  const std::size_t wanted =
+  const std::size_t wanted_replica_count =
       std::min<std::size_t>(voters.size(), cluster.routing().shard_map().replication_factor);
   for (const ClusterShard& shard : topology.shards) {
-    if (shard.is_on_selected_nodes && shard.has_leader && shard.replicas.size() < wanted)
+    if (shard.is_on_selected_nodes && shard.has_leader &&
+        shard.replicas.size() < wanted_replica_count)
       return "shard " + std::to_string(shard.id.value) + " is still being copied";
   }
   return {};
@@ -515,7 +517,7 @@ class LiveNodeView final : public NodeView {
       return has_majority || missing.empty() ? "an election" : "a majority; missing: " + missing;
     }
     const auto state = cluster.membership().member_state(cluster.id());
-    const bool is_new =
+    const bool awaits_promotion =
         state ? *state == MemberState::kJoining && components_.config.cluster.auto_promote
               : components_.storage.identity().origin.has_join_address();
     const bool is_behind =
@@ -525,8 +527,8 @@ class LiveNodeView final : public NodeView {
         });
     const std::string leader =
         "node " + std::to_string(components_.groups[kFirstDataGroup].raft().leader().value);
-    if (is_behind || (is_new && !state)) return "the data of " + leader + ", the leader";
-    return is_new ? leader + ", the leader, to make this node a voter" : "";
+    if (is_behind || (awaits_promotion && !state)) return "the data of " + leader + ", the leader";
+    return awaits_promotion ? leader + ", the leader, to make this node a voter" : "";
   }
   [[nodiscard]] NodeMetrics metrics() const override {
     NodeMetrics metrics;

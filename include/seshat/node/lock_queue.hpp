@@ -38,8 +38,8 @@ class LockQueue {
  public:
   using AppendToLog = std::function<Index(Operation, Waiter&)>;
 
-  LockQueue(const PublishedAccessState& guard, const Clock& clock, AppendToLog append)
-      : access_state_(guard), clock_(clock), append_to_log_(std::move(append)) {}
+  LockQueue(const PublishedAccessState& access_state, const Clock& clock, AppendToLog append)
+      : access_state_(access_state), clock_(clock), append_to_log_(std::move(append)) {}
 
   // Returns whether `operation` must be proposed through this queue.
   [[nodiscard]] static bool is_required_for(const Operation& operation) {
@@ -51,23 +51,23 @@ class LockQueue {
   // queues or refuses the operation instead, and returns 0.
   Index append_or_enqueue(Operation operation, Waiter& waiter) {
     const std::optional<MoveStep> move_step = decode_move_step(operation);
-    QueuedOperation next{
+    QueuedOperation queued{
         move_step ? read_write_set_of(move_step->keys) : read_write_set_of(operation),
         decode_commit_step(operation),
         move_step.has_value(),
         operation.routing_epoch,
         &waiter,
         clock_.now_ms() + kMaxWaitMs};
-    const ShardAccessState::AccessDecision verdict = check_key_access(next, queue_.end());
+    const ShardAccessState::AccessDecision verdict = check_key_access(queued, queue_.end());
     if (verdict == ShardAccessState::AccessDecision::kAllowed)
-      return append_to_log(std::move(operation), next);
-    next.encoded_operation = codec::encode(operation);
+      return append_to_log(std::move(operation), queued);
+    queued.encoded_operation = codec::encode(operation);
     const bool waits = verdict == ShardAccessState::AccessDecision::kWait &&
                        operation.awaits_locks && queue_.size() < kMaxQueuedOperations;
     if (waits) {
-      queue_.push_back(std::move(next));
+      queue_.push_back(std::move(queued));
     } else {
-      reply_with_retry(next);
+      reply_with_retry(queued);
     }
     return {};
   }
@@ -113,43 +113,44 @@ class LockQueue {
   };
   using Queue = std::list<QueuedOperation>;
 
-  // Returns whether the operation `next` can run (kAllowed), must wait (kWait), or must be retried
-  // by its proposer (kMoved). `position` is the operation's place in the queue. The prepare step of
+  // Returns whether the operation `queued` can run (kAllowed), must wait (kWait), or must be retried
+  // by its proposer (kReroute). `position` is the operation's place in the queue. The prepare step of
   // a two-phase commit never overtakes earlier operations that wait for the same locks.
-  [[nodiscard]] ShardAccessState::AccessDecision check_key_access(QueuedOperation& next,
+  [[nodiscard]] ShardAccessState::AccessDecision check_key_access(QueuedOperation& queued,
                                                                   Queue::iterator position) const {
-    const ShardAccessState& guard = *access_state_.current();
+    const ShardAccessState& access_state = *access_state_.current();
     const ShardAccessState::AccessDecision verdict =
-        next.is_move_step ? ShardAccessState::AccessDecision::kAllowed
-                          : guard.check_ownership(next.read_write_set, next.routing_epoch);
-    next.waits_for_lock = false;
+        queued.is_move_step
+            ? ShardAccessState::AccessDecision::kAllowed
+            : access_state.check_ownership(queued.read_write_set, queued.routing_epoch);
+    queued.waits_for_lock = false;
     // Avoid a deadlock: a transaction that locks all shards must not wait for a move of keys. The
     // move can't finish while its target shard is locked.
-    if (verdict == ShardAccessState::AccessDecision::kWait && next.commit_step &&
-        next.commit_step->is_broadcast)
-      return ShardAccessState::AccessDecision::kMoved;
+    if (verdict == ShardAccessState::AccessDecision::kWait && queued.commit_step &&
+        queued.commit_step->is_broadcast)
+      return ShardAccessState::AccessDecision::kReroute;
     if (verdict != ShardAccessState::AccessDecision::kAllowed) return verdict;
     bool gives_up = false;
     const auto check_conflict = [&](const ReadWriteSet& read_write_set, const CommitStep* other) {
-      if (!read_write_set.conflicts_with(next.read_write_set) ||
+      if (!read_write_set.conflicts_with(queued.read_write_set) ||
           (other != nullptr && has_pending_unlock(other->id)))
         return;
-      next.waits_for_lock = true;
-      gives_up = gives_up || (other != nullptr && next.commit_step &&
-                              has_higher_priority(*other, *next.commit_step));
+      queued.waits_for_lock = true;
+      gives_up = gives_up || (other != nullptr && queued.commit_step &&
+                              has_higher_priority(*other, *queued.commit_step));
     };
     for (const OpenTransaction& other : unapplied_lock_entries_)
       check_conflict(other.locks, &other.step);
-    for (const auto& other : guard.prepared) check_conflict(other->locks, &other->step);
+    for (const auto& other : access_state.prepared) check_conflict(other->locks, &other->step);
     const bool takes_locks =
-        next.commit_step && next.commit_step->kind == CommitStep::Kind::kPrepare;
+        queued.commit_step && queued.commit_step->kind == CommitStep::Kind::kPrepare;
     for (auto other = queue_.begin(); takes_locks && other != position; ++other) {
       if (other->waits_for_lock)
         check_conflict(other->read_write_set, other->commit_step ? &*other->commit_step : nullptr);
     }
-    if (gives_up) return ShardAccessState::AccessDecision::kMoved;
-    return next.waits_for_lock ? ShardAccessState::AccessDecision::kWait
-                               : ShardAccessState::AccessDecision::kAllowed;
+    if (gives_up) return ShardAccessState::AccessDecision::kReroute;
+    return queued.waits_for_lock ? ShardAccessState::AccessDecision::kWait
+                                 : ShardAccessState::AccessDecision::kAllowed;
   }
 
   // Returns whether the first transaction has priority over the second in a lock conflict. The
@@ -166,18 +167,20 @@ class LockQueue {
   }
   // Appends the operation to the Raft log, and returns the entry's index. Returns 0 if the
   // operation was refused. An entry that takes or releases locks is remembered until it is applied.
-  Index append_to_log(Operation operation, QueuedOperation& next) {
-    const Index index = append_to_log_(std::move(operation), next.take_waiter());
-    if (index == Index{} || !next.commit_step || next.commit_step->kind > CommitStep::Kind::kFinish)
+  Index append_to_log(Operation operation, QueuedOperation& queued) {
+    const Index index = append_to_log_(std::move(operation), queued.take_waiter());
+    if (index == Index{} || !queued.commit_step ||
+        queued.commit_step->kind > CommitStep::Kind::kFinish)
       return index;
     have_locks_changed_ =
-        have_locks_changed_ || next.commit_step->kind == CommitStep::Kind::kFinish;
-    unapplied_lock_entries_.push_back({*next.commit_step, index, std::move(next.read_write_set)});
+        have_locks_changed_ || queued.commit_step->kind == CommitStep::Kind::kFinish;
+    unapplied_lock_entries_.push_back(
+        {*queued.commit_step, index, std::move(queued.read_write_set)});
     return index;
   }
   // Replies kRetry without running the operation.
-  static void reply_with_retry(QueuedOperation& next) {
-    next.take_waiter().on_done({Outcome::Kind::kRetry, 0, std::move(next.encoded_operation)});
+  static void reply_with_retry(QueuedOperation& queued) {
+    queued.take_waiter().on_done({Outcome::Kind::kRetry, 0, std::move(queued.encoded_operation)});
   }
   // Appends each queued operation that can run now, and refuses those that must be retried or have
   // timed out. The operations' callbacks may add to the queue during the loop.
@@ -188,12 +191,12 @@ class LockQueue {
         ++at;
         continue;
       }
-      QueuedOperation next = std::move(*at);
+      QueuedOperation queued = std::move(*at);
       at = queue_.erase(at);
       if (verdict == ShardAccessState::AccessDecision::kAllowed) {
-        append_to_log(*codec::decode_operation(next.encoded_operation), next);
+        append_to_log(*codec::decode_operation(queued.encoded_operation), queued);
       } else {
-        reply_with_retry(next);
+        reply_with_retry(queued);
       }
     }
   }

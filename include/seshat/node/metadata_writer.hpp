@@ -36,7 +36,7 @@ class ClusterMetadataWriter {
     std::string new_cluster_id;  // the cluster id to propose if the cluster has none yet
   };
 
-  explicit ClusterMetadataWriter(Environment node) : environment_(std::move(node)) {}
+  explicit ClusterMetadataWriter(Environment environment) : environment_(std::move(environment)) {}
 
   void set_sql_replica(Replica& sql) { sql_replica_ = &sql; }
   // Proposes the next change of the membership record or the shard map, if one is needed. Call it

@@ -121,20 +121,21 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
   }
   // Removes as many rows from the front of `rows` as fit into one log entry, and encodes them.
   [[nodiscard]] std::string take_encoded_rows(MovedRows& rows) const {
-    std::string piece;
+    std::string chunk;
     for (; !rows.empty() &&
-           (piece.empty() || piece.size() + rows.front().size_bytes() <= chunk_size_bytes_);
+           (chunk.empty() || chunk.size() + rows.front().size_bytes() <= chunk_size_bytes_);
          rows.pop_front())
-      rows.front().append_to(piece);
-    return piece;
+      rows.front().append_to(chunk);
+    return chunk;
   }
   // Runs `work` on a storage thread with the shard's data, and then resumes the task. `work`
   // returns false on a read error.
-  void read_in_background(GroupId shard, DiskReadKind how,
+  void read_in_background(GroupId shard, DiskReadKind read_kind,
                           std::function<bool(const OrderedMap&)> work) {
     is_step_in_flight_ = true;
     store_.read_from_disk(
-        shard, how, [self = shared_from_this(), work = std::move(work)](const OrderedMap& map) {
+        shard, read_kind,
+        [self = shared_from_this(), work = std::move(work)](const OrderedMap& map) {
           self->store_.post([self, ok = work(map)] {
             self->has_read_failed_ = !ok;
             self->is_step_in_flight_ = false;
@@ -195,12 +196,12 @@ class MoveTask : public std::enable_shared_from_this<MoveTask> {
 // Copies the keys of one move from the source shard to the target shard, while clients use them.
 class MoveSender final : public MoveTask {
  public:
-  // Creates the sender for `move`, which must be the move in the current shard map. `token` is a
+  // Creates the sender for `move`, which must be the move in the current shard map. `process_token` is a
   // random id of this process.
-  MoveSender(const Environment& environment, const Move& move, std::uint64_t token)
+  MoveSender(const Environment& environment, const Move& move, std::uint64_t process_token)
       : MoveTask(environment, move.number),
         move_(move),
-        process_token_(token),
+        process_token_(process_token),
         change_recorder_(host_.change_recorder(move.from)),
         is_target_new_(move.to != kFirstDataGroup &&
                        !store_.routing_table().find_group(move.to)->owns_keys()) {
@@ -214,13 +215,13 @@ class MoveSender final : public MoveTask {
   void fail_if_stuck() {
     constexpr std::uint64_t kMaxKeysBlockedMs = 2'000;
     constexpr std::uint64_t kMaxStuckMs = 10'000;
-    const Ownership& own = key_ownership_of(move_.from);
-    if (own.move == move_number() && own.token != process_token_)
+    const Ownership& ownership = key_ownership_of(move_.from);
+    if (ownership.move == move_number() && ownership.token != process_token_)
       return fail("its sender has restarted");
     const std::uint64_t stuck_ms = now_ms() - last_progress_at_ms_;
-    const bool may_be_closed = moving_keys_state_ != MovingKeysState::kOpen ||
-                               (own.move == move_number() && own.is_closed);
-    if (may_be_closed && stuck_ms > kMaxKeysBlockedMs)
+    const bool may_be_blocked = moving_keys_state_ != MovingKeysState::kOpen ||
+                                (ownership.move == move_number() && ownership.is_closed);
+    if (may_be_blocked && stuck_ms > kMaxKeysBlockedMs)
       return fail("a shard or its sender's disk did not answer in time");
     if (stuck_ms > kMaxStuckMs && store_.is_leader_of(move_.from) == false)
       fail("its sender was stuck");
@@ -260,20 +261,20 @@ class MoveSender final : public MoveTask {
     if (moving_keys_state_ == MovingKeysState::kComplete)
       return finish(MoveReport::State::kComplete, {});
     if (!is_source_caught_up()) return;
-    const bool is_closed = moving_keys_state_ == MovingKeysState::kBlocked;
-    if (!is_closed && !unsent_rows_.empty() && pause_if_target_lacks_space(0)) return;
-    const std::size_t backlog = change_recorder_.size_bytes() / chunk_size_bytes_;
-    if (!is_closed && backlog >= kMaxBacklogChunks) return set_keys_blocked(true);
+    const bool is_blocked = moving_keys_state_ == MovingKeysState::kBlocked;
+    if (!is_blocked && !unsent_rows_.empty() && pause_if_target_lacks_space(0)) return;
+    const std::size_t backlog_chunks = change_recorder_.size_bytes() / chunk_size_bytes_;
+    if (!is_blocked && backlog_chunks >= kMaxBacklogChunks) return set_keys_blocked(true);
     if (unsent_rows_.empty() && !has_queued_changed_rows_) queue_changed_rows();
     if (!unsent_rows_.empty())
       return propose_sequenced_step(move_.to,
                                     {.kind = Kind::kRows, .rows = take_encoded_rows(unsent_rows_)});
     if (!lua_code_scanner_.is_finished()) return read_scripts_and_functions();
     if (!row_scanner_.has_read_all_values() || !row_scanner_.has_read_all_pages()) {
-      if (is_closed) return set_keys_blocked(false);
+      if (is_blocked) return set_keys_blocked(false);
       if (!is_rate_limited(host_.rate_limit_mb_per_sec())) return read_next_rows();
-      has_queued_changed_rows_ = backlog == 0;
-    } else if (is_closed) {
+      has_queued_changed_rows_ = backlog_chunks == 0;
+    } else if (is_blocked) {
       raft::require(key_ownership_of(move_.from).is_closed ||
                         !key_ownership_of(move_.from).has_undecided_move(),
                     "a move is completed while its keys are open");
@@ -283,7 +284,7 @@ class MoveSender final : public MoveTask {
           move_.to, {.kind = Kind::kComplete,
                      .keys = move_.keys,
                      .time_ms = store_.expiry_check_times(move_.from, false).applied_time_ms});
-    } else if (backlog != 0 && ++catch_up_rounds_ < kMaxCatchUpRounds) {
+    } else if (backlog_chunks != 0 && ++catch_up_rounds_ < kMaxCatchUpRounds) {
       has_queued_changed_rows_ = false;
       start_next_action();
     } else if (host_.has_cluster_leader()) {
@@ -320,8 +321,9 @@ class MoveSender final : public MoveTask {
   // Returns whether `change_recorder_` is up to date. That is the case when this node's replica of
   // the source shard has applied the move's latest step and all writes seen by the last scan.
   [[nodiscard]] bool is_source_caught_up() const {
-    const Ownership& own = key_ownership_of(move_.from);
-    return own.move == move_number() && own.sequence == last_sequence_by_shard_.at(move_.from) &&
+    const Ownership& ownership = key_ownership_of(move_.from);
+    return ownership.move == move_number() &&
+           ownership.sequence == last_sequence_by_shard_.at(move_.from) &&
            host_.applied_index(move_.from) >= row_scanner_.last_seen_applied_index();
   }
 
@@ -355,14 +357,14 @@ class MoveSender final : public MoveTask {
     return true;
   }
   // Tells the source shard to block or unblock client requests for the moving keys.
-  void set_keys_blocked(bool is_closed) {
+  void set_keys_blocked(bool is_blocked) {
     raft::require(moving_keys_state_ != MovingKeysState::kComplete,
                   "the keys of a complete move are reopened");
-    moving_keys_state_ = is_closed ? MovingKeysState::kBlocked : MovingKeysState::kOpen;
-    if (is_closed) has_queued_changed_rows_ = false;
-    if (is_closed) lua_code_scanner_.restart_scan();
+    moving_keys_state_ = is_blocked ? MovingKeysState::kBlocked : MovingKeysState::kOpen;
+    if (is_blocked) has_queued_changed_rows_ = false;
+    if (is_blocked) lua_code_scanner_.restart_scan();
     propose_sequenced_step(move_.from,
-                           {.kind = is_closed ? Kind::kClose : Kind::kReopen, .keys = move_.keys});
+                           {.kind = is_blocked ? Kind::kClose : Kind::kReopen, .keys = move_.keys});
   }
 
   // Reads the next batch of rows from a snapshot of the source shard. The snapshot includes all

@@ -88,9 +88,9 @@ class MovedRowsRetentionTask final : public MoveTask {
  public:
   // Creates the task. `are_old_rows_needed(target)` must return whether some node still lacks the
   // moved keys in shard `target`.
-  MovedRowsRetentionTask(const Environment& environment, GroupId shard, const Ownership& own,
+  MovedRowsRetentionTask(const Environment& environment, GroupId shard, const Ownership& ownership,
                          std::function<bool(GroupId)> are_old_rows_needed)
-      : MoveTask(environment, own.move),
+      : MoveTask(environment, ownership.move),
         shard_(shard),
         are_old_rows_needed_(std::move(are_old_rows_needed)) {}
 
@@ -99,18 +99,18 @@ class MovedRowsRetentionTask final : public MoveTask {
   static constexpr std::uint64_t kMaxRowRetentionMs = 600'000;
 
   void start_next_action() override {
-    const Ownership& own = key_ownership_of(shard_);
+    const Ownership& ownership = key_ownership_of(shard_);
     const ShardMap& map = store_.routing_table().shard_map();
-    if (own.role == Ownership::Role::kKeeping) {
+    if (ownership.role == Ownership::Role::kKeeping) {
       const bool is_in_next_move = map.move && map.move->number > move_number() &&
                                    (map.move->from == shard_ || map.move->to == shard_);
       if (is_in_next_move || now_ms() > wait_started_at_ms_ + kMaxRowRetentionMs ||
-          !are_old_rows_needed_(own.kept_for))
+          !are_old_rows_needed_(ownership.kept_for))
         propose_step(shard_, {.kind = Kind::kRelease});
       return;
     }
     wait_started_at_ms_ = now_ms();
-    if (own.role == Ownership::Role::kSending &&
+    if (ownership.role == Ownership::Role::kSending &&
         store_.routing_table().find_group(shard_)->is_abandoned)
       return finish_abandoned_shard_move();
     // After `seshat recover --shards`, this shard may still wait for a move that the shard map no
@@ -130,8 +130,9 @@ class MovedRowsRetentionTask final : public MoveTask {
                   .routing_epoch = store_.routing_table().shard_map().routing_epoch,
                   .has_moved = true};
     state->databases.for_each([&](std::uint32_t database, const DatabaseState&) {
-      const DatabaseState had = database_state_of(*state, database);
-      if (had.key_count != 0) step.counts.push_back({database, had.key_count, had.expiring_count});
+      const DatabaseState counts = database_state_of(*state, database);
+      if (counts.key_count != 0)
+        step.counts.push_back({database, counts.key_count, counts.expiring_count});
     });
     propose_step(shard_, step);
   }
@@ -148,8 +149,8 @@ class MovedRowsRetentionTask final : public MoveTask {
 // Deletes the rows of keys that the shard does not own.
 class UnownedRowsPurger final : public MoveTask {
  public:
-  UnownedRowsPurger(const Environment& environment, GroupId shard, const Ownership& own)
-      : MoveTask(environment, own.move), shard_(shard), scanner_(own.keys) {}
+  UnownedRowsPurger(const Environment& environment, GroupId shard, const Ownership& ownership)
+      : MoveTask(environment, ownership.move), shard_(shard), scanner_(ownership.keys) {}
 
  private:
   // Each disk scan reads enough rows to fill this many log entries.
@@ -193,13 +194,13 @@ class MoveRunner final : private MoveHost {
     std::uint64_t rate_limit_mb_per_sec;  // the setting cluster.move_mb_per_sec
   };
 
-  // Creates the runner of this node's key moves. `token` is a random id of this process. A changed
+  // Creates the runner of this node's key moves. `process_token` is a random id of this process. A changed
   // token shows that the sending node has restarted during a move.
-  MoveRunner(Environment node, ClientStore& store, std::uint64_t token)
-      : environment_(std::move(node)),
+  MoveRunner(Environment environment, ClientStore& store, std::uint64_t process_token)
+      : environment_(std::move(environment)),
         store_(store),
         task_environment_{store, *this, callback_waiters_, environment_.chunk_size_bytes},
-        process_token_(token) {}
+        process_token_(process_token) {}
 
   // Sets the rate limit for moves; see LocalNode::set_move_rate_limit.
   void set_rate_limit(std::uint64_t mb_per_sec, std::function<Histogram()> latencies) {
@@ -220,23 +221,24 @@ class MoveRunner final : private MoveHost {
   // unknown. A move leaves 1.5 times `min_free_disk_bytes` free, so that clients can still write.
   [[nodiscard]] std::uint64_t local_usable_disk_bytes() const {
     const std::uint64_t free_bytes = environment_.storage.stats().free_disk_bytes;
-    const std::uint64_t kept_bytes = environment_.min_free_disk_bytes / 2 * 3;
-    return free_bytes == 0 ? 0 : std::max(free_bytes, kept_bytes + 1) - kept_bytes;
+    const std::uint64_t reserved_bytes = environment_.min_free_disk_bytes / 2 * 3;
+    return free_bytes == 0 ? 0 : std::max(free_bytes, reserved_bytes + 1) - reserved_bytes;
   }
 
   // Checks the progress of the outgoing key move, and starts or stops each shard's cleanup tasks.
   void tick() {
     if (sender_) sender_->fail_if_stuck();
     for (const Shard* shard : environment_.groups.shards()) {
-      const std::shared_ptr<const ShardAccessState> guard = shard->access_state().current();
-      const Ownership& own = *guard->ownership;
+      const std::shared_ptr<const ShardAccessState> access_state = shard->access_state().current();
+      const Ownership& ownership = *access_state->ownership;
       const bool leads = shard->raft().is_leader();
-      reconcile_task(purgers_, *shard, leads && own.role == Ownership::Role::kPurging);
-      reconcile_task(row_retention_tasks_, *shard,
-                     leads && (own.role == Ownership::Role::kKeeping || own.has_undecided_move()),
-                     [this, shard, move = own.move](GroupId target) {
-                       return any_node_lacks_moved_keys(*shard, target, move);
-                     });
+      reconcile_task(purgers_, *shard, leads && ownership.role == Ownership::Role::kPurging);
+      reconcile_task(
+          row_retention_tasks_, *shard,
+          leads && (ownership.role == Ownership::Role::kKeeping || ownership.has_undecided_move()),
+          [this, shard, move = ownership.move](GroupId target) {
+            return any_node_lacks_moved_keys(*shard, target, move);
+          });
     }
   }
 
@@ -345,8 +347,8 @@ class MoveRunner final : private MoveHost {
 
   // Returns whether `shard` takes part in `move` and has not yet learned the move's result.
   [[nodiscard]] bool is_awaiting_move_result(GroupId shard, const Move& move) const {
-    const Ownership& own = *store_.access_state(shard).current()->ownership;
-    return own.move == move.number && own.has_undecided_move();
+    const Ownership& ownership = *store_.access_state(shard).current()->ownership;
+    return ownership.move == move.number && ownership.has_undecided_move();
   }
 
   // Returns whether some node still lacks the moved keys in its replica of `target`. `shard` is the
@@ -382,8 +384,9 @@ class MoveRunner final : private MoveHost {
   void reconcile_task(std::map<GroupId, std::shared_ptr<Task>>& tasks, const Shard& shard,
                       bool is_wanted, const Arguments&... arguments) {
     if (!is_wanted && tasks.empty()) return;
-    const Ownership& own = *shard.access_state().current()->ownership;
-    run_or_stop_task(tasks[shard.id()], is_wanted ? own.move : 0, shard.id(), own, arguments...);
+    const Ownership& ownership = *shard.access_state().current()->ownership;
+    run_or_stop_task(tasks[shard.id()], is_wanted ? ownership.move : 0, shard.id(), ownership,
+                     arguments...);
     if (!is_wanted) tasks.erase(shard.id());
   }
 

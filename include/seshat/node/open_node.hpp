@@ -81,8 +81,8 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                               .clock = clock,
                               .raft = node_detail::make_raft_config(config),
                               .http_addr = std::move(http_addr)};
-  environment.reserve_script_memory = [](std::size_t appliers) -> Result<void> {
-    if (script::try_reserve_arenas(kScriptThreadCount + appliers)) return {};
+  environment.reserve_script_memory = [](std::size_t apply_thread_count) -> Result<void> {
+    if (script::try_reserve_arenas(kScriptThreadCount + apply_thread_count)) return {};
     return Error{node_detail::kScriptAddressSpaceError};
   };
   if (config.listens_for_peers()) {

@@ -217,11 +217,11 @@ inline void TraceBuilder::add_leader_steps(const std::vector<TraceStep>& steps,
   constexpr std::uint32_t kMaxDepth = 8;
   if (steps.empty()) return;
   const std::uint64_t round_trip_us = last_step_ended_at_us_ - sent_us;
-  const std::uint64_t held_us = std::min(steps.front().took_us, round_trip_us);
-  const std::uint64_t from_us = sent_us + (round_trip_us - held_us) / 2;
+  const std::uint64_t time_on_leader_us = std::min(steps.front().took_us, round_trip_us);
+  const std::uint64_t from_us = sent_us + (round_trip_us - time_on_leader_us) / 2;
   for (const TraceStep& step : steps) {
-    const std::uint64_t begin_us = std::min(step.begin_us, held_us);
-    const std::uint64_t took_us = std::min(step.took_us, held_us - begin_us);
+    const std::uint64_t begin_us = std::min(step.begin_us, time_on_leader_us);
+    const std::uint64_t took_us = std::min(step.took_us, time_on_leader_us - begin_us);
     add_step(step.name, step.node, 2 + std::min(step.depth, kMaxDepth), from_us + begin_us,
              from_us + begin_us + took_us);
   }
@@ -481,21 +481,23 @@ inline EntryTimes RaftRecorder::recorded_times(GroupId group, Index index,
 // each kind counts. `write_id` remembers, between calls, which disk write contains the entry.
 inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index index,
                                              std::uint64_t& write_id, EntryTimes& times) {
-  const auto set = [&](std::uint64_t& at_us, bool includes) {
-    if (at_us == 0 && includes) at_us = event.at_us;
+  const auto set_once_if = [&](std::uint64_t& at_us, bool covers_entry) {
+    if (at_us == 0 && covers_entry) at_us = event.at_us;
   };
-  const bool includes = event.first <= index && index <= event.last;
+  const bool covers_entry = event.first <= index && index <= event.last;
   const auto peer = std::ranges::find(times.peers, event.peer, &PeerRoundTrip::id);
   switch (event.kind) {
     case RaftEvent::Kind::kProposed:
-      return set(times.proposed_at_us, event.last == index);
+      return set_once_if(times.proposed_at_us, event.last == index);
     case RaftEvent::Kind::kWriting:
-      if (includes && times.write_started_at_us == 0) write_id = event.write_id;
-      return set(times.write_started_at_us, includes);
+      if (covers_entry && times.write_started_at_us == 0) write_id = event.write_id;
+      return set_once_if(times.write_started_at_us, covers_entry);
     case RaftEvent::Kind::kSynced:
-      return set(times.synced_at_us, times.write_started_at_us != 0 && event.write_id >= write_id);
+      return set_once_if(times.synced_at_us,
+                         times.write_started_at_us != 0 && event.write_id >= write_id);
     case RaftEvent::Kind::kSent:
-      if (includes && peer == times.peers.end()) times.peers.push_back({event.peer, event.at_us});
+      if (covers_entry && peer == times.peers.end())
+        times.peers.push_back({event.peer, event.at_us});
       return;
     case RaftEvent::Kind::kAnswered:
       if (peer == times.peers.end() || peer->answered_at_us != 0 || event.last < index) return;
@@ -503,9 +505,9 @@ inline void RaftRecorder::update_entry_times(const RecordedEvent& event, Index i
       peer->follower_times = event.follower_times;
       return;
     case RaftEvent::Kind::kCommitted:
-      return set(times.committed_at_us, includes);
+      return set_once_if(times.committed_at_us, covers_entry);
     case RaftEvent::Kind::kApplied:
-      return set(times.applied_at_us, event.last >= index);
+      return set_once_if(times.applied_at_us, event.last >= index);
     case RaftEvent::Kind::kLeaderChanged:
       return;
   }
@@ -519,8 +521,8 @@ inline void RaftRecorder::on_request_event(const RequestEvent& event) {
   const bool updates_last_step =
       event.kind == RequestEvent::Kind::kConfirmed || event.kind == RequestEvent::Kind::kAnswered;
   if (!updates_last_step) {
-    const bool continues = !steps.empty() && steps.back().kind == event.kind;
-    if (!continues) steps.push_back({event.kind, now_us(), event.group});
+    const bool is_same_step = !steps.empty() && steps.back().kind == event.kind;
+    if (!is_same_step) steps.push_back({event.kind, now_us(), event.group});
   } else if (!steps.empty()) {
     steps.back().round = event.round;
     if (event.steps != nullptr) steps.back().leader_steps = *event.steps;

@@ -74,23 +74,23 @@ namespace recovery_detail {
   // not prove that, because the survivor's copy may predate a resharding. So also check the first
   // shard's rows and log for signs of moved keys.
   Ownership ownership;
-  const SurvivingNode::Group& first = survivor.groups.at(kFirstDataGroup);
-  has_one_shard = has_one_shard && read_ownership(*first.rows, ownership) && ownership.move == 0 &&
-                  std::ranges::none_of(first.log.entries, [](const raft::Entry& entry) {
-                    const Result<Operation> operation =
-                        codec::decode_operation(detail::entry_payload(entry));
-                    return operation && operation->type == OperationType::kMoveStep;
-                  });
+  const SurvivingNode::Group& first_shard = survivor.groups.at(kFirstDataGroup);
+  has_one_shard =
+      has_one_shard && read_ownership(*first_shard.rows, ownership) && ownership.move == 0 &&
+      std::ranges::none_of(first_shard.log.entries, [](const raft::Entry& entry) {
+        const Result<Operation> operation = codec::decode_operation(detail::entry_payload(entry));
+        return operation && operation->type == OperationType::kMoveStep;
+      });
   if (has_one_shard) return {};
 
-  ShardReconciler shards(map, plan);
+  ShardReconciler reconciler(map, plan);
   Result<void> done;
   for (const GroupInfo& info : all_groups_of(map)) {
     if (done && info.kind == GroupKind::kData && has_replica(info.id))
-      done = shards.load_and_replay_shard(info.id, survivor.groups.at(info.id));
+      done = reconciler.load_and_replay_shard(info.id, survivor.groups.at(info.id));
   }
-  if (done) done = shards.resolve_transactions();
-  if (done) done = shards.assign_keys_to_shards();
+  if (done) done = reconciler.resolve_transactions();
+  if (done) done = reconciler.assign_keys_to_shards();
   for (const GroupInfo& shard : map.shards) {
     if (!has_replica(shard.id)) map.retired.push_back(shard.id);
   }
@@ -114,11 +114,11 @@ namespace recovery_detail {
   record.has_restored_sql = has_copy;
   const auto found = survivor.groups.find(id);
   const bool has_log = found != survivor.groups.end() && found->second.has_replica();
-  sql::WalMetadata log;
+  sql::WalMetadata wal;
   std::optional<DryRunBatch> rows;
   if (has_log) {
     const SurvivingNode::Group& group = found->second;
-    SqlStateMachine machine([&](const sql::WalMetadata& now, Term) { log = now; });
+    SqlStateMachine machine([&](const sql::WalMetadata& applied_wal, Term) { wal = applied_wal; });
     if (const auto state = machine.restore(*group.rows); !state) return state.error();
     machine.on_batch_visible();
     if (Result<void> done = replay_log_entries(
@@ -126,7 +126,7 @@ namespace recovery_detail {
         !done)
       return done;
   }
-  const sql::CopyRole role = has_copy ? eligible_role(*copy, log) : sql::CopyRole::kNone;
+  const sql::CopyRole role = has_copy ? eligible_role(*copy, wal) : sql::CopyRole::kNone;
   if (role == sql::CopyRole::kReplica || role == sql::CopyRole::kPrimary) return {};
   if (has_copy) {
     if (role != sql::CopyRole::kUnknown)
@@ -134,12 +134,12 @@ namespace recovery_detail {
     const sql::RandomId token = fnv1a(record.cluster_id) | 1;
     plan.sql_metadata =
         sql::encode(sql::LocalCopyMetadata{sql::LocalCopyMetadata::Kind::kPrimary, token, token});
-  } else if (had_database || log.is_established) {
+  } else if (had_database || wal.is_established) {
     plan.losses.sql = RecoveryLosses::SqlLossExtent::kAll;
   }
 
   if (!has_log) return {};
-  SqlStateMachine::reset_wal(*rows, log);
+  SqlStateMachine::reset_wal(*rows, wal);
   plan.recovered_groups[id] = {found->second.state, rows->take_changes()};
   return {};
 }
@@ -148,20 +148,20 @@ namespace recovery_detail {
 // committed.
 inline void plan_sole_voter_configuration(GroupId id, const SurvivingNode::Group& group,
                                           RecoveryPlan& plan) {
-  const raft::Configuration alone{{plan.identity.id}, {}, {}};
+  const raft::Configuration sole_voter{{plan.identity.id}, {}, {}};
   const Term term{group.log.hard_state.term.value + 1};
-  const auto restart = plan.recovered_groups.find(id);
-  if (restart == plan.recovered_groups.end()) {
+  const auto recovered = plan.recovered_groups.find(id);
+  if (recovered == plan.recovered_groups.end()) {
     raft::Entry& entry = plan.entries_to_append[id] = {term, group.last_index() + 1,
                                                        raft::EntryType::kConfigChange, nullptr};
-    entry.configuration = std::make_shared<const raft::Configuration>(alone);
+    entry.configuration = std::make_shared<const raft::Configuration>(sole_voter);
     return;
   }
-  auto& [state, rows] = restart->second;
+  auto& [state, rows] = recovered->second;
   state.applied_index = state.configuration_index =
       std::max(state.applied_index, group.last_index()) + 1;
   state.applied_term = term;
-  state.configuration = alone;
+  state.configuration = sole_voter;
   rows[std::string(id == kSystemGroup ? kSystemAppliedStateKey : kMachineStateRowKey)] =
       codec::encode(state);
 }
@@ -172,18 +172,18 @@ template <class>
 Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::string& cluster_id,
                                    std::uint64_t now_ms) {
   const SurvivingNode::Group& system = survivor.groups.at(kSystemGroup);
-  DryRunBatch records(*system.rows);
+  DryRunBatch system_rows(*system.rows);
   SystemStateMachine machine;
-  if (const auto state = machine.restore(records); !state) return state.error();
+  if (const auto state = machine.restore(system_rows); !state) return state.error();
   if (Result<void> done =
-          replay_log_entries(machine, system.log.entries, system.state.applied_index, records);
+          replay_log_entries(machine, system.log.entries, system.state.applied_index, system_rows);
       !done)
     return done.error();
-  const auto old = read_membership(records);
+  const auto old_membership = read_membership(system_rows);
   Result<ShardMap> map = newest_shard_map(survivor);
-  if (!old || !map) return old ? map.error() : old.error();
+  if (!old_membership || !map) return old_membership ? map.error() : old_membership.error();
   ClusterMembership record = recovery_detail::single_node_membership(
-      old->value_or(ClusterMembership{}), survivor.identity, cluster_id, now_ms);
+      old_membership->value_or(ClusterMembership{}), survivor.identity, cluster_id, now_ms);
   const NodeId self = survivor.identity.id;
   RecoveryPlan plan;
   plan.identity = survivor.identity;
@@ -198,8 +198,8 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
   if (done) done = recovery_detail::plan_shard_recovery(survivor, *map, plan);
   if (!done) return done.error();
   // Report all keys as lost if the node had only just joined and has no shard map yet.
-  if (const auto known = read_shard_map(records);
-      survivor.identity.origin.has_join_address() && known && !*known)
+  if (const auto stored_map = read_shard_map(system_rows);
+      survivor.identity.origin.has_join_address() && stored_map && !*stored_map)
     plan.losses.keys = initial_shard_map(1).shards[0].owned_keys();
   map->leaving.clear();
   for (GroupInfo& shard : map->shards) {

@@ -15,14 +15,15 @@ namespace seshat::refusals {
 
 // Returns the MOVED error that redirects a client to the leader. Returns "" if the leader's address
 // is unknown.
-inline std::string moved_error_text(const Membership& membership, Config::MovedReplyFormat form,
-                                    Slot slot, NodeId leader, bool by_tls) {
+inline std::string moved_error_text(const Membership& membership,
+                                    Config::MovedReplyFormat moved_format, Slot slot, NodeId leader,
+                                    bool uses_tls) {
   const std::string addr = membership.client_addr(leader);
   // Never redirect to this node or to an unknown leader: clients follow MOVED without checking it.
   if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
-  if (form == Config::MovedReplyFormat::kRedis) {
+  if (moved_format == Config::MovedReplyFormat::kRedis) {
     const HostPort address = split_host_port(addr).value_or(HostPort{});
-    const std::uint16_t tls_port = by_tls ? membership.client_tls_port(leader) : 0;
+    const std::uint16_t tls_port = uses_tls ? membership.client_tls_port(leader) : 0;
     // As in Redis, an IPv6 address gets no brackets: clients split the address at the last colon.
     return "MOVED " + std::to_string(slot) + " " + address.host + ":" +
            std::to_string(tls_port != 0 ? tls_port : address.port);
@@ -49,16 +50,16 @@ struct RefusalContext {
 
 // Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt
 // if the request can't be redirected.
-inline std::string error_text(const RefusalContext& node, std::optional<Slot> slot, Refusal refusal,
-                              bool by_tls) {
-  const GroupId group = node.replica.group();
-  const Placement& placement = node.cluster.placement();
+inline std::string error_text(const RefusalContext& context, std::optional<Slot> slot,
+                              Refusal refusal, bool uses_tls) {
+  const GroupId group = context.replica.group();
+  const Placement& placement = context.cluster.placement();
   switch (refusal) {
     case Refusal::kTimeout:
       return "ERR timeout";
     case Refusal::kOutcomeUnknown:
       return std::string("ERR outcome unknown: ") +
-             (node.has_storage_failed ? "storage failed" : "leadership was lost") +
+             (context.has_storage_failed ? "storage failed" : "leadership was lost") +
              " while this write was in flight; it may or may not have happened";
     case Refusal::kLogFull:
       return "ERR busy: the Raft log is full, because the disk or other nodes are too slow "
@@ -76,27 +77,27 @@ inline std::string error_text(const RefusalContext& node, std::optional<Slot> sl
       return std::string(kv::kTryAgain);
     case Refusal::kNoQuorum:
       if (placement.has_local_replica(group)
-              ? !node.cluster.can_reach_majority(node.replica)
+              ? !context.cluster.can_reach_majority(context.replica)
               : placement.leader_if_no_local_replica(group)->lacks_quorum) {
         // Send NOQUORUM only if this node knows which peers are alive. The error must be certain,
         // because clients do not retry after it.
-        if (!node.cluster.knows_peer_liveness()) break;
+        if (!context.cluster.knows_peer_liveness()) break;
         const std::string nodes = !placement.is_on_selected_nodes(group)
                                       ? "nodes"
                                       : "nodes of shard " + std::to_string(group.value);
         return "NOQUORUM a majority of the " + nodes + " can't be reached; nothing was done";
       }
-      if (!node.cluster.may_vote()) return not_voting_error_text(node.cluster.membership());
+      if (!context.cluster.may_vote()) return not_voting_error_text(context.cluster.membership());
       break;
     case Refusal::kNotLeader:
       break;
   }
   const NodeId leader = placement.leader(group);
-  std::string moved =
-      slot ? moved_error_text(node.cluster.membership(), node.moved_format, *slot, leader, by_tls)
-           : "";
+  std::string moved = slot ? moved_error_text(context.cluster.membership(), context.moved_format,
+                                              *slot, leader, uses_tls)
+                           : "";
   if (!moved.empty()) return moved;
-  if (placement.has_local_replica(group) && node.is_restoring_snapshot) {
+  if (placement.has_local_replica(group) && context.is_restoring_snapshot) {
     return "LOADING this node is restoring a snapshot and does not know the leader";
   }
   return "CLUSTERDOWN no leader, election in progress";

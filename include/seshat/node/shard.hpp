@@ -61,15 +61,15 @@ class Shard final : public Group {
   }
 
   [[nodiscard]] StateMachine& state_machine() override { return state_machine_; }
-  void start(StartOptions with) override {
+  void start(StartOptions options) override {
     // If this shard is on selected nodes only, a joining node must start from a snapshot. An old
     // configuration in the log may list a former voter with the same node id. Replaying that entry
     // could wrongly make this node a voter.
-    const bool is_new =
-        with.restored.base_index == Index{} && with.restored.entries.empty() && with.is_joining;
-    with.restored.is_empty =
-        state_machine_.is_replica_dropped() || (is_new && with.dependencies.is_on_selected_nodes);
-    Group::start(std::move(with));
+    const bool is_new = options.restored.base_index == Index{} &&
+                        options.restored.entries.empty() && options.is_joining;
+    options.restored.is_empty = state_machine_.is_replica_dropped() ||
+                                (is_new && options.dependencies.is_on_selected_nodes);
+    Group::start(std::move(options));
     last_index_at_startup_ = raft().log().last_index();
     started_at_ms_ = caught_up_at_ms_ = apply_rate_sampled_at_ms_ = environment_.clock.now_ms();
     last_sampled_applied_index_ = raft().last_applied();
@@ -119,8 +119,10 @@ class Shard final : public Group {
   }
   // Returns the id of the latest move of keys for which this replica has received all rows.
   [[nodiscard]] std::uint64_t last_received_move_number() const {
-    const Ownership& own = *access_state().current()->ownership;
-    return own.role == Ownership::Role::kReceiving && !own.is_closed ? own.move - 1 : own.move;
+    const Ownership& ownership = *access_state().current()->ownership;
+    return ownership.role == Ownership::Role::kReceiving && !ownership.is_closed
+               ? ownership.move - 1
+               : ownership.move;
   }
 
   // Returns whether this node was the leader that appended the entry at `index`.
@@ -136,9 +138,9 @@ class Shard final : public Group {
   [[nodiscard]] bool may_have_led_within_ms(std::uint64_t ms) const {
     const std::uint64_t ago_ms = environment_.clock.now_ms() - leadership_ended_at_ms_;
     // A restarted node does not know whether it was the leader. For one minute, assume that it was.
-    const bool may_have_led =
+    const bool may_have_led_before_restart =
         last_index_at_startup_ != Index{} && environment_.clock.now_ms() < started_at_ms_ + 60'000;
-    return was_leader_last_iteration_ || may_have_led ||
+    return was_leader_last_iteration_ || may_have_led_before_restart ||
            (leadership_ended_at_ms_ != 0 &&
             ago_ms <= std::max(ms, had_data_at_step_down_ ? kMaxScanDurationMs : 0));
   }
@@ -256,11 +258,11 @@ class Shard final : public Group {
   }
   // Updates applied_entries_per_sec_ at most once a second.
   void update_apply_rate() {
-    const std::uint64_t passed_ms = environment_.clock.now_ms() - apply_rate_sampled_at_ms_;
-    if (passed_ms < 1000) return;
-    apply_rate_sampled_at_ms_ += passed_ms;
+    const std::uint64_t elapsed_ms = environment_.clock.now_ms() - apply_rate_sampled_at_ms_;
+    if (elapsed_ms < 1000) return;
+    apply_rate_sampled_at_ms_ += elapsed_ms;
     const Index before = std::exchange(last_sampled_applied_index_, raft().last_applied());
-    applied_entries_per_sec_ = (last_sampled_applied_index_ - before) * 1000 / passed_ms;
+    applied_entries_per_sec_ = (last_sampled_applied_index_ - before) * 1000 / elapsed_ms;
   }
   void start_expiry_scan_if_due() {
     if (!raft().is_leader() || is_stopping_ || !state_machine_.may_have_expiring_keys()) return;
@@ -279,9 +281,9 @@ class Shard final : public Group {
   }
   void propose_expired_key_removal(const ExpiredKeys& found) {
     expiry_scheduler_.on_scan_result(found);
-    std::vector<std::string> numbers;
+    std::vector<std::string> number_buffers;
     for (std::size_t entry = 0; entry < found.removal_entry_count(); ++entry)
-      (void)propose(make_removal_operation(found, numbers, entry), expiry_scheduler_);
+      (void)propose(make_removal_operation(found, number_buffers, entry), expiry_scheduler_);
   }
 
   const GroupId id_;
@@ -354,7 +356,7 @@ inline ChangedKeys Shard::take_changed_keys() {
 inline std::optional<std::size_t> Shard::caught_up_replica_count() const {
   if (!raft().is_leader()) return std::nullopt;
   const std::vector<raft::PeerStatus> peers = raft().peers();
-  const auto caught_up = [&](const std::vector<NodeId>& voters) {
+  const auto count_caught_up = [&](const std::vector<NodeId>& voters) {
     return static_cast<std::size_t>(
         std::count_if(peers.begin(), peers.end(), [&](const raft::PeerStatus& peer) {
           const bool votes = std::find(voters.begin(), voters.end(), peer.id) != voters.end();
@@ -362,8 +364,10 @@ inline std::optional<std::size_t> Shard::caught_up_replica_count() const {
         }));
   };
   const raft::Configuration& configuration = raft().configuration();
-  const std::size_t now = caught_up(configuration.voters);
-  return configuration.outgoing.empty() ? now : std::min(now, caught_up(configuration.outgoing));
+  const std::size_t current_count = count_caught_up(configuration.voters);
+  return configuration.outgoing.empty()
+             ? current_count
+             : std::min(current_count, count_caught_up(configuration.outgoing));
 }
 
 }  // namespace seshat

@@ -67,17 +67,17 @@ struct ShardReport {
 // replica.
 class ShardChangeNotifier final : public KeyChangeTracker {
  public:
-  // Creates the notifier for `shards`. Set `redirects` if clients use the Redis Cluster protocol.
+  // Creates the notifier for `groups`. Set `redirects_clients` if clients use the Redis Cluster protocol.
   // Such clients subscribe on every master. To avoid duplicates, only a shard's leader then
   // delivers the keyspace events of a sharded database.
-  ShardChangeNotifier(LocalGroups& shards, ClusterMember& cluster, PubSubRelay& publishing,
-                      const Clock& clock, bool redirects)
-      : groups_(shards),
+  ShardChangeNotifier(LocalGroups& groups, ClusterMember& cluster, PubSubRelay& pubsub_relay,
+                      const Clock& clock, bool redirects_clients)
+      : groups_(groups),
         placement_(cluster.placement()),
-        pubsub_relay_(publishing),
+        pubsub_relay_(pubsub_relay),
         cluster_(cluster),
         clock_(clock),
-        redirects_clients_(redirects) {}
+        redirects_clients_(redirects_clients) {}
 
   // ---- for the clients of this node
   [[nodiscard]] bool start_tracking_ready_keys(GroupId id) override {
@@ -98,10 +98,10 @@ class ShardChangeNotifier final : public KeyChangeTracker {
     ShardReportingState& state = state_of(id);
     if (state.wanted_locally.changed_keys) state.changed_keys = {};
     set_report_wanted(id, &WantedReports::changed_keys, false);
-    const auto wants = [](const auto& listener) {
+    const auto wants_changed_keys = [](const auto& listener) {
       return listener.second.wanted_reports.changed_keys;
     };
-    if (std::ranges::none_of(state.listening_nodes, wants))
+    if (std::ranges::none_of(state.listening_nodes, wants_changed_keys))
       groups_[id].stop_tracking_changed_keys();
   }
   [[nodiscard]] ReadyKeys take_ready_keys(GroupId id) override {
@@ -127,11 +127,12 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Placement::refresh_shard_states() has returned `id`.
   void on_placement_changed(GroupId id) {
     ShardReportingState& state = state_of(id);
-    const std::uint64_t number = placement_.local_replica_generation(id);
-    if (std::exchange(state.replica_generation, number) != number) state.has_missed_reports = true;
+    const std::uint64_t generation = placement_.local_replica_generation(id);
+    if (std::exchange(state.replica_generation, generation) != generation)
+      state.has_missed_reports = true;
     // Send the status again, so that a new leader learns which reports this node wants.
     must_resend_status_ =
-        must_resend_status_ || (number == 0 && state.wanted_locally != WantedReports{});
+        must_resend_status_ || (generation == 0 && state.wanted_locally != WantedReports{});
   }
   void tick();
   // Distributes the key changes of this loop iteration, for each shard that other nodes listen to.
@@ -143,8 +144,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   }
 
   // ---- this node's status
-  void add_wanted_reports_to(NodeStatus& own) {
-    for (GroupStatus& status : own.groups) {
+  void add_wanted_reports_to(NodeStatus& own_status) {
+    for (GroupStatus& status : own_status.groups) {
       status.wants_gained_keys =
           status.lacks_replica && state_of(status.group).wanted_locally.ready_keys;
       status.wants_changed_keys =
@@ -201,9 +202,9 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   [[nodiscard]] ShardReportingState& state_of(GroupId id) { return shard_states_.at(id.value); }
   // Sets whether this node wants one kind of key report from shard `id`. A node without a
   // replica of the shard announces the change in its next status.
-  void set_report_wanted(GroupId id, bool WantedReports::* what, bool is_wanted) {
+  void set_report_wanted(GroupId id, bool WantedReports::* report_kind, bool is_wanted) {
     const bool has_changed =
-        std::exchange(state_of(id).wanted_locally.*what, is_wanted) != is_wanted;
+        std::exchange(state_of(id).wanted_locally.*report_kind, is_wanted) != is_wanted;
     if (!has_changed || placement_.has_local_replica(id)) return;
     must_resend_status_ = true;
     state_of(id).last_report_at_ms = clock_.now_ms();
@@ -217,8 +218,8 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   // Makes the shard track the kinds of key changes in `wants`. Returns false if some changes may be
   // missed because log entries are already being applied.
   [[nodiscard]] bool start_tracking_wanted_keys(GroupId id, WantedReports wants) {
-    const bool has_gains = !wants.ready_keys || groups_[id].start_tracking_ready_keys();
-    return (!wants.changed_keys || groups_[id].start_tracking_changed_keys()) && has_gains;
+    const bool tracks_ready_keys = !wants.ready_keys || groups_[id].start_tracking_ready_keys();
+    return (!wants.changed_keys || groups_[id].start_tracking_changed_keys()) && tracks_ready_keys;
   }
   // Takes the key changes that the shard has collected, and passes them to the nodes that want
   // them.
@@ -326,19 +327,19 @@ inline void ShardChangeNotifier::receive_report(std::string_view body) {
   deliver_events_locally(report.group, report.events);
   ShardReportingState& state = state_of(report.group);
   if (report.number == 0 || placement_.has_local_replica(report.group)) return;
-  const bool follows =
+  const bool is_consecutive =
       report.term == state.last_report_term && report.number == state.last_report_number + 1;
   state.last_report_term = report.term;
   state.last_report_number = report.number;
   state.last_report_at_ms = clock_.now_ms();
-  ReadyKeys gained{.keys = {}, .all_keys_changed = report.has_all_gained || !follows};
+  ReadyKeys gained{.keys = {}, .all_keys_changed = report.has_all_gained || !is_consecutive};
   for (ShardReport::ReportedReadyKey& each : report.gained) {
     gained.add({each.database, std::move(each.key)}, each.gain);
   }
   ChangedKeys changed;
   const bool is_awaited = is_awaiting_first_report(state);
   if (report.has_all_changed) state.first_report_deadline_ms = 0;
-  if ((report.has_all_changed || !follows) && !is_awaited) changed.mark_all_changed();
+  if ((report.has_all_changed || !is_consecutive) && !is_awaited) changed.mark_all_changed();
   for (const std::string& key : report.changed) changed.add(key, {});
   queue_keys_for_local_clients(state, std::move(gained), std::move(changed));
 }
@@ -387,8 +388,8 @@ inline void ShardChangeNotifier::tick() {
 inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const KeyEvent> events) {
   deliver_events_locally(id, events);
   const raft::Raft& raft = groups_[id].raft();
-  const bool sends = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
-  if (!placement_.is_on_selected_nodes(id) || !sends) return;
+  const bool should_send = raft.is_leader() || clock_.now_ms() < state_of(id).sends_events_until_ms;
+  if (!placement_.is_on_selected_nodes(id) || !should_send) return;
   std::vector<NodeId> receivers;
   for (const auto& [node, addr] : cluster_.other_nodes()) {
     if (!raft.configuration().is_voter(node)) receivers.push_back(node);
@@ -407,10 +408,10 @@ inline void ShardChangeNotifier::distribute_events(GroupId id, std::span<const K
 inline void ShardChangeNotifier::deliver_events_locally(GroupId id,
                                                         std::span<const KeyEvent> events) {
   if (events.empty()) return;
-  const Index before = state_of(id).last_delivered_index;
-  state_of(id).last_delivered_index = std::max(before, events.back().index);
+  const Index delivered_index = state_of(id).last_delivered_index;
+  state_of(id).last_delivered_index = std::max(delivered_index, events.back().index);
   for (const KeyEvent& event : events) {
-    if (event.index <= before) continue;
+    if (event.index <= delivered_index) continue;
     const bool only_on_master = redirects_clients_ && event.kind == KeyEvent::Kind::kChange &&
                                 cluster_.routing().is_database_sharded(event.database);
     if (only_on_master && !groups_[id].was_leader_at_index(event.index)) continue;

@@ -55,14 +55,14 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   }
 
   [[nodiscard]] SqlStateMachine& state_machine() override { return state_machine_; }
-  void start(StartOptions with) override {
+  void start(StartOptions options) override {
     constexpr std::size_t kMaxLogMemoryBytes = 16 << 20;
-    with.config.voters.clear();
-    with.config.max_log_memory_size_bytes = kMaxLogMemoryBytes;
-    with.config.applied_tail_size_bytes = kMaxLogMemoryBytes / 4;
-    with.dependencies.listener = nullptr;  // the live web page does not show the SQL group
-    id_ = with.id;
-    seshat::Group::start(std::move(with));
+    options.config.voters.clear();
+    options.config.max_log_memory_size_bytes = kMaxLogMemoryBytes;
+    options.config.applied_tail_size_bytes = kMaxLogMemoryBytes / 4;
+    options.dependencies.listener = nullptr;  // the live web page does not show the SQL group
+    id_ = options.id;
+    seshat::Group::start(std::move(options));
     replica_->set_leader_transfer_hooks(
         {[this](NodeId to) { request_transfer(to); },
          [this] { return view().transfer_target.has_value(); },
@@ -72,9 +72,9 @@ class SqlGroup final : public Group, public sql::RaftGroup {
 
   // ---- the event loop
   void tick() override;
-  // Copies the cluster's state into the sql::RaftGroupView that other threads read. `roles` lists
+  // Copies the cluster's state into the sql::RaftGroupView that other threads read. `configuration` lists
   // the voters and learners of the cluster. Call this function every tick, even before start().
-  void update_cluster_view(const raft::Configuration& roles,
+  void update_cluster_view(const raft::Configuration& configuration,
                            const std::optional<ClusterMembership>& record, bool disk_low);
   // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
   // threads read. The view is updated both before and after Raft's work. Raft may send a message
@@ -231,20 +231,21 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   void notify_replication_waiters();
   // Updates the view after entries were applied, and notifies the listener. A leader skips the
   // notification if the entries only added WAL to the current timeline.
-  void on_entries_applied(const sql::WalMetadata& log, Term applied_term) {
+  void on_entries_applied(const sql::WalMetadata& wal, Term applied_term) {
     std::unique_lock lock(mutex_);
-    const bool is_routine = is_caught_up_leader() &&
-                            log.current_timeline() == group_view_.wal_metadata.current_timeline() &&
-                            log.is_established == group_view_.wal_metadata.is_established;
-    group_view_.wal_metadata = log;
+    const bool only_appended_wal =
+        is_caught_up_leader() &&
+        wal.current_timeline() == group_view_.wal_metadata.current_timeline() &&
+        wal.is_established == group_view_.wal_metadata.is_established;
+    group_view_.wal_metadata = wal;
     applied_term_ = applied_term;
     lock.unlock();
-    if (!is_routine) notify_listener([](Listener& listener) { listener.on_view_changed(); });
+    if (!only_appended_wal) notify_listener([](Listener& listener) { listener.on_view_changed(); });
   }
 
   const Environment environment_;
   SqlStateMachine state_machine_{
-      [this](const sql::WalMetadata& log, Term term) { on_entries_applied(log, term); }};
+      [this](const sql::WalMetadata& wal, Term term) { on_entries_applied(wal, term); }};
   CallbackWaiters callback_waiters_;
   Index announced_commit_index_;  // the last commit index that tick() sent to the followers
 
@@ -279,13 +280,13 @@ inline void SqlGroup::tick() {
   }
 }
 
-inline void SqlGroup::update_cluster_view(const raft::Configuration& roles,
+inline void SqlGroup::update_cluster_view(const raft::Configuration& configuration,
                                           const std::optional<ClusterMembership>& record,
                                           bool disk_low) {
   const std::lock_guard lock(mutex_);
-  group_view_.voters = group_view_.members = roles.voters;
-  group_view_.members.insert(group_view_.members.end(), roles.learners.begin(),
-                             roles.learners.end());
+  group_view_.voters = group_view_.members = configuration.voters;
+  group_view_.members.insert(group_view_.members.end(), configuration.learners.begin(),
+                             configuration.learners.end());
   group_view_.is_disk_low = disk_low;
   group_view_.may_create_database = record && !record->has_restored_sql;
   if (record) group_view_.recovery_id = record->sql_history;

@@ -36,18 +36,18 @@ class SqlStateMachine final : public StateMachine {
   // the replicated WAL and the term of the last applied entry.
   using EntriesVisibleCallback = std::function<void(const sql::WalMetadata&, Term)>;
 
-  explicit SqlStateMachine(EntriesVisibleCallback on_committed)
-      : on_entries_visible_(std::move(on_committed)) {}
+  explicit SqlStateMachine(EntriesVisibleCallback on_entries_visible)
+      : on_entries_visible_(std::move(on_entries_visible)) {}
 
   // Applies entries. An entry's Outcome is the integer 1 if the entry took effect, and 0 otherwise.
   using StateMachine::apply;
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
                                                    const ApplyOptions& options) override {
-    sql::WalMetadata log = wal_metadata_;
+    sql::WalMetadata wal = wal_metadata_;
     const auto apply = [&](const raft::Entry& entry, BatchCost&) -> Result<Outcome> {
       HashingBatch hashed(batch);
-      const Result<bool> took_effect = apply_entry(hashed, detail::entry_payload(entry), log);
+      const Result<bool> took_effect = apply_entry(hashed, detail::entry_payload(entry), wal);
       if (!took_effect) return took_effect.error();
       digests_.set_entry_changes_hash(hashed.changes_hash());
       return Outcome{Outcome::Kind::kInteger, *took_effect ? 1 : 0};
@@ -55,19 +55,19 @@ class SqlStateMachine final : public StateMachine {
     auto outcomes = detail::apply_entry_batch(batch, entries, state_, digests_, kMachineStateRowKey,
                                               options, apply);
     if (!outcomes) return outcomes;
-    batch.put(kWalMetadataRowKey, sql::encode(log));
-    wal_metadata_ = std::move(log);
+    batch.put(kWalMetadataRowKey, sql::encode(wal));
+    wal_metadata_ = std::move(wal);
     return outcomes;
   }
   // Loads the state machine's state and the WAL metadata from `map`.
   [[nodiscard]] Result<MachineState> restore(const OrderedMap& map) override {
     Result<MachineState> state = detail::read_machine_state(map, kMachineStateRowKey);
     if (!state) return state;
-    const auto log = detail::read_record<sql::WalMetadata>(map, kWalMetadataRowKey,
+    const auto wal = detail::read_record<sql::WalMetadata>(map, kWalMetadataRowKey,
                                                            sql::decode<sql::WalMetadata>);
-    if (!log) return log.error();
+    if (!wal) return wal.error();
     state_ = *state;
-    wal_metadata_ = log->value_or(sql::WalMetadata{});
+    wal_metadata_ = wal->value_or(sql::WalMetadata{});
     digests_.reset_to_state(state_);
     return state;
   }
@@ -97,8 +97,8 @@ class SqlStateMachine final : public StateMachine {
 
   // Deletes all stored WAL and resets the WAL metadata, so that a PostgreSQL database can begin a
   // new log.
-  static void reset_wal(Batch& batch, const sql::WalMetadata& log) {
-    for (std::uint64_t piece = log.first; piece < log.next; ++piece)
+  static void reset_wal(Batch& batch, const sql::WalMetadata& wal) {
+    for (std::uint64_t piece = wal.first; piece < wal.next; ++piece)
       batch.erase(wal_piece_key(piece));
     batch.put(kWalMetadataRowKey, sql::encode(sql::WalMetadata{}));
   }
@@ -115,32 +115,32 @@ class SqlStateMachine final : public StateMachine {
   // Applies one log entry. The entry appends WAL, trims old WAL, or marks the database as
   // established (copied to a majority of the nodes). Returns false if the entry is rejected.
   [[nodiscard]] static Result<bool> apply_entry(Batch& batch, std::string_view bytes,
-                                                sql::WalMetadata& log) {
+                                                sql::WalMetadata& wal) {
     const Result<sql::SqlLogEntry> entry = sql::decode<sql::SqlLogEntry>(bytes);
     if (!entry) return entry.error();
     if (entry->piece) {
-      if (!log.can_append(*entry->piece)) return false;
-      log.update_after_append(*entry->piece);
+      if (!wal.can_append(*entry->piece)) return false;
+      wal.update_after_append(*entry->piece);
       batch.put(wal_piece_key(entry->piece->number), bytes);
       return true;
     }
-    if (entry->establishes == 0) return trim_wal(batch, entry->trim_before, log);
-    log.is_established = log.is_established || entry->establishes == log.database.token;
-    return log.is_established;
+    if (entry->establishes == 0) return trim_wal(batch, entry->trim_before, wal);
+    wal.is_established = wal.is_established || entry->establishes == wal.database.token;
+    return wal.is_established;
   }
 
   // Deletes the WAL pieces with numbers below `before`. Returns false if there are no such pieces,
   // or if `before` is beyond the log's end.
   [[nodiscard]] static Result<bool> trim_wal(Batch& batch, std::uint64_t before,
-                                             sql::WalMetadata& log) {
-    if (before <= log.first || before > log.next) return false;
-    log.start = log.end;
-    if (before < log.next) {
+                                             sql::WalMetadata& wal) {
+    if (before <= wal.first || before > wal.next) return false;
+    wal.start = wal.end;
+    if (before < wal.next) {
       const Result<std::vector<sql::WalPiece>> oldest = read_wal(batch, before, 0);
       if (!oldest || oldest->empty()) return Error{"a piece of the WAL is missing"};
-      log.start = oldest->front().offset;
+      wal.start = oldest->front().offset;
     }
-    for (; log.first < before; ++log.first) batch.erase(wal_piece_key(log.first));
+    for (; wal.first < before; ++wal.first) batch.erase(wal_piece_key(wal.first));
     return true;
   }
 

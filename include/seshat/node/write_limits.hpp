@@ -47,24 +47,25 @@ class WriteLimits {
   // this node. Lowers the operation's reply size limit if necessary. Returns false if some node
   // could not receive or hold the operation.
   [[nodiscard]] bool try_fit_to_cluster_limits(Operation& operation) const {
-    const std::uint64_t usual_reply_bytes =
+    const std::uint64_t base_reply_limit_bytes =
         kv::max_transaction_size(configured_limits_.max_value_size_bytes);
-    std::uint64_t& reply_bytes = operation.max_transaction_size_bytes;
-    if (reply_bytes > usual_reply_bytes)
-      reply_bytes = std::clamp(extended_size_limit_bytes(), usual_reply_bytes, reply_bytes);
+    std::uint64_t& reply_limit_bytes = operation.max_transaction_size_bytes;
+    if (reply_limit_bytes > base_reply_limit_bytes)
+      reply_limit_bytes =
+          std::clamp(extended_size_limit_bytes(), base_reply_limit_bytes, reply_limit_bytes);
 
     using enum OperationType;
     const OperationType type = operation.type;
     const bool is_transaction = type == kTransaction || type == kScripts;
     const bool is_request = is_transaction || type == kSet || type == kDelete || type == kCommand;
-    const std::uint64_t usual_bytes = config_.cluster_max_request_bytes();
+    const std::uint64_t base_request_limit_bytes = config_.cluster_max_request_bytes();
     const std::size_t queued_bytes = TransactionQueue::command_size_bytes(operation.arguments);
-    if (!is_request || queued_bytes <= usual_bytes) return true;
+    if (!is_request || queued_bytes <= base_request_limit_bytes) return true;
     const std::size_t size_bytes = queued_bytes - operation.arguments.size() * sizeof(std::string);
     if (size_bytes <= extended_size_limit_bytes()) return true;
-    if (!is_transaction) return size_bytes <= usual_bytes;
+    if (!is_transaction) return size_bytes <= base_request_limit_bytes;
     return size_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
-           kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, usual_bytes,
+           kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, base_request_limit_bytes,
                                          kUnlimitedSize, cluster_.routing().database_count()});
   }
 

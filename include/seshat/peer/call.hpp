@@ -127,23 +127,23 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
 class IncomingCall final : public ServerStreamReactor,
                            public std::enable_shared_from_this<IncomingCall> {
  public:
-  IncomingCall(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
-      : ServerStreamReactor(core->callback_queue, std::move(arrival)),
+  IncomingCall(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> server_call)
+      : ServerStreamReactor(core->callback_queue, std::move(server_call)),
         core_(std::move(core)),
         remote_addr_(context().peer()),
         began_at_ms_(core_->now_ms()) {}
 
   // Starts to read the request.
-  void start() { read(read_buffer_); }
+  void start_read() { read(read_buffer_); }
   void tick() {
     bool has_request = false;
     {
       const std::lock_guard lock(mutex_);
       has_request = has_request_;
     }
-    const std::uint64_t longest_ms =
+    const std::uint64_t timeout_ms =
         has_request ? kMaxCallDurationMs : core_->options.rpc_timeout_ms;
-    if (core_->now_ms() - began_at_ms_ > longest_ms) {
+    if (core_->now_ms() - began_at_ms_ > timeout_ms) {
       end_with_error(has_request ? "this node has no answer yet" : "the request took too long",
                      grpc::StatusCode::DEADLINE_EXCEEDED);
     }

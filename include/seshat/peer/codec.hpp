@@ -173,9 +173,9 @@ inline WireRaftMessageView to_wire_message(const PeerMessage& message) {
 // Converts a wire message to a Raft message of type Body.
 template <class Body>
 bool from_wire_message_as(OwnedWireRaftMessage& in, PeerMessage& message) {
-  auto& [from, to, term, any] = message.message;
+  auto& [from, to, term, body_variant] = message.message;
   std::tie(message.group, from, to, term) = std::tie(in.group, in.from, in.to, in.term);
-  Body& body = any.emplace<Body>();
+  Body& body = body_variant.emplace<Body>();
   visit_wire_and_body_fields([](const auto& field, auto& member) { member = field; }, in, body);
   if constexpr (Is<Body, raft::AppendEntries>) body.entries = std::move(in.entries);
   if constexpr (Is<Body, raft::InstallSnapshot>) body.snapshot.configuration = in.configuration;

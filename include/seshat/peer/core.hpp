@@ -244,7 +244,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   // Erases a finished stream from its map. This may destroy the stream, so call this function only
   // after gRPC has released the stream.
   template <class Stream>
-  void unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& kept, Stream* ended);
+  void unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& streams, Stream* ended);
   // Runs `work` on a thread that may block on the disk. Returns false during shutdown.
   [[nodiscard]] bool try_post_disk_work(ThreadPool::Work work) {
     const std::lock_guard lock(mutex);
@@ -280,11 +280,11 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     if (dropped != 0) log_peer_fault("dropped messages that are not this peer's to us", from, "");
   }
 
-  // Returns the streams in `kept`, which is a map such as `outgoing_rpcs`. Locks `mutex` to copy
+  // Returns the streams in `streams`, which is a map such as `outgoing_rpcs`. Locks `mutex` to copy
   // them.
   template <class Stream>
   std::vector<std::shared_ptr<Stream>> list_streams(
-      const std::map<Stream*, std::shared_ptr<Stream>>& kept);
+      const std::map<Stream*, std::shared_ptr<Stream>>& streams);
   // Calls `notify` with the PeerEvents handler and the logger. Does nothing during shutdown.
   template <class Notify>
   void notify_event_handler(Notify notify);
@@ -324,11 +324,11 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
 
 template <class Stream>
 std::vector<std::shared_ptr<Stream>> NetworkCore::list_streams(
-    const std::map<Stream*, std::shared_ptr<Stream>>& kept) {
+    const std::map<Stream*, std::shared_ptr<Stream>>& streams) {
   std::vector<std::shared_ptr<Stream>> copies;
   const std::lock_guard lock(mutex);
-  copies.reserve(kept.size());
-  for (const auto& [key, stream] : kept) copies.push_back(stream);
+  copies.reserve(streams.size());
+  for (const auto& [key, stream] : streams) copies.push_back(stream);
   return copies;
 }
 
@@ -366,15 +366,15 @@ inline bool NetworkCore::try_register_outgoing_rpc(const std::shared_ptr<Outgoin
 }
 
 template <class Stream>
-void NetworkCore::unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& kept,
+void NetworkCore::unregister_stream(std::map<Stream*, std::shared_ptr<Stream>>& streams,
                                     Stream* ended) {
   // Keep this NetworkCore alive, because the erased stream may hold the last reference to it.
   const std::shared_ptr<NetworkCore> self = shared_from_this();
-  std::shared_ptr<Stream> last;
+  std::shared_ptr<Stream> last_reference;
   const std::lock_guard lock(mutex);
-  const auto place = kept.find(ended);
-  last = std::move(place->second);
-  kept.erase(place);
+  const auto found = streams.find(ended);
+  last_reference = std::move(found->second);
+  streams.erase(found);
   wake_timer_locked();
 }
 
@@ -464,18 +464,18 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
     grpc::ClientContext& call, grpc::ChannelArguments arguments) {
   const auto security = core.security.get();
   attach_cluster_secret(call, *security);
-  const std::optional<HostPort> named = split_host_port(addr);
-  if (!named || candidates.empty() || candidates == IpAddresses{named->host})
+  const std::optional<HostPort> host_port = split_host_port(addr);
+  if (!host_port || candidates.empty() || candidates == IpAddresses{host_port->host})
     return open_channel(addr, *security, arguments);
   const bool are_ipv4 = std::ranges::all_of(candidates, config::detail::is_ipv4);
   std::string target = are_ipv4 ? "ipv4:" : "ipv6:";
   for (const std::string& ip : candidates) {
     const bool is_mapped = !are_ipv4 && config::detail::is_ipv4(ip);
-    target += join_host_port(is_mapped ? "::ffff:" + ip : ip, named->port) + ",";
+    target += join_host_port(is_mapped ? "::ffff:" + ip : ip, host_port->port) + ",";
   }
   target.pop_back();
   // Verify the certificate against the host name, not the IP address.
-  if (security->server_name.empty()) arguments.SetSslTargetNameOverride(named->host);
+  if (security->server_name.empty()) arguments.SetSslTargetNameOverride(host_port->host);
   return open_channel(target, *security, arguments);
 }
 

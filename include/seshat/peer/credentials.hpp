@@ -146,9 +146,10 @@ class CApiServerCredentials<Base> final : public Base {
 // Gives gRPC the current certificate before each handshake. `security` is a ReloadablePeerSecurity.
 inline grpc_ssl_certificate_config_reload_status fetch_certificate(
     void* security, grpc_ssl_server_certificate_config** config) {
-  const auto now = static_cast<const ReloadablePeerSecurity*>(security)->get();
-  const grpc_ssl_pem_key_cert_pair pair = {now->private_key.c_str(), now->certificate.c_str()};
-  *config = grpc_ssl_server_certificate_config_create(now->ca_certificate.c_str(), &pair, 1);
+  const auto current = static_cast<const ReloadablePeerSecurity*>(security)->get();
+  const grpc_ssl_pem_key_cert_pair pair = {current->private_key.c_str(),
+                                           current->certificate.c_str()};
+  *config = grpc_ssl_server_certificate_config_create(current->ca_certificate.c_str(), &pair, 1);
   return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW;
 }
 
@@ -220,9 +221,9 @@ inline std::string normalize_error_text(std::string_view text) {
 
 // Returns the explanation for an error text of gRPC, or "" if there is none.
 inline std::string_view tls_advice_for(std::string_view text) {
-  const std::string normal = normalize_error_text(text);
+  const std::string normalized = normalize_error_text(text);
   for (const TlsErrorAdvice& each : kTlsErrorAdvice) {
-    if (normal.find(each.pattern) != std::string::npos) return each.advice;
+    if (normalized.find(each.pattern) != std::string::npos) return each.advice;
   }
   return {};
 }
@@ -289,9 +290,9 @@ inline void capture_grpc_log_line(gpr_log_func_args* record) {
   if (!is_handshake && (record->severity != GPR_LOG_SEVERITY_ERROR || is_redundant)) return;
   GrpcLogLine line = is_handshake ? parse_handshake_failure(text)
                                   : GrpcLogLine{"gRPC says: " + std::string(text), ""};
-  CapturedGrpcLog& kept = captured_grpc_log();
-  const std::lock_guard lock(kept.mutex);
-  if (kept.lines.size() < CapturedGrpcLog::kMaxLines) kept.lines.insert(std::move(line));
+  CapturedGrpcLog& captured = captured_grpc_log();
+  const std::lock_guard lock(captured.mutex);
+  if (captured.lines.size() < CapturedGrpcLog::kMaxLines) captured.lines.insert(std::move(line));
 }
 
 inline void start_grpc_log_capture(const PeerSecurity& security) {
@@ -308,10 +309,10 @@ inline void start_grpc_log_capture(const PeerSecurity&) {}
 #undef SESHAT_GRPC_HAS_LOG_FUNCTION
 
 inline std::vector<GrpcLogLine> take_grpc_log_lines() {
-  CapturedGrpcLog& kept = captured_grpc_log();
-  const std::lock_guard lock(kept.mutex);
-  std::vector<GrpcLogLine> lines(kept.lines.begin(), kept.lines.end());
-  kept.lines.clear();
+  CapturedGrpcLog& captured = captured_grpc_log();
+  const std::lock_guard lock(captured.mutex);
+  std::vector<GrpcLogLine> lines(captured.lines.begin(), captured.lines.end());
+  captured.lines.clear();
   return lines;
 }
 

@@ -27,7 +27,7 @@ namespace seshat::peer_detail {
 class IncomingStream : public ServerStreamReactor {
  public:
   // Starts to read the next message.
-  void start() { read(read_buffer_); }
+  void start_read() { read(read_buffer_); }
   // Ends the stream with this status. Thread-safe. Only the first reason is kept.
   void end(std::string reason, grpc::StatusCode code) {
     if (!try_hold_open()) return;
@@ -43,8 +43,8 @@ class IncomingStream : public ServerStreamReactor {
   }
 
  protected:
-  IncomingStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
-      : ServerStreamReactor(core->callback_queue, std::move(arrival)),
+  IncomingStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> server_call)
+      : ServerStreamReactor(core->callback_queue, std::move(server_call)),
         core_(std::move(core)),
         remote_addr_(context().peer()),
         began_at_ms_(core_->now_ms()) {}

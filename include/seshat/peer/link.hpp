@@ -70,11 +70,11 @@ inline std::shared_ptr<const std::string> single_entry_payload(const raft::Messa
 // Puts a reassembled large value into the only message of `frame`. Returns false unless the frame
 // has exactly one message, and that message can carry a value.
 [[nodiscard]] inline bool try_attach_large_value(Frame& frame, std::string body) {
-  const bool alone = frame.messages.size() + frame.forwarded.size() +
-                         frame.forwarded_replies.size() + frame.encoded.size() +
-                         frame.published.size() ==
-                     1;
-  if (!alone) return false;
+  const bool has_one_message = frame.messages.size() + frame.forwarded.size() +
+                                   frame.forwarded_replies.size() + frame.encoded.size() +
+                                   frame.published.size() ==
+                               1;
+  if (!has_one_message) return false;
   if (!frame.forwarded.empty()) {
     frame.forwarded.front().operation = std::move(body);
   } else if (!frame.forwarded_replies.empty()) {
@@ -646,16 +646,17 @@ inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& size_bytes) {
   const bool has_room = !send_window_ || !send_window_->is_full();
   if (has_room) entry_queue_.split_front_to_fit(frame_bytes_per_queue());
   // Find out whether large values and small messages are ready to be sent.
-  bool large = has_room && large_value_ != nullptr;
-  bool small = false;
+  bool has_large_value = has_room && large_value_ != nullptr;
+  bool has_small_messages = false;
   for (std::size_t lane = 0; has_room && lane <= kEntryQueueIndex; ++lane) {
-    large = large || is_next_message_large(lane);
-    small = small || can_send_next_message_whole(lane);
+    has_large_value = has_large_value || is_next_message_large(lane);
+    has_small_messages = has_small_messages || can_send_next_message_whole(lane);
   }
-  if (send_window_ && (large || small)) is_carrying_bulk_data_ = sent_bulk_data_this_tick_ = true;
-  small = small || !urgent_messages_.empty() || is_status_due_;
-  if (!large && !small) return std::nullopt;
-  are_small_messages_next_ = small && (!large || are_small_messages_next_);
+  if (send_window_ && (has_large_value || has_small_messages))
+    is_carrying_bulk_data_ = sent_bulk_data_this_tick_ = true;
+  has_small_messages = has_small_messages || !urgent_messages_.empty() || is_status_due_;
+  if (!has_large_value && !has_small_messages) return std::nullopt;
+  are_small_messages_next_ = has_small_messages && (!has_large_value || are_small_messages_next_);
   std::optional<Frame> frame = std::exchange(are_small_messages_next_, !are_small_messages_next_)
                                    ? take_small_messages_frame(size_bytes, !has_room)
                                    : take_large_value_frame(size_bytes);

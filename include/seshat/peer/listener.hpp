@@ -52,8 +52,8 @@ namespace seshat::peer_detail {
 class IncomingPeerStream final : public IncomingStream,
                                  public std::enable_shared_from_this<IncomingPeerStream> {
  public:
-  IncomingPeerStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
-      : IncomingStream(std::move(core), std::move(arrival)),
+  IncomingPeerStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> server_call)
+      : IncomingStream(std::move(core), std::move(server_call)),
         frame_assembler_(core_->options.limits.max_message_size_bytes) {}
 
   void tick();
@@ -93,7 +93,7 @@ class IncomingPeerStream final : public IncomingStream,
       return end(*fault, grpc::StatusCode::INVALID_ARGUMENT);
     }
     if (!try_hold_open()) return;
-    start();
+    start_read();
     release_hold();
   }
   void on_write_done(bool ok) override;
@@ -128,8 +128,8 @@ class IncomingPeerStream final : public IncomingStream,
       from = peer_id_;
     }
     const std::shared_ptr<Peer> peer = core_->find_peer(from);
-    const std::shared_ptr<OutgoingPeerStream> ours = peer ? peer->current_stream() : nullptr;
-    return ours && ours->has_recently_confirmed_receipt();
+    const std::shared_ptr<OutgoingPeerStream> outgoing = peer ? peer->current_stream() : nullptr;
+    return outgoing && outgoing->has_recently_confirmed_receipt();
   }
   // Sends the handshake reply, which accepts or refuses the stream.
   void send_hello_reply(HelloReply reply);
@@ -236,8 +236,8 @@ inline std::optional<std::string> IncomingPeerStream::receive_frame(const grpc::
   if (frame->hello || frame->hello_reply) return "a second handshake";
   record_frame_receipt();
   if (frame->heard && outgoing_link_state_) {
-    if (const std::shared_ptr<OutgoingPeerStream> ours = outgoing_link_state_->current_stream())
-      ours->on_peer_confirmed_receipt();
+    if (const std::shared_ptr<OutgoingPeerStream> outgoing = outgoing_link_state_->current_stream())
+      outgoing->on_peer_confirmed_receipt();
   }
   if (frame->sent_bytes != 0) acknowledge_bytes(frame->sent_bytes);
   Result<std::optional<Frame>> complete = frame_assembler_.add_frame(std::move(*frame));
@@ -305,9 +305,9 @@ inline void IncomingPeerStream::register_accepted_stream() {
   std::shared_ptr<IncomingPeerStream> older;
   {
     const std::lock_guard lock(core_->mutex);
-    IncomingPeerStream*& place = core_->accepted_streams[peer_id_];
-    if (place != nullptr) older = place->shared_from_this();
-    place = this;
+    IncomingPeerStream*& current = core_->accepted_streams[peer_id_];
+    if (current != nullptr) older = current->shared_from_this();
+    current = this;
   }
   if (older) {
     older->end(
@@ -328,9 +328,9 @@ inline void IncomingPeerStream::on_done() {
   bool was_up = false;
   {
     const std::lock_guard lock(core_->mutex);
-    const auto place = core_->accepted_streams.find(peer_id_);
-    was_up = place != core_->accepted_streams.end() && place->second == this;
-    if (was_up) core_->accepted_streams.erase(place);
+    const auto found = core_->accepted_streams.find(peer_id_);
+    was_up = found != core_->accepted_streams.end() && found->second == this;
+    if (was_up) core_->accepted_streams.erase(found);
   }
   if (was_up) {
     core_->notify_event_handler([&](PeerEvents& events, const Logger& log) {
@@ -345,8 +345,9 @@ inline void IncomingPeerStream::on_done() {
 
 class IncomingHeartbeatStream final : public IncomingStream {
  public:
-  IncomingHeartbeatStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
-      : IncomingStream(std::move(core), std::move(arrival)) {}
+  IncomingHeartbeatStream(std::shared_ptr<NetworkCore> core,
+                          std::unique_ptr<ServerCall> server_call)
+      : IncomingStream(std::move(core), std::move(server_call)) {}
 
   void tick() {
     if (core_->now_ms() - began_at_ms_ > core_->options.rpc_timeout_ms &&
@@ -372,7 +373,7 @@ class IncomingHeartbeatStream final : public IncomingStream {
     if (!stream || !stream->receive_urgent_duplicates(*std::move(frame)))
       return end("there is no such stream", grpc::StatusCode::NOT_FOUND);
     if (!try_hold_open()) return;
-    start();
+    start_read();
     release_hold();
   }
   void on_cancelled() override { end("the stream ended", grpc::StatusCode::CANCELLED); }
@@ -387,9 +388,9 @@ class IncomingHeartbeatStream final : public IncomingStream {
 // An incoming call that is rejected immediately.
 class RejectedCall final : public ServerStreamReactor {
  public:
-  RejectedCall(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> arrival,
+  RejectedCall(std::shared_ptr<CallbackQueue> callbacks, std::unique_ptr<ServerCall> server_call,
                const grpc::Status& why)
-      : ServerStreamReactor(std::move(callbacks), std::move(arrival)) {
+      : ServerStreamReactor(std::move(callbacks), std::move(server_call)) {
     finish(why);
   }
 
@@ -434,13 +435,14 @@ class GrpcListener final {
     core_->is_accepting_calls = false;
     core_->state_changed.notify_all();
   }
-  // Starts a Stream for an incoming call, and stores the stream in the map `kept`. Refuses the
+  // Starts a Stream for an incoming call, and stores the stream in the map `streams`. Refuses the
   // call if the node is stopping or `limit` is reached.
   template <class Stream>
-  void start_or_reject_stream(std::unique_ptr<ServerCall> arrival,
-                              std::map<Stream*, std::shared_ptr<Stream>>& kept, StreamLimit limit);
-  void reject_call(std::unique_ptr<ServerCall> arrival, const grpc::Status& why) {
-    new RejectedCall(core_->callback_queue, std::move(arrival), why);  // deletes itself
+  void start_or_reject_stream(std::unique_ptr<ServerCall> server_call,
+                              std::map<Stream*, std::shared_ptr<Stream>>& streams,
+                              StreamLimit limit);
+  void reject_call(std::unique_ptr<ServerCall> server_call, const grpc::Status& why) {
+    new RejectedCall(core_->callback_queue, std::move(server_call), why);  // deletes itself
   }
   [[nodiscard]] std::size_t accepted_stream_count() const {
     const std::lock_guard lock(core_->mutex);
@@ -463,7 +465,7 @@ class GrpcListener final {
 // updates a global graph to detect deadlocks, under one spin lock. That is slow and only helps
 // developers of gRPC, so this function turns the detection off.
 inline void initialize_grpc() {
-  [[maybe_unused]] static const bool kept = [] {
+  [[maybe_unused]] static const bool is_initialized = [] {
     absl::SetMutexDeadlockDetectionMode(absl::OnDeadlockCycle::kIgnore);
     grpc_init();
     return true;
@@ -531,38 +533,38 @@ inline void GrpcListener::stop() {
 }
 
 inline void GrpcListener::dispatch_call(bool ok) {
-  std::unique_ptr<ServerCall> arrival = std::move(next_call_);
+  std::unique_ptr<ServerCall> server_call = std::move(next_call_);
   if (!ok) return on_accept_loop_ended();
   core_->callback_queue->register_call();
   accept_next_call();
-  const grpc::GenericServerContext& context = arrival->context;
+  const grpc::GenericServerContext& context = server_call->context;
   if (const auto why = authentication_error(context.client_metadata(), *core_->security.get())) {
     core_->log_repeated_fault("refused a node: " + *why, context.peer());
-    return reject_call(std::move(arrival), {grpc::StatusCode::UNAUTHENTICATED, *why});
+    return reject_call(std::move(server_call), {grpc::StatusCode::UNAUTHENTICATED, *why});
   }
   peer_port_.mark_authenticated(context.peer());
   if (context.method() == kStreamMethod) {
     start_or_reject_stream(
-        std::move(arrival), core_->incoming_streams,
+        std::move(server_call), core_->incoming_streams,
         {accepted_stream_count() + kMaxPendingHandshakes, "too many streams wait for a handshake"});
   } else if (context.method() == kHeartbeatsMethod) {
     start_or_reject_stream(
-        std::move(arrival), core_->heartbeat_streams,
+        std::move(server_call), core_->heartbeat_streams,
         {accepted_stream_count() + kMaxPendingHandshakes, "too many connections for heartbeats"});
   } else if (context.method() == kCallMethod) {
-    start_or_reject_stream(std::move(arrival), core_->incoming_calls,
+    start_or_reject_stream(std::move(server_call), core_->incoming_calls,
                            {kMaxIncomingCalls, "too many calls are under way there"});
   } else if (context.method() == kSnapshotMethod) {
-    start_or_reject_stream(std::move(arrival), core_->incoming_snapshots,
+    start_or_reject_stream(std::move(server_call), core_->incoming_snapshots,
                            {kMaxIncomingSnapshots, "too many snapshots are being received there"});
   } else {
-    reject_call(std::move(arrival), {grpc::StatusCode::UNIMPLEMENTED, ""});
+    reject_call(std::move(server_call), {grpc::StatusCode::UNIMPLEMENTED, ""});
   }
 }
 
 template <class Stream>
-void GrpcListener::start_or_reject_stream(std::unique_ptr<ServerCall> arrival,
-                                          std::map<Stream*, std::shared_ptr<Stream>>& kept,
+void GrpcListener::start_or_reject_stream(std::unique_ptr<ServerCall> server_call,
+                                          std::map<Stream*, std::shared_ptr<Stream>>& streams,
                                           StreamLimit limit) {
   std::shared_ptr<Stream> stream;
   const char* refusal = nullptr;
@@ -570,16 +572,16 @@ void GrpcListener::start_or_reject_stream(std::unique_ptr<ServerCall> arrival,
     const std::lock_guard lock(core_->mutex);
     if (core_->is_stopping()) {
       refusal = "the node is stopping";
-    } else if (kept.size() >= limit.max_streams) {
+    } else if (streams.size() >= limit.max_streams) {
       refusal = limit.error_text;
     } else {
-      stream = std::make_shared<Stream>(core_, std::move(arrival));
-      kept.emplace(stream.get(), stream);
+      stream = std::make_shared<Stream>(core_, std::move(server_call));
+      streams.emplace(stream.get(), stream);
       core_->wake_timer_locked();
     }
   }
-  if (!stream) return reject_call(std::move(arrival), {grpc::StatusCode::UNAVAILABLE, refusal});
-  stream->start();
+  if (!stream) return reject_call(std::move(server_call), {grpc::StatusCode::UNAVAILABLE, refusal});
+  stream->start_read();
 }
 
 }  // namespace seshat::peer_detail

@@ -45,7 +45,7 @@ class Network : public Transport, public SnapshotTransport {
   // called for each stream that was up. If a peer's address has changed, the new address is dialed
   // once the old stream has ended. That peer's statistics are reset. The set does not restrict
   // which nodes may connect; only on_hello decides that.
-  virtual void set_peers(const std::map<NodeId, std::string>& dial) = 0;
+  virtual void set_peers(const std::map<NodeId, std::string>& peer_addrs) = 0;
 
   // Queues a forwarded request or reply; flush() sends it. Returns kDropped if the stream is down
   // or its queue is full, and kTooLarge if the message exceeds the size limit. Queued messages may

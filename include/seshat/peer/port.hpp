@@ -149,11 +149,12 @@ inline Result<void> PeerPort::listen(const std::string& addr) {
   const std::string port = addr.substr(colon + 1);
   const bool is_wildcard = is_wildcard_host(host);
   const auto adopt_connection = std::bind_front(&PeerPort::adopt_connection, this);
-  Result<std::uint16_t> number =
+  Result<std::uint16_t> bound_port =
       acceptors_.listen_tcp(is_wildcard ? "::" : host, port, adopt_connection);
-  if (!number && is_wildcard) number = acceptors_.listen_tcp("0.0.0.0", port, adopt_connection);
-  if (!number) return number.error();
-  port_number_ = *number;
+  if (!bound_port && is_wildcard)
+    bound_port = acceptors_.listen_tcp("0.0.0.0", port, adopt_connection);
+  if (!bound_port) return bound_port.error();
+  port_number_ = *bound_port;
   auth_timer_.emplace(acceptors_.io_context());
   return {};
 }
@@ -188,18 +189,18 @@ inline bool PeerPort::try_make_room_for_connection() {
   const std::size_t limit = options_.max_connections;
   std::unique_lock lock(mutex_);
   if (connections_.size() < limit - limit / 4) return true;
-  std::size_t open = 0;
+  std::size_t open_count = 0;
   std::erase_if(connections_, [&](const auto& entry) {
     const auto& [id, connection] = entry;
     const bool is_closed = socket_inode(connection.fd) != connection.inode;
     if (is_closed) unauthenticated_connections_.remove(id);
-    if (!is_closed && !connection.is_disconnected) ++open;
+    if (!is_closed && !connection.is_disconnected) ++open_count;
     return is_closed;
   });
   const bool has_room = connections_.size() < limit;
   const std::optional<UnauthenticatedConnections::Id> oldest =
       unauthenticated_connections_.next_to_close();
-  if (open < limit - limit / 4 || !oldest) return has_room;
+  if (open_count < limit - limit / 4 || !oldest) return has_room;
   const HostPort from = connections_.at(*oldest).remote_addr;
   disconnect(*oldest);
   lock.unlock();

@@ -73,10 +73,10 @@ class CallbackQueue {
       : completion_queue_(std::move(queue)) {}
 
   [[nodiscard]] grpc::ServerCompletionQueue* completion_queue() { return completion_queue_.get(); }
-  // Runs callbacks as their operations complete. Calls `then` after each callback. Returns once
+  // Runs callbacks as their operations complete. Calls `after_each` after each callback. Returns once
   // close() was called and all gRPC calls have ended. This is the main function of the callback
   // thread, which is named "seshat-peers".
-  void run(const std::function<void()>& then = [] {});
+  void run(const std::function<void()>& after_each = [] {});
   // Tries to complete a gRPC operation on this thread, to avoid waking the callback thread. `start`
   // must begin the operation, with `done` as its callback. Returns true if the operation completed
   // at once; `done` is then not called.
@@ -155,8 +155,8 @@ class StreamReactor : public GrpcCallReactor {
 
  private:
   // Calls the handler of a finished gRPC operation, and releases the operation's reference.
-  void complete_operation(void (StreamReactor::*react)(bool), bool ok) {
-    (this->*react)(ok);
+  void complete_operation(void (StreamReactor::*handler)(bool), bool ok) {
+    (this->*handler)(ok);
     release_ref();
   }
 };
@@ -261,7 +261,7 @@ struct ServerCall {
 class ServerStreamReactor : public StreamReactor {
  protected:
   ServerStreamReactor(std::shared_ptr<CallbackQueue> callbacks,
-                      std::unique_ptr<ServerCall> arrival);
+                      std::unique_ptr<ServerCall> server_call);
 
   // Called when the other end is gone or has canceled the call.
   virtual void on_cancelled() {}
@@ -304,12 +304,12 @@ class ServerStreamReactor : public StreamReactor {
 // Bodies
 // =================================================================================================
 
-inline void CallbackQueue::run(const std::function<void()>& then) {
+inline void CallbackQueue::run(const std::function<void()>& after_each) {
   void* tag = nullptr;
   bool ok = false;
   while (completion_queue_->Next(&tag, &ok)) {
     (*static_cast<CompletionCallback*>(tag))(ok);
-    then();
+    after_each();
   }
 }
 
@@ -380,8 +380,8 @@ inline void ClientUnaryReactor::send_request(const std::shared_ptr<grpc::Channel
 // ---- Incoming calls -----------------------------------------------------------------------------
 
 inline ServerStreamReactor::ServerStreamReactor(std::shared_ptr<CallbackQueue> callbacks,
-                                                std::unique_ptr<ServerCall> arrival)
-    : StreamReactor(std::move(callbacks)), server_call_(std::move(arrival)) {
+                                                std::unique_ptr<ServerCall> server_call)
+    : StreamReactor(std::move(callbacks)), server_call_(std::move(server_call)) {
   server_call_->reactor = this;
   add_ref();  // keeps this object alive until the call has ended
   add_ref();  // keeps this object alive until gRPC's Finish completes

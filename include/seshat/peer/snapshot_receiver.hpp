@@ -55,8 +55,8 @@ inline constexpr std::size_t kMaxOfferSizeBytes = 1 << 20;
 class IncomingSnapshotStream final : public IncomingStream,
                                      public std::enable_shared_from_this<IncomingSnapshotStream> {
  public:
-  IncomingSnapshotStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> arrival)
-      : IncomingStream(std::move(core), std::move(arrival)) {}
+  IncomingSnapshotStream(std::shared_ptr<NetworkCore> core, std::unique_ptr<ServerCall> server_call)
+      : IncomingStream(std::move(core), std::move(server_call)) {}
 
   // Runs the stream's periodic work, such as checking its timeouts and retrying to acquire the
   // snapshot writer.
@@ -67,13 +67,13 @@ class IncomingSnapshotStream final : public IncomingStream,
  private:
   void on_read_done(bool ok) override {
     if (!ok) return end("the stream ended", grpc::StatusCode::CANCELLED);
-    bool offered = false;
+    bool has_offer = false;
     {
       const std::lock_guard lock(mutex_);
       last_received_at_ms_ = core_->now_ms();
-      offered = state_ != State::kAwaitingOffer;
+      has_offer = state_ != State::kAwaitingOffer;
     }
-    const auto fault = offered ? receive_chunk() : receive_offer();
+    const auto fault = has_offer ? receive_chunk() : receive_offer();
     if (fault) refuse_protocol_violation(*fault);
   }
   void on_write_done(bool ok) override;
@@ -128,10 +128,10 @@ class IncomingSnapshotStream final : public IncomingStream,
   // Gives up this stream's exclusive use of `writer`. Returns whether the writer can be used again.
   [[nodiscard]] bool release_writer(const std::shared_ptr<SnapshotWriter>& writer) {
     const std::lock_guard lock(core_->mutex);
-    const auto use = core_->snapshot_writers.find(writer);
-    if (use == core_->snapshot_writers.end()) return true;
-    if (use->second.owning_stream.lock().get() == this) use->second.owning_stream.reset();
-    return !use->second.is_closed;
+    const auto claim = core_->snapshot_writers.find(writer);
+    if (claim == core_->snapshot_writers.end()) return true;
+    if (claim->second.owning_stream.lock().get() == this) claim->second.owning_stream.reset();
+    return !claim->second.is_closed;
   }
   // Marks `writer` as unusable, after the writer has finished or failed.
   void mark_writer_closed(const std::shared_ptr<SnapshotWriter>& writer) {
@@ -158,7 +158,7 @@ class IncomingSnapshotStream final : public IncomingStream,
       received_chunk_count_ = number;
     }
     send_reply({SnapshotReply::Status::kContinue, "", "", {}, number});
-    start();
+    start_read();
   }
   // Completes the snapshot after its last chunk, and calls PeerEvents::on_snapshot_received().
   void finish_snapshot();
@@ -261,17 +261,18 @@ inline void IncomingSnapshotStream::end_as_replaced() {
 inline void IncomingSnapshotStream::tick() {
   const PeerOptions& options = core_->options;
   const char* failure_reason = nullptr;
-  bool waiting = false;
+  bool is_awaiting_writer = false;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (is_end_requested_) return;
     const bool is_receiving = state_ >= State::kReceiving;
-    const bool reading = state_ == State::kReceiving && !is_writer_busy_;
-    waiting = state_ == State::kAwaitingWriter;
+    const bool is_awaiting_chunk = state_ == State::kReceiving && !is_writer_busy_;
+    is_awaiting_writer = state_ == State::kAwaitingWriter;
     if (!is_receiving && !has_final_reply_ && now_ms - began_at_ms_ > options.rpc_timeout_ms) {
       failure_reason = "its offer took too long";
-    } else if (reading && now_ms - last_received_at_ms_ > core_->snapshot_chunk_timeout_ms()) {
+    } else if (is_awaiting_chunk &&
+               now_ms - last_received_at_ms_ > core_->snapshot_chunk_timeout_ms()) {
       failure_reason = "nothing was heard from it in time";
     } else if (is_writing_ && now_ms - last_write_at_ms_ > options.liveness_timeout_ms) {
       failure_reason = "a write did not complete within the liveness timeout";
@@ -282,7 +283,7 @@ inline void IncomingSnapshotStream::tick() {
     }
   }
   if (failure_reason != nullptr) return cancel(failure_reason);
-  waiting ? try_begin_receiving() : write_next_reply();
+  is_awaiting_writer ? try_begin_receiving() : write_next_reply();
 }
 
 // ---- Replies ------------------------------------------------------------------------------------
@@ -353,14 +354,14 @@ inline void IncomingSnapshotStream::try_begin_receiving() {
   }
   if (is_stream_ending) return static_cast<void>(release_writer(writer));
   // Accept the offer, and tell the sender after which key to continue.
-  SnapshotReply first;
-  first.status = SnapshotReply::Status::kContinue;
-  first.after_key = writer->last_key();
-  first.takes_partial_chunks = true;
+  SnapshotReply acceptance;
+  acceptance.status = SnapshotReply::Status::kContinue;
+  acceptance.after_key = writer->last_key();
+  acceptance.takes_partial_chunks = true;
   writer = nullptr;
   mark_writer_idle();
-  send_reply(std::move(first));
-  start();
+  send_reply(std::move(acceptance));
+  start_read();
   release_hold();
 }
 
@@ -372,10 +373,10 @@ inline IncomingSnapshotStream::AcquireWriterResult IncomingSnapshotStream::try_a
   {
     const std::lock_guard lock(core_->mutex);
     std::erase_if(core_->snapshot_writers, [](const auto& each) { return each.first.expired(); });
-    SnapshotWriterClaim& use = core_->snapshot_writers[writer];
-    if (use.is_closed) return AcquireWriterResult::kClosed;
-    holder = use.owning_stream.lock();
-    if (!holder) use.owning_stream = weak_from_this();
+    SnapshotWriterClaim& claim = core_->snapshot_writers[writer];
+    if (claim.is_closed) return AcquireWriterResult::kClosed;
+    holder = claim.owning_stream.lock();
+    if (!holder) claim.owning_stream = weak_from_this();
   }
   if (!holder || holder.get() == this) return AcquireWriterResult::kAcquired;
   holder->end_as_replaced();
@@ -446,9 +447,9 @@ inline void IncomingSnapshotStream::finish_snapshot() {
   }
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_snapshot_received(group_, std::move(writer),
-                                [weak = weak_from_this()](SnapshotReply last) {
+                                [weak = weak_from_this()](SnapshotReply final_reply) {
                                   if (const auto self = weak.lock())
-                                    self->send_reply(std::move(last));
+                                    self->send_reply(std::move(final_reply));
                                 });
   });
 }

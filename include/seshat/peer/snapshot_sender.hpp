@@ -164,9 +164,10 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   // Returns the key after which the next rows must be read, or nullopt if none are needed now.
   [[nodiscard]] std::optional<std::string> key_to_read_after() const {
     const std::lock_guard lock(mutex_);
-    const bool wanted = is_offer_answered_ && !ended_at_ms_ && !are_all_rows_queued_ &&
-                        chunks_in_flight() <= (kMaxRowBatchesInFlight - 1) * chunks_per_row_batch();
-    return wanted ? std::optional(last_queued_key_) : std::nullopt;
+    const bool needs_rows =
+        is_offer_answered_ && !ended_at_ms_ && !are_all_rows_queued_ &&
+        chunks_in_flight() <= (kMaxRowBatchesInFlight - 1) * chunks_per_row_batch();
+    return needs_rows ? std::optional(last_queued_key_) : std::nullopt;
   }
   // Queues `rows` for sending, as one or more chunks.
   void enqueue_rows(SnapshotRows rows);
@@ -200,27 +201,27 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   // Handles a kContinue reply. Returns false if it acknowledges a chunk that was not sent.
   [[nodiscard]] bool handle_acknowledgement(const SnapshotReply& reply);
   void on_stream_lost() {
-    bool idle = false;
+    bool should_release_ref = false;
     {
       const std::lock_guard lock(mutex_);
       has_read_failed_ = true;
       if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
-      idle = !is_writing_;
+      should_release_ref = !is_writing_;
     }
     context_.TryCancel();  // ends a write that is still in progress
-    if (idle) release_ref();
+    if (should_release_ref) release_ref();
   }
   // Tells the transfer that this attempt has ended. The transfer may then retry. Later calls do
   // nothing.
   void report_attempt_ended(const std::string& reason) {
-    std::string first;
+    std::string first_reason;
     {
       const std::lock_guard lock(mutex_);
       if (std::exchange(is_end_reported_, true)) return;
-      first = end_reason_.empty() ? reason : end_reason_;
+      first_reason = end_reason_.empty() ? reason : end_reason_;
       unsent_chunks_.clear();
     }
-    transfer_->on_stream_lost(*this, first);
+    transfer_->on_stream_lost(*this, first_reason);
   }
   // Returns how many chunks the rows of one disk read normally fill.
   [[nodiscard]] std::size_t chunks_per_row_batch() const {
@@ -401,12 +402,12 @@ inline void OutgoingSnapshotStream::start(const std::string& addr, std::string o
 
 inline void OutgoingSnapshotStream::tick() {
   const char* failure_reason = nullptr;
-  bool overdue = false;
+  bool is_end_report_due = false;
   {
     const std::lock_guard lock(mutex_);
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
-      overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
+      is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (!is_offer_answered_) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
       if (late) failure_reason = "no answer to the offer";
@@ -417,7 +418,7 @@ inline void OutgoingSnapshotStream::tick() {
       unsent_chunks_.push_back({0, "", kFnv1aOffsetBasis, false});
     }
   }
-  if (overdue) return report_attempt_ended("it broke");
+  if (is_end_report_due) return report_attempt_ended("it broke");
   failure_reason != nullptr ? abort_call(failure_reason) : write_next_chunk();
 }
 
@@ -469,33 +470,33 @@ inline void OutgoingSnapshotStream::write_next_chunk() {
 
 // Continues with the next chunk. A failed write needs no handling, because the read fails, too.
 inline void OutgoingSnapshotStream::on_write_done(bool) {
-  bool last = false;
+  bool should_release_ref = false;
   {
     const std::lock_guard lock(mutex_);
     is_writing_ = false;
-    last = has_read_failed_;
+    should_release_ref = has_read_failed_;
   }
-  last ? release_ref() : write_next_chunk();
+  should_release_ref ? release_ref() : write_next_chunk();
 }
 
 // Handles a kContinue reply. Returns false if it acknowledges a chunk that was not sent.
 inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& reply) {
-  bool first = false;
+  bool is_first_reply = false;
   bool has_progressed = false;
   {
     const std::lock_guard lock(mutex_);
     last_received_at_ms_ = core_->now_ms();
     if (reply.received_chunk > sent_chunk_count_) return false;
-    first = !std::exchange(is_offer_answered_, true);
-    if (first) last_queued_key_ = reply.after_key;
-    if (first) can_send_partial_chunks_ = reply.takes_partial_chunks;
+    is_first_reply = !std::exchange(is_offer_answered_, true);
+    if (is_first_reply) last_queued_key_ = reply.after_key;
+    if (is_first_reply) can_send_partial_chunks_ = reply.takes_partial_chunks;
     // Once the last chunk is acknowledged, count every reply as progress. Otherwise the transfer
     // could time out while the receiver installs the snapshot.
     has_progressed = reply.received_chunk > acknowledged_chunk_count_ ||
                      (are_all_rows_queued_ && chunks_in_flight() == 0);
     acknowledged_chunk_count_ = std::max(acknowledged_chunk_count_, reply.received_chunk);
   }
-  if (first) transfer_->record_resume_key(reply.after_key);
+  if (is_first_reply) transfer_->record_resume_key(reply.after_key);
   if (has_progressed) transfer_->record_progress();
   return true;
 }

@@ -100,17 +100,17 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   void on_hello_reply(const HelloReply& reply, std::uint64_t stream_token);
   void ensure_heartbeat_stream();
   void on_stream_lost() {
-    bool idle = false;
+    bool should_release_ref = false;
     {
       const std::lock_guard lock(peer_.mutex);
       has_read_failed_ = true;
       if (!ended_at_ms_) ended_at_ms_ = core_->now_ms();
       if (state_ == State::kUp && !is_end_reported_) peer_.link.on_disconnected(core_->now_ms());
-      idle = !is_writing_;
+      should_release_ref = !is_writing_;
     }
     core_->wake_timer();
     context_.TryCancel();  // ends a write that is still in progress
-    if (idle) release_ref();
+    if (should_release_ref) release_ref();
   }
   void report_stream_ended(const std::string& reason);
   // Schedules the next dial after this stream has ended. Returns whether the failure should be
@@ -157,9 +157,10 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
 };
 
 inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& candidates) {
-  const std::size_t max_frame = max_frame_size_bytes(core_->options.limits);
-  const auto channel = open_peer_channel(*core_, peer_.addr, candidates, context_,
-                                         make_channel_arguments(kMaxHelloSizeBytes, max_frame));
+  const std::size_t max_frame_bytes = max_frame_size_bytes(core_->options.limits);
+  const auto channel =
+      open_peer_channel(*core_, peer_.addr, candidates, context_,
+                        make_channel_arguments(kMaxHelloSizeBytes, max_frame_bytes));
   Frame frame;
   frame.hello = hello;
   frame.hello->to = peer_.id;
@@ -213,24 +214,24 @@ inline void OutgoingPeerStream::write_queued_frames() {
 // Writes the next frame. A failed write is ignored here, because the stream's pending read then
 // fails too.
 inline void OutgoingPeerStream::on_write_done(bool) {
-  bool last = false;
+  bool should_release_ref = false;
   {
     const std::lock_guard lock(peer_.mutex);
     is_writing_ = false;
-    last = has_read_failed_;
+    should_release_ref = has_read_failed_;
   }
-  last ? release_ref() : write_queued_frames();
+  should_release_ref ? release_ref() : write_queued_frames();
 }
 
 inline void OutgoingPeerStream::tick() {
   const std::uint64_t liveness_ms = core_->options.liveness_timeout_ms;
   const char* failure_reason = nullptr;
-  bool overdue = false;
+  bool is_end_report_due = false;
   {
     const std::lock_guard lock(peer_.mutex);
     const std::uint64_t now_ms = core_->now_ms();
     if (ended_at_ms_) {
-      overdue = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
+      is_end_report_due = now_ms - *ended_at_ms_ >= 2 * core_->tick_interval_ms;
     } else if (state_ != State::kUp) {
       const bool late = now_ms - began_at_ms_ > core_->options.rpc_timeout_ms;
       if (late) failure_reason = "no answer to the handshake";
@@ -246,7 +247,7 @@ inline void OutgoingPeerStream::tick() {
     peer_.link.tick(now_ms);
     if (core_->options.repeats_heartbeats) peer_.link.repeat_heartbeats(now_ms);
   }
-  if (overdue) return report_stream_ended("it broke");
+  if (is_end_report_due) return report_stream_ended("it broke");
   if (failure_reason != nullptr) return abort_call(failure_reason);
   ensure_heartbeat_stream();
   write_queued_frames();

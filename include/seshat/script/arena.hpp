@@ -171,10 +171,10 @@ class Arena {
 
   [[nodiscard]] Offset allocate_small(std::size_t size) {
     const std::size_t index = size_class_of(size);
-    Offset& free = allocator_state().small_free_lists[index];
-    if (free != 0) {
-      const Offset block = free;
-      free = free_block_at(block).next;
+    Offset& free_list_head = allocator_state().small_free_lists[index];
+    if (free_list_head != 0) {
+      const Offset block = free_list_head;
+      free_list_head = free_block_at(block).next;
       return block;
     }
     const std::size_t needed = size_class_bytes(index);
@@ -215,9 +215,9 @@ class Arena {
   // Frees a block that was allocated with this `size`.
   void deallocate(Offset block, std::size_t size) {
     if (size > kMaxSmallBlockBytes) return deallocate_large(block, allocated_size(size));
-    Offset& free = allocator_state().small_free_lists[size_class_of(size)];
-    free_block_at(block).next = free;
-    free = block;
+    Offset& free_list_head = allocator_state().small_free_lists[size_class_of(size)];
+    free_block_at(block).next = free_list_head;
+    free_list_head = block;
   }
 
   // Frees a large block. Merges it with adjacent free blocks and with the unused end of the arena.
@@ -301,24 +301,24 @@ inline ReservedRanges& reserved_ranges() {
 }  // namespace arena_detail
 
 inline bool Arena::try_reserve_address_space(std::size_t count) {
-  arena_detail::ReservedRanges& reserve = arena_detail::reserved_ranges();
-  const std::lock_guard lock(reserve.mutex);
-  while (reserve.base_addresses.size() < count) {
+  arena_detail::ReservedRanges& reserved = arena_detail::reserved_ranges();
+  const std::lock_guard lock(reserved.mutex);
+  while (reserved.base_addresses.size() < count) {
     char* const block = arena_detail::map_aligned_range();
     if (block == nullptr) return false;
-    reserve.base_addresses.push_back(block);
+    reserved.base_addresses.push_back(block);
   }
   return true;
 }
 
 inline Arena::Arena() {
-  arena_detail::ReservedRanges& reserve = arena_detail::reserved_ranges();
-  const std::lock_guard lock(reserve.mutex);
-  if (reserve.base_addresses.empty()) {
+  arena_detail::ReservedRanges& reserved = arena_detail::reserved_ranges();
+  const std::lock_guard lock(reserved.mutex);
+  if (reserved.base_addresses.empty()) {
     base_ = arena_detail::map_aligned_range();
   } else {
-    base_ = reserve.base_addresses.back();
-    reserve.base_addresses.pop_back();
+    base_ = reserved.base_addresses.back();
+    reserved.base_addresses.pop_back();
   }
   if (is_mapped()) clear();
 }
@@ -339,23 +339,23 @@ inline void* Arena::reallocate(void* block, std::size_t old_size, std::size_t si
     return nullptr;
   }
   if (block != nullptr && allocated_size(old_size) == allocated_size(size)) return block;
-  const Offset taken = allocate(size);
-  if (taken == 0) return block != nullptr && size <= old_size ? block : nullptr;
-  char* const moved = base_ + taken;
+  const Offset new_offset = allocate(size);
+  if (new_offset == 0) return block != nullptr && size <= old_size ? block : nullptr;
+  char* const new_block = base_ + new_offset;
   if (block != nullptr) {
-    std::memcpy(moved, block, std::min(old_size, size));
+    std::memcpy(new_block, block, std::min(old_size, size));
     deallocate(offset_of(block), old_size);
   }
-  return moved;
+  return new_block;
 }
 
 inline bool Arena::try_begin_script_region() {
-  AllocatorState& now = allocator_state();
-  if (now.end >= kScriptRegionOffset) return false;
+  AllocatorState& state = allocator_state();
+  if (state.end >= kScriptRegionOffset) return false;
   AllocatorState next;
-  next.interpreter_end = now.end;
+  next.interpreter_end = state.end;
   next.end = kScriptRegionOffset;
-  now = next;
+  state = next;
   peak_bytes_ = kScriptRegionOffset;
   return true;
 }

@@ -132,14 +132,14 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   const vm::HashChainStats chains = vm::measure_compiler_hash_chains(lua);
   if (chains.longest_chain_length == vm::HashChainStats::kMaxCountedLength)
     stop_script(lua, StopReason::kStepLimit);
-  const std::size_t taken =
+  const std::size_t piece_bytes =
       std::min(rest.size(), std::max(kMinPieceBytes, chains.bucket_count / 4));
-  charge_steps(
-      lua, chains.bucket_count / kBucketsPerStep + kStepsPerSourceByte * taken +
-               taken / kMinBytesPerIdentifier * hash_collision_steps(chains.longest_chain_length));
+  charge_steps(lua, chains.bucket_count / kBucketsPerStep + kStepsPerSourceByte * piece_bytes +
+                        piece_bytes / kMinBytesPerIdentifier *
+                            hash_collision_steps(chains.longest_chain_length));
   const char* const piece = rest.data();
-  rest.remove_prefix(taken);
-  *size = taken;
+  rest.remove_prefix(piece_bytes);
+  *size = piece_bytes;
   return piece;
 }
 
@@ -152,9 +152,9 @@ inline const char* read_source_piece(lua_State* lua, void* data, std::size_t* si
   // thus the memory that rewriting needs.
   constexpr std::size_t kStepsPerOperator = 100;
   const auto is_replaced = [](char c) { return kReplacedOperators.find(c) != std::string::npos; };
-  const auto operators = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
-  if (operators == 0) return std::nullopt;
-  charge_steps(lua, kStepsPerByte * text.size() + kStepsPerOperator * operators);
+  const auto operator_count = static_cast<std::size_t>(std::ranges::count_if(text, is_replaced));
+  if (operator_count == 0) return std::nullopt;
+  charge_steps(lua, kStepsPerByte * text.size() + kStepsPerOperator * operator_count);
   return rewrite_operators_as_calls(text);
 }
 
@@ -329,8 +329,8 @@ inline bool parse_and_push_integer(lua_State* lua, std::string_view text, int ba
   if (base == 16 && (text.starts_with("0x") || text.starts_with("0X"))) text.remove_prefix(2);
   std::uint64_t number = 0;
   const char* const end = text.data() + text.size();
-  const auto [stopped, error] = std::from_chars(text.data(), end, number, base);
-  if (error == std::errc::invalid_argument || stopped != end) return false;
+  const auto [parsed_end, error] = std::from_chars(text.data(), end, number, base);
+  if (error == std::errc::invalid_argument || parsed_end != end) return false;
   if (error == std::errc::result_out_of_range) {
     number = std::numeric_limits<std::uint64_t>::max();
   } else if (is_negative) {
@@ -380,29 +380,29 @@ inline constexpr int kResumeFailed = -1;
 
 // Resumes `thread` with the arguments at the top of the stack. Returns how many results were
 // pushed. On failure, pushes the error and returns kResumeFailed.
-inline int resume_with_arguments(lua_State* lua, lua_State* thread, int arguments) {
+inline int resume_with_arguments(lua_State* lua, lua_State* thread, int argument_count) {
   if (std::string_view(coroutine_status_name(lua, thread)) != "suspended") {
     lua_pushfstring(lua, "cannot resume %s coroutine", coroutine_status_name(lua, thread));
     return kResumeFailed;
   }
-  if (lua_checkstack(thread, arguments) == 0) raise_error(lua, "too many arguments to resume");
+  if (lua_checkstack(thread, argument_count) == 0) raise_error(lua, "too many arguments to resume");
   Runtime& runtime = Runtime::from_lua_state(lua);
-  charge_steps(lua, 32 + static_cast<std::uint64_t>(arguments));
-  lua_xmove(lua, thread, arguments);
+  charge_steps(lua, 32 + static_cast<std::uint64_t>(argument_count));
+  lua_xmove(lua, thread, argument_count);
   lua_setlevel(lua, thread);
   runtime.set_current_thread(thread);
-  const int status = lua_resume(thread, arguments);
+  const int status = lua_resume(thread, argument_count);
   runtime.set_current_thread(lua);
   enforce_limits_after_pcall(lua, status != 0 && status != LUA_YIELD);
   if (status != 0 && status != LUA_YIELD) {
     lua_xmove(thread, lua, 1);
     return kResumeFailed;
   }
-  const int results = lua_gettop(thread);
-  charge_steps(lua, static_cast<std::uint64_t>(results));
-  if (lua_checkstack(lua, results + 1) == 0) raise_error(lua, "too many results to resume");
-  lua_xmove(thread, lua, results);
-  return results;
+  const int result_count = lua_gettop(thread);
+  charge_steps(lua, static_cast<std::uint64_t>(result_count));
+  if (lua_checkstack(lua, result_count + 1) == 0) raise_error(lua, "too many results to resume");
+  lua_xmove(thread, lua, result_count);
+  return result_count;
 }
 
 // Implements coroutine.create(). Charges some instructions to the work limit in advance. Otherwise
@@ -425,18 +425,18 @@ inline int create_coroutine(lua_State* lua) {
 inline int resume_coroutine(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, 1);
   luaL_argcheck(lua, thread != nullptr, 1, "coroutine expected");
-  const int results = resume_with_arguments(lua, thread, lua_gettop(lua) - 1);
-  lua_pushboolean(lua, results == kResumeFailed ? 0 : 1);
-  lua_insert(lua, results == kResumeFailed ? -2 : -(results + 1));
-  return results == kResumeFailed ? 2 : results + 1;
+  const int result_count = resume_with_arguments(lua, thread, lua_gettop(lua) - 1);
+  lua_pushboolean(lua, result_count == kResumeFailed ? 0 : 1);
+  lua_insert(lua, result_count == kResumeFailed ? -2 : -(result_count + 1));
+  return result_count == kResumeFailed ? 2 : result_count + 1;
 }
 
 // Implements the function that coroutine.wrap() returns: resumes the coroutine and rethrows its
 // errors.
 inline int resume_wrapped_coroutine(lua_State* lua) {
   lua_State* const thread = lua_tothread(lua, lua_upvalueindex(1));
-  const int results = resume_with_arguments(lua, thread, lua_gettop(lua));
-  if (results != kResumeFailed) return results;
+  const int result_count = resume_with_arguments(lua, thread, lua_gettop(lua));
+  if (result_count != kResumeFailed) return result_count;
   if (lua_isstring(lua, -1) != 0) {
     luaL_where(lua, 1);
     lua_insert(lua, -2);

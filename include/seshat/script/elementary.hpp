@@ -46,8 +46,8 @@ inline DoubleDouble operator-(DoubleDouble a) { return {-a.high, -a.low}; }
 inline DoubleDouble operator+(DoubleDouble a, DoubleDouble b) {
   const DoubleDouble sum = exact_sum(a.high, b.high);
   const DoubleDouble low_sum = exact_sum(a.low, b.low);
-  const DoubleDouble both = fast_two_sum(sum.high, sum.low + low_sum.high);
-  return fast_two_sum(both.high, both.low + low_sum.low);
+  const DoubleDouble partial_sum = fast_two_sum(sum.high, sum.low + low_sum.high);
+  return fast_two_sum(partial_sum.high, partial_sum.low + low_sum.low);
 }
 inline DoubleDouble operator-(DoubleDouble a, DoubleDouble b) { return a + -b; }
 inline DoubleDouble operator*(DoubleDouble a, DoubleDouble b) {
@@ -129,9 +129,9 @@ inline DoubleDouble double_double_log(double x) {
 template <std::size_t kFirst, std::size_t kTail>
 DoubleDouble evaluate_polynomial(DoubleDouble x, const std::array<DoubleDouble, kFirst>& first,
                                  const std::array<double, kTail>& tail) {
-  double small = 0;
-  for (std::size_t i = kTail; i-- > 0;) small = small * x.high + tail[i];
-  DoubleDouble sum{small, 0};
+  double tail_sum = 0;
+  for (std::size_t i = kTail; i-- > 0;) tail_sum = tail_sum * x.high + tail[i];
+  DoubleDouble sum{tail_sum, 0};
   for (std::size_t i = kFirst; i-- > 0;) sum = sum * x + first[i];
   return sum;
 }
@@ -310,8 +310,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
 
 [[nodiscard]] inline double atan2(double y, double x) {
   if (std::isnan(x) || std::isnan(y)) return kNan;
-  const bool is_left = std::signbit(x);
-  const bool is_below = std::signbit(y);
+  const bool is_x_negative = std::signbit(x);
+  const bool is_y_negative = std::signbit(y);
   x = std::abs(x);
   y = std::abs(y);
   if (std::isinf(x) || std::isinf(y)) {
@@ -325,8 +325,8 @@ inline DoubleDouble polar_angle(DoubleDouble x, DoubleDouble y) {
     const int scale = std::ilogb(std::max(x, y));
     angle = polar_angle({std::ldexp(x, -scale), 0}, {std::ldexp(y, -scale), 0});
   }
-  if (is_left) angle = kHalfPi + kHalfPi - angle;
-  return is_below ? -angle.to_double() : angle.to_double();
+  if (is_x_negative) angle = kHalfPi + kHalfPi - angle;
+  return is_y_negative ? -angle.to_double() : angle.to_double();
 }
 
 [[nodiscard]] inline double asin(double x) {

@@ -97,7 +97,7 @@ class Interpreter {
 
   // Runs a script and appends its reply, which may be an error. If the script is stopped, returns
   // the reason and appends nothing.
-  [[nodiscard]] StopReason run(const ScriptCall& script, const Limits& limits, ScriptHost& commands,
+  [[nodiscard]] StopReason run(const ScriptCall& script, const Limits& limits, ScriptHost& host,
                                resp::Writer& reply);
   // Returns the cost of the last run() in steps (simple Lua instructions). Compiling is not
   // counted.
@@ -141,15 +141,15 @@ class Interpreter {
   // attempt, which runs the script as a read. The mark is lost when the script is evicted from the
   // cache.
   void record_script_write(const ScriptCall& script) {
-    const auto known = script_cache_.find(cache_key(script));
-    if (known != script_cache_.end())
-      known->second.writing_functions.emplace(script.function_name.value_or(""));
+    const auto cached = script_cache_.find(cache_key(script));
+    if (cached != script_cache_.end())
+      cached->second.writing_functions.emplace(script.function_name.value_or(""));
   }
   // Returns whether record_script_write() has recorded a write by this script or function.
   [[nodiscard]] bool is_known_to_write(const ScriptCall& script) const {
-    const auto known = script_cache_.find(cache_key(script));
-    return known != script_cache_.end() &&
-           known->second.writing_functions.contains(script.function_name.value_or(""));
+    const auto cached = script_cache_.find(cache_key(script));
+    return cached != script_cache_.end() &&
+           cached->second.writing_functions.contains(script.function_name.value_or(""));
   }
 
  private:
@@ -170,9 +170,10 @@ class Interpreter {
                        script.function_name ? 'l' : 's'}
         .append(script.sha1);
   }
-  // Returns how many steps have been used. `given` is the initial step budget.
-  [[nodiscard]] std::uint64_t steps_used_of_budget(std::int64_t given) const {
-    return static_cast<std::uint64_t>(given - std::max<std::int64_t>(runtime_.steps_left(), 0));
+  // Returns how many steps have been used. `initial_steps` is the initial step budget.
+  [[nodiscard]] std::uint64_t steps_used_of_budget(std::int64_t initial_steps) const {
+    return static_cast<std::uint64_t>(initial_steps -
+                                      std::max<std::int64_t>(runtime_.steps_left(), 0));
   }
   // Creates a Lua state for the selected cluster version, and returns an image of its memory.
   [[nodiscard]] Arena::Image create_initial_image();
@@ -181,7 +182,8 @@ class Interpreter {
   // not cached. The returned pointer is valid until compile_or_load_cached() is called again. On
   // failure, appends an error to `reply` and returns null.
   [[nodiscard]] const LoadedLibrary* compile_or_load_cached(const ScriptCall& script,
-                                                            bool is_urgent, resp::Writer& reply);
+                                                            bool must_finish_quickly,
+                                                            resp::Writer& reply);
   [[nodiscard]] bool compile_body(const ScriptCall& script, std::int64_t steps,
                                   resp::Writer& reply);
   // Runs the compiled library, so that it registers its functions. Returns false after an error.
@@ -443,20 +445,20 @@ inline void Interpreter::collect_garbage() {
 // ---- Compiling ----------------------------------------------------------------------------------
 
 inline const Interpreter::LoadedLibrary* Interpreter::compile_or_load_cached(
-    const ScriptCall& script, bool is_urgent, resp::Writer& reply) {
+    const ScriptCall& script, bool must_finish_quickly, resp::Writer& reply) {
   const std::string id = cache_key(script);
-  const auto known = script_cache_.find(id);
-  if (known != script_cache_.end()) {
-    known->second.last_use_number = ++lru_clock_;
-    runtime_.arena.restore(known->second.image);
-    last_compile_result_ = {known->second.library.steps, true, true, false};
-    return &known->second.library;
+  const auto cached = script_cache_.find(id);
+  if (cached != script_cache_.end()) {
+    cached->second.last_use_number = ++lru_clock_;
+    runtime_.arena.restore(cached->second.image);
+    last_compile_result_ = {cached->second.library.steps, true, true, false};
+    return &cached->second.library;
   }
   last_loaded_library_ = {};
   runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.cluster_version)]);
   runtime_.arena.set_limit_bytes(kMaxCompileMemoryBytes);
   bool succeeded =
-      compile_body(script, is_urgent ? kMaxQuickCompileSteps : kMaxCompileSteps, reply);
+      compile_body(script, must_finish_quickly ? kMaxQuickCompileSteps : kMaxCompileSteps, reply);
   last_loaded_library_.needs_exact_metering = runtime_.has_allocated_large_string();
   if (succeeded && script.function_name) {
     succeeded = run_library_body(reply);
@@ -557,24 +559,24 @@ inline bool Interpreter::run_library_body(resp::Writer& reply) {
 
 // ---- Running ------------------------------------------------------------------------------------
 
-inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limits,
-                                   ScriptHost& commands, resp::Writer& reply) {
-  const std::size_t begin = reply.size();
+inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limits, ScriptHost& host,
+                                   resp::Writer& reply) {
+  const std::size_t reply_start = reply.size();
   used_steps_ = 0;
   max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.max_memory_bytes / 2);
-  const LoadedLibrary* const prepared =
+  const LoadedLibrary* const compiled =
       compile_or_load_cached(script, limits.must_finish_quickly, reply);
-  if (prepared == nullptr) {
+  if (compiled == nullptr) {
     if (!limits.must_finish_quickly || runtime_.stop_reason() == StopReason::kNone)
       return StopReason::kNone;
-    reply.cut_back(begin);
+    reply.cut_back(reply_start);
     return runtime_.stop_reason();
   }
   runtime_.arena.set_limit_bytes(limits.max_memory_bytes);
-  runtime_.host = &commands;
+  runtime_.host = &host;
   runtime_.script_id_for_errors = script.function_name.value_or(script.sha1);
   runtime_.begin_script(lua_, limits.max_steps, limits.seed);
-  if (prepared->needs_exact_metering) runtime_.enable_exact_metering();
+  if (compiled->needs_exact_metering) runtime_.enable_exact_metering();
   const std::size_t restored_bytes = runtime_.arena.used_bytes() - Arena::kScriptRegionOffset;
   (void)runtime_.try_spend_steps(kStepsToRestoreImage + restored_bytes / kBytesCopiedPerStep);
   interpreter_detail::RunArguments run{script, limits, reply};
@@ -583,9 +585,9 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
   if (!runtime_.sync_step_budget()) runtime_.set_stop_reason(StopReason::kStepLimit);
   used_steps_ = steps_used_of_budget(limits.max_steps);
   if (runtime_.stop_reason() != StopReason::kNone) {
-    reply.cut_back(begin);
+    reply.cut_back(reply_start);
   } else if (status != 0) {
-    reply.cut_back(begin);
+    reply.cut_back(reply_start);
     reply.error("ERR " +
                 (lua_isstring(lua_, -1) != 0 ? std::string(string_at(lua_, -1)) : "error"));
   }

@@ -123,7 +123,7 @@ class Encoder {
   // Returns the array length of the table at the top of the stack. Returns nullopt if the table
   // must be encoded as an object.
   [[nodiscard]] std::optional<int> table_size_if_array() {
-    double greatest = 0;
+    double max_index = 0;
     double count = 0;
     begin_table_traversal(lua_, -1);
     while (next_table_entry(lua_, -2)) {
@@ -134,17 +134,17 @@ class Encoder {
         lua_pop(lua_, 1);
         return std::nullopt;
       }
-      greatest = std::max(greatest, index);
+      max_index = std::max(max_index, index);
       ++count;
     }
     const bool is_sparse = settings_.sparse_array_ratio > 0 &&
-                           greatest > count * settings_.sparse_array_ratio &&
-                           greatest > settings_.always_dense_array_size;
+                           max_index > count * settings_.sparse_array_ratio &&
+                           max_index > settings_.always_dense_array_size;
     if (is_sparse && !settings_.encodes_sparse_array_as_object)
       raise_encode_error("excessively sparse array");
-    if (is_sparse || greatest == 0) return std::nullopt;
-    if (greatest > std::numeric_limits<int>::max()) stop_script(lua_, StopReason::kMemoryLimit);
-    return static_cast<int>(greatest);
+    if (is_sparse || max_index == 0) return std::nullopt;
+    if (max_index > std::numeric_limits<int>::max()) stop_script(lua_, StopReason::kMemoryLimit);
+    return static_cast<int>(max_index);
   }
 
   void append_table(int depth) {
@@ -237,14 +237,14 @@ class Decoder {
     return position < text_.size() ? text_[position] : '\0';
   }
 
-  [[noreturn]] void raise_unexpected_token(const char* what) {
+  [[noreturn]] void raise_unexpected_token(const char* expected) {
     constexpr std::array kTokenNames = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END",
                                         "T_STRING",    "T_NUMBER",  "T_BOOLEAN",   "T_BOOLEAN",
                                         "T_NULL",      "T_COLON",   "T_COMMA",     "T_END"};
     const char* const found = token_type_ == kErrorToken
                                   ? token_error_
                                   : kTokenNames.at(kTokenTypeCharacters.find(token_type_));
-    raise_error(lua_, "Expected %s but found %s at character %d", what, found,
+    raise_error(lua_, "Expected %s but found %s at character %d", expected, found,
                 static_cast<int>(token_offset_ + 1));
   }
 
@@ -403,9 +403,9 @@ class Decoder {
     if (error == std::errc::invalid_argument) return set_error_token("invalid number");
     const std::string_view digits(rest.data(), static_cast<std::size_t>(parsed_end - rest.data()));
     if (error == std::errc::result_out_of_range) {
-      const bool is_tiny = digits.find("e-") != digits.npos || digits.find("E-") != digits.npos ||
-                           digits.starts_with("0.");
-      number = is_tiny ? 0 : std::numeric_limits<double>::infinity();
+      const bool is_underflow = digits.find("e-") != digits.npos ||
+                                digits.find("E-") != digits.npos || digits.starts_with("0.");
+      number = is_underflow ? 0 : std::numeric_limits<double>::infinity();
     }
     charge_steps(lua_, 10 + digits.size());
     position_ = static_cast<std::size_t>(parsed_end - text_.data());

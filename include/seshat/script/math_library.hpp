@@ -55,8 +55,8 @@ inline double truncated_remainder(double number, double divisor) {
 
 inline int random(lua_State* lua) {
   constexpr std::uint32_t kMaxRandom = 0x7fffffff;
-  const std::uint32_t drawn = Runtime::from_lua_state(lua).random.next();
-  const double fraction = static_cast<double>(drawn % kMaxRandom) / kMaxRandom;
+  const std::uint32_t random_number = Runtime::from_lua_state(lua).random.next();
+  const double fraction = static_cast<double>(random_number % kMaxRandom) / kMaxRandom;
   if (lua_gettop(lua) == 0) {
     lua_pushnumber(lua, fraction);
     return 1;

@@ -51,8 +51,9 @@ inline void append_integer(StringBuilder& out, std::int64_t number) {
 
 inline void append_number(StringBuilder& out, double number) {
   const std::int64_t integer = truncate_to_int64(number);
-  const bool is_lowest = integer == std::numeric_limits<std::int64_t>::min();
-  if (static_cast<double>(integer) == number && !is_lowest) return append_integer(out, integer);
+  const bool is_out_of_range = integer == std::numeric_limits<std::int64_t>::min();
+  if (static_cast<double>(integer) == number && !is_out_of_range)
+    return append_integer(out, integer);
   const auto as_float = static_cast<float>(number);
   if (static_cast<double>(as_float) == number) {
     return append_tagged_number(out, 0xca, std::bit_cast<std::uint32_t>(as_float), 4);
@@ -74,13 +75,14 @@ inline void append_string(StringBuilder& out, std::string_view text) {
   out.append(text);
 }
 
-// Appends the header of an array or a map. `small` is the type byte to use for up to 15 elements,
-// and `large` for up to 65535.
-inline void append_container_header(StringBuilder& out, std::size_t count, std::uint8_t small,
-                                    std::uint8_t large) {
-  if (count <= 15) return append_tagged_number(out, static_cast<std::uint8_t>(small | count), 0, 0);
-  if (count <= 0xffff) return append_tagged_number(out, large, count, 2);
-  append_tagged_number(out, static_cast<std::uint8_t>(large + 1), count, 4);
+// Appends the header of an array or a map. `fix_type` is the type byte to use for up to 15 elements,
+// and `type_16` for up to 65535.
+inline void append_container_header(StringBuilder& out, std::size_t count, std::uint8_t fix_type,
+                                    std::uint8_t type_16) {
+  if (count <= 15)
+    return append_tagged_number(out, static_cast<std::uint8_t>(fix_type | count), 0, 0);
+  if (count <= 0xffff) return append_tagged_number(out, type_16, count, 2);
+  append_tagged_number(out, static_cast<std::uint8_t>(type_16 + 1), count, 4);
 }
 
 // The number of keys in a Lua table, and whether the table is an array.
@@ -93,17 +95,17 @@ struct TableShape {
 // array.
 [[nodiscard]] inline TableShape measure_table_shape(lua_State* lua) {
   TableShape shape;
-  double greatest = 0;
+  double max_index = 0;
   begin_table_traversal(lua, -1);
   while (next_table_entry(lua, -2)) {
     charge_steps(lua, 1);
     lua_pop(lua, 1);
     const double index = lua_type(lua, -1) == LUA_TNUMBER ? lua_tonumber(lua, -1) : 0;
     shape.is_array = shape.is_array && index > 0 && std::floor(index) == index;
-    greatest = std::max(greatest, index);
+    max_index = std::max(max_index, index);
     ++shape.key_count;
   }
-  shape.is_array = shape.is_array && greatest == static_cast<double>(shape.key_count);
+  shape.is_array = shape.is_array && max_index == static_cast<double>(shape.key_count);
   return shape;
 }
 
@@ -190,14 +192,14 @@ class Decoder {
           lua_, static_cast<double>(take_unsigned_integer(std::size_t{1} << (type - 0xcc))));
     }
     if (type >= 0xd0 && type <= 0xd3) return read_signed_integer(std::size_t{1} << (type - 0xd0));
-    read_non_integer_value(type);
+    read_other_value(type);
   }
   // Consumes and returns the next `size` bytes. Raises a Lua error if the input is too short.
   [[nodiscard]] std::string_view take_bytes(std::size_t size) {
     if (size > unread_input_.size()) raise_error(lua_, "Missing bytes in input.");
-    const std::string_view taken = unread_input_.substr(0, size);
+    const std::string_view bytes = unread_input_.substr(0, size);
     unread_input_.remove_prefix(size);
-    return taken;
+    return bytes;
   }
   // Reads a big-endian unsigned integer of `size` bytes.
   [[nodiscard]] std::uint64_t take_unsigned_integer(std::size_t size) {
@@ -211,7 +213,7 @@ class Decoder {
   }
   // Decodes the types that read_tagged_value() does not handle itself, such as nil, booleans and
   // floats.
-  void read_non_integer_value(std::uint8_t type) {
+  void read_other_value(std::uint8_t type) {
     switch (type) {
       case 0xc0:
         return lua_pushnil(lua_);

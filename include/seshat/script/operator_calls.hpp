@@ -174,13 +174,14 @@ class OperatorRewriter {
     const std::size_t begin = lexer_.token_begin();
     parse_factor();
     while (lexer_.token_equals("*") || lexer_.token_equals("/") || lexer_.token_equals("%")) {
-      const std::size_t at = lexer_.token_begin();
+      const std::size_t operator_at = lexer_.token_begin();
       lexer_.advance();
       const std::size_t right = lexer_.token_begin();
       parse_factor();
       const std::string_view divisor = source_.substr(right, lexer_.previous_token_end() - right);
-      if (source_[at] == '%' || (source_[at] == '/' && !is_nonzero_literal(divisor)))
-        replace_operator_with_call(begin, at);
+      if (source_[operator_at] == '%' ||
+          (source_[operator_at] == '/' && !is_nonzero_literal(divisor)))
+        replace_operator_with_call(begin, operator_at);
     }
     // If the expression now ends with an inserted call and the next statement begins with "(",
     // insert a semicolon. Otherwise Lua would join the two statements into a chained call, as in
@@ -196,12 +197,12 @@ class OperatorRewriter {
     }
     const std::size_t begin = lexer_.token_begin();
     parse_operand();
-    const std::size_t at = lexer_.token_begin();
+    const std::size_t operator_at = lexer_.token_begin();
     if (!accept_token("^")) return;
     enter_nesting_level();
     parse_factor();
     --nesting_depth_;
-    replace_operator_with_call(begin, at);
+    replace_operator_with_call(begin, operator_at);
   }
   void parse_operand() {
     const bool has_suffixes = lexer_.token_kind() == Kind::kName || lexer_.token_equals("(");
@@ -247,11 +248,11 @@ class OperatorRewriter {
     return text.size() < 20 && text.find_first_not_of("0123456789.") == text.npos &&
            text.find_first_of("123456789") != text.npos;
   }
-  // Turns an operator into a call. `at` is the operator's offset. The left operand starts at
+  // Turns an operator into a call. `operator_at` is the operator's offset. The left operand starts at
   // `begin`, and the right operand ends with the previous token.
-  void replace_operator_with_call(std::size_t begin, std::size_t at) {
-    add_edit(begin, EditKind::kCallOpening, source_[at]);
-    add_edit(at, EditKind::kComma);
+  void replace_operator_with_call(std::size_t begin, std::size_t operator_at) {
+    add_edit(begin, EditKind::kCallOpening, source_[operator_at]);
+    add_edit(operator_at, EditKind::kComma);
     add_edit(lexer_.previous_token_end(), EditKind::kCallClosing);
   }
   // Records an edit of the source at offset `at`. Several calls can begin at the same offset:

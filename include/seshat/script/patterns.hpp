@@ -54,14 +54,14 @@ class PatternMatcher {
     return static_cast<int>(count);
   }
 
-  // Pushes one capture of the last match onto the Lua stack. `number` is the capture's zero-based
+  // Pushes one capture of the last match onto the Lua stack. `capture_index` is the capture's zero-based
   // index.
-  void push_capture(std::size_t number, std::size_t from, std::size_t end) {
-    if (number >= capture_count_) {
-      if (number != 0) raise_error(lua_, "invalid capture index");
+  void push_capture(std::size_t capture_index, std::size_t from, std::size_t end) {
+    if (capture_index >= capture_count_) {
+      if (capture_index != 0) raise_error(lua_, "invalid capture index");
       return push_string(lua_, subject_.substr(from, end - from));
     }
-    const Capture& capture = captures_[number];
+    const Capture& capture = captures_[capture_index];
     if (capture.size == kUnfinishedCapture) raise_error(lua_, "unfinished capture");
     if (capture.size == kPositionCapture)
       return lua_pushnumber(lua_, static_cast<double>(capture.start_offset + 1));
@@ -118,9 +118,9 @@ class PatternMatcher {
       if (at == pattern_.size() || pattern_[at] != '[') {
         raise_error(lua_, "missing '[' after '%%f' in pattern");
       }
-      const std::size_t set = at;
-      at = find_pattern_item_end(set);
-      return match_frontier(from, set, at) ? kContinueMatching : kNoMatch;
+      const std::size_t set_begin = at;
+      at = find_pattern_item_end(set_begin);
+      return match_frontier(from, set_begin, at) ? kContinueMatching : kNoMatch;
     }
     const std::size_t item_end = find_pattern_item_end(at);
     const char quantifier = item_end < pattern_.size() ? pattern_[item_end] : '\0';
@@ -188,35 +188,37 @@ class PatternMatcher {
     const char opening = pattern_[at];
     const char closing = pattern_[at + 1];
     if (from >= subject_.size() || subject_[from] != opening) return kNoMatch;
-    std::size_t open = 1;
+    std::size_t depth = 1;
     for (std::size_t i = from + 1; i < subject_.size(); ++i) {
       charge_match_attempts();
       if (subject_[i] == closing) {
-        if (--open == 0) return i + 1;
+        if (--depth == 0) return i + 1;
       } else if (subject_[i] == opening) {
-        ++open;
+        ++depth;
       }
     }
     return kNoMatch;
   }
 
   [[nodiscard]] std::size_t match_back_reference(std::size_t from, char digit) {
-    const auto number = static_cast<std::size_t>(digit - '1');  // "%0" wraps, and fails below
-    if (number >= capture_count_ || captures_[number].size == kUnfinishedCapture)
+    const auto capture_index =
+        static_cast<std::size_t>(digit - '1');  // "%0" wraps, and fails below
+    if (capture_index >= capture_count_ || captures_[capture_index].size == kUnfinishedCapture)
       raise_error(lua_, "invalid capture index");
-    if (captures_[number].size == kPositionCapture) return kNoMatch;
+    if (captures_[capture_index].size == kPositionCapture) return kNoMatch;
     const std::string_view captured =
-        subject_.substr(captures_[number].start_offset, captures_[number].size);
+        subject_.substr(captures_[capture_index].start_offset, captures_[capture_index].size);
     charge_match_attempts(1 + captured.size() / kBytesCopiedPerStep);
     return subject_.substr(from).starts_with(captured) ? from + captured.size() : kNoMatch;
   }
 
   // Matches %f[set]. Returns true if the character at offset `from` is in the set and the previous
   // character is not. Both ends of the subject count as '\0'.
-  [[nodiscard]] bool match_frontier(std::size_t from, std::size_t set, std::size_t set_end) {
+  [[nodiscard]] bool match_frontier(std::size_t from, std::size_t set_begin, std::size_t set_end) {
     const char before = from == 0 ? '\0' : subject_[from - 1];
     const char after = from < subject_.size() ? subject_[from] : '\0';
-    return !is_in_character_set(before, set, set_end) && is_in_character_set(after, set, set_end);
+    return !is_in_character_set(before, set_begin, set_end) &&
+           is_in_character_set(after, set_begin, set_end);
   }
 
   // ---- Single characters

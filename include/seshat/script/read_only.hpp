@@ -38,12 +38,12 @@ inline int raise_read_only_error(lua_State* lua) { return luaL_error(lua, kReadO
 
 // Pushes metatable[part] of the read-only table at `index`. Returns false and pushes nothing if the
 // value at `index` is not a read-only table.
-[[nodiscard]] inline bool try_push_read_only_metafield(lua_State* lua, int index, int part) {
+[[nodiscard]] inline bool try_push_read_only_metafield(lua_State* lua, int index, int key) {
   if (lua_getmetatable(lua, index) == 0) return false;
   lua_rawgeti(lua, -1, kReadOnlyMarkerKey);
   const bool is_read_only = lua_tocfunction(lua, -1) == &raise_read_only_error;
   lua_pop(lua, 1);
-  if (is_read_only) lua_rawgeti(lua, -1, part);
+  if (is_read_only) lua_rawgeti(lua, -1, key);
   lua_remove(lua, is_read_only ? -2 : -1);
   return is_read_only;
 }
@@ -112,24 +112,24 @@ void replace_by_read_only_copy(lua_State* lua);
 inline void make_table_read_only(lua_State* lua) {
   const int table = lua_gettop(lua);
   move_entries_to_new_table(lua, table);
-  const int contents = lua_gettop(lua);
+  const int backing_table = lua_gettop(lua);
   lua_newtable(lua);
   const int metatable = lua_gettop(lua);
   if (lua_getmetatable(lua, table) != 0) {
     lua_pushvalue(lua, -1);
-    lua_setmetatable(lua, contents);
+    lua_setmetatable(lua, backing_table);
     replace_by_read_only_copy(lua);
     lua_rawseti(lua, metatable, kVisibleMetatableKey);
   }
-  const auto set = [&](int part, const char* event) {
+  const auto set_metafield = [&](int key, const char* event) {
     lua_pushvalue(lua, -1);
-    lua_rawseti(lua, metatable, part);
+    lua_rawseti(lua, metatable, key);
     lua_setfield(lua, metatable, event);
   };
   lua_pushcfunction(lua, &raise_read_only_error);
-  set(kReadOnlyMarkerKey, "__newindex");
-  lua_pushvalue(lua, contents);
-  set(kBackingTableKey, "__index");
+  set_metafield(kReadOnlyMarkerKey, "__newindex");
+  lua_pushvalue(lua, backing_table);
+  set_metafield(kBackingTableKey, "__index");
   lua_setmetatable(lua, table);
   lua_settop(lua, table);
 }

@@ -130,15 +130,15 @@ inline int protected_call(lua_State* lua) {
 // Implements redis.acl_check_cmd(), which tells whether the user may run a command.
 inline int acl_check_cmd(lua_State* lua) {
   constexpr std::uint64_t kStepsPerAclCheck = 200;
-  const ScriptHost* const commands = Runtime::from_lua_state(lua).host;
-  if (commands == nullptr) raise_error(lua, "commands can't be checked while a library is loaded");
+  const ScriptHost* const host = Runtime::from_lua_state(lua).host;
+  if (host == nullptr) raise_error(lua, "commands can't be checked while a library is loaded");
   CommandArguments arguments;
   if (const char* const problem = arguments.read_from_stack(lua)) {
     push_error_table(lua, problem);
     return lua_error(lua);
   }
   charge_steps(lua, kStepsPerAclCheck + 16 * arguments.words.size() + arguments.size_bytes);
-  const std::optional<bool> is_allowed = commands->is_command_allowed(arguments.words);
+  const std::optional<bool> is_allowed = host->is_command_allowed(arguments.words);
   if (!Runtime::from_lua_state(lua).sync_step_budget()) stop_script(lua, StopReason::kStepLimit);
   if (!is_allowed) raise_redis_error(lua, "Invalid command passed to redis.acl_check_cmd()");
   lua_pushboolean(lua, *is_allowed ? 1 : 0);
@@ -211,8 +211,8 @@ inline int log(lua_State* lua) {
     text += string_at(lua, i).substr(0, kMaxMessageBytes);
   }
   charge_steps(lua, 1000);
-  ScriptHost* const commands = Runtime::from_lua_state(lua).host;
-  if (commands != nullptr) commands->log(static_cast<int>(level), text);
+  ScriptHost* const host = Runtime::from_lua_state(lua).host;
+  if (host != nullptr) host->log(static_cast<int>(level), text);
   return 0;
 }
 
@@ -350,10 +350,10 @@ inline int register_function(lua_State* lua) {
     push_error_table(lua, kInvalidLibraryNameError);
     return lua_error(lua);
   }
-  const bool is_known = std::ranges::any_of(*functions, [&](const LibraryFunction& other) {
+  const bool is_duplicate = std::ranges::any_of(*functions, [&](const LibraryFunction& other) {
     return equals_ignoring_case(other.name, function.name);
   });
-  if (is_known) raise_redis_error(lua, "Function already exists in the library");
+  if (is_duplicate) raise_redis_error(lua, "Function already exists in the library");
   lua_rawgeti(lua, LUA_REGISTRYINDEX, kFunctionsRegistryIndex);
   push_string(lua, function.name);
   lua_pushvalue(lua, 2);
@@ -364,11 +364,11 @@ inline int register_function(lua_State* lua) {
 
 }  // namespace redis_library
 
-// Adds redis.register_function() to the table at `index` if `is_allowed` is true. Otherwise removes
+// Adds redis.register_function() to the table at `index` if `is_visible` is true. Otherwise removes
 // that function.
-inline void set_register_function_visible(lua_State* lua, int index, bool is_allowed) {
+inline void set_register_function_visible(lua_State* lua, int index, bool is_visible) {
   lua_pushliteral(lua, "register_function");
-  if (is_allowed) {
+  if (is_visible) {
     lua_pushcfunction(lua, &redis_library::register_function);
   } else {
     lua_pushnil(lua);

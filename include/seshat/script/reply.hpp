@@ -93,11 +93,11 @@ class RespToLuaConverter {
     unread_input_.remove_prefix(end + 2);
     return line;
   }
-  // Consumes and returns the contents of a bulk or verbatim string. `size` is the length field from
+  // Consumes and returns the contents of a bulk or verbatim string. `length_field` is the length field from
   // the string's header.
-  [[nodiscard]] std::string_view take_bulk_string(std::string_view size) {
+  [[nodiscard]] std::string_view take_bulk_string(std::string_view length_field) {
     const std::string_view text =
-        unread_input_.substr(0, static_cast<std::size_t>(parse_integer_or_zero(size)));
+        unread_input_.substr(0, static_cast<std::size_t>(parse_integer_or_zero(length_field)));
     unread_input_.remove_prefix(text.size() + 2);
     return text;
   }
@@ -122,11 +122,11 @@ class RespToLuaConverter {
   }
   // Reads a map or a set, and pushes {name = table}. Members of a set become keys with the value
   // true.
-  void push_map_or_set(const char* name, std::int64_t count, bool have_values) {
+  void push_map_or_set(const char* name, std::int64_t count, bool with_values) {
     lua_createtable(lua_, 0, static_cast<int>(count));
     for (std::int64_t i = 0; i < count; ++i) {
       push_next_value();
-      if (have_values) {
+      if (with_values) {
         push_next_value();
       } else {
         lua_pushboolean(lua_, 1);

@@ -87,7 +87,9 @@ class ScriptHost {
   }
   // Lets the host charge Redis commands to the script's work limit. Takes the number of steps that
   // the script has left, and returns the new number. Called before and after each command.
-  [[nodiscard]] virtual std::int64_t sync_step_budget(std::int64_t left) { return left; }
+  [[nodiscard]] virtual std::int64_t sync_step_budget(std::int64_t steps_left) {
+    return steps_left;
+  }
   // Writes a message of redis.log(). Levels range from 0 (debug) to 3 (warning).
   virtual void log(int /*level*/, std::string_view /*text*/) {}
 };
@@ -133,10 +135,11 @@ class TraversalCursors {
         cursors_, [&](const Cursor& cursor) { return cursor.table == table && cursor.key == key; });
   }
   void set_last_returned_key(const void* table, std::uint64_t key) {
-    const auto known =
+    const auto existing =
         std::ranges::find_if(cursors_, [&](const Cursor& cursor) { return cursor.table == table; });
-    Cursor& cursor =
-        known != cursors_.end() ? *known : cursors_[next_cursor_to_replace_++ % cursors_.size()];
+    Cursor& cursor = existing != cursors_.end()
+                         ? *existing
+                         : cursors_[next_cursor_to_replace_++ % cursors_.size()];
     cursor = {table, key};
   }
 
@@ -224,14 +227,15 @@ class Runtime {
   // while it is suspended.
   void set_current_thread(lua_State* thread) {
     current_thread_ = thread;
-    const bool counts_each = lua_gethookcount(thread) == 1;
-    if (lua_gethook(thread) != metering_hook || counts_each != is_metering_exact_)
+    const bool hooks_every_instruction = lua_gethookcount(thread) == 1;
+    if (lua_gethook(thread) != metering_hook || hooks_every_instruction != is_metering_exact_)
       schedule_metering_hook(thread);
   }
   // Chooses how many instructions `thread` runs before Lua next calls the metering hook.
   void schedule_metering_hook(lua_State* thread) {
-    const auto drawn = static_cast<int>(cost_sampling_rng_.next() % kMaxInstructionsBetweenHooks);
-    lua_sethook(thread, metering_hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + drawn);
+    const auto random_interval =
+        static_cast<int>(cost_sampling_rng_.next() % kMaxInstructionsBetweenHooks);
+    lua_sethook(thread, metering_hook, LUA_MASKCOUNT, is_metering_exact_ ? 1 : 2 + random_interval);
   }
   // Returns whether the caller should measure the cost of its operation this time. The result is
   // true once in kCallsPerCostSample calls on average. The choice depends on the script's seed, so
@@ -367,18 +371,18 @@ inline void enforce_limits_after_pcall(lua_State* lua, bool has_caught) {
   if (has_caught) charge_steps(lua, kStepsPerError);
 }
 
-// Returns the cost of searching a hash chain of `count` keys. Short chains are free.
-[[nodiscard]] inline std::uint64_t hash_collision_steps(std::size_t count) {
-  return count <= vm::kMaxUnchargedChainLength ? 0 : count;
+// Returns the cost of searching a hash chain of `chain_length` keys. Short chains are free.
+[[nodiscard]] inline std::uint64_t hash_collision_steps(std::size_t chain_length) {
+  return chain_length <= vm::kMaxUnchargedChainLength ? 0 : chain_length;
 }
 
 // Returns the cost of comparing a new string with the interned strings in its hash bucket.
 [[nodiscard]] inline std::uint64_t string_collision_steps(lua_State* lua, const vm::Value& text) {
   constexpr std::size_t kMaxUnchargedCollisions = 4;
-  const std::size_t count = vm::string_chain_length(lua, text);
-  const std::uint64_t each = 2 + Runtime::from_lua_state(lua).cache_miss_steps() +
-                             vm::string_length(text) / kBytesCopiedPerStep;
-  return count <= kMaxUnchargedCollisions ? 0 : count * each;
+  const std::size_t chain_length = vm::string_chain_length(lua, text);
+  const std::uint64_t steps_per_comparison = 2 + Runtime::from_lua_state(lua).cache_miss_steps() +
+                                             vm::string_length(text) / kBytesCopiedPerStep;
+  return chain_length <= kMaxUnchargedCollisions ? 0 : chain_length * steps_per_comparison;
 }
 
 // Returns the cost of `a < b` for strings. Each zero byte costs extra, because Lua splits the
@@ -499,9 +503,9 @@ class StringBuilder {
     charge_bytes(text.size());
     bytes_.append(text);
   }
-  void append(std::size_t times, char c) {
-    charge_bytes(times);
-    bytes_.append(times, c);
+  void append(std::size_t count, char c) {
+    charge_bytes(count);
+    bytes_.append(count, c);
   }
   void append(char c) { append(std::string_view(&c, 1)); }
   [[nodiscard]] std::string& bytes() { return bytes_; }
@@ -552,12 +556,12 @@ inline void charge_table_lookup(lua_State* lua, int index, int key_index) {
   if (!Runtime::from_lua_state(lua).should_sample_cost() || lua_isnil(lua, key_index)) return;
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
   lua_pushvalue(lua, key_index);
-  const std::size_t count = vm::key_chain_length(table, vm::stack_value_at(lua, -1));
+  const std::size_t chain_length = vm::key_chain_length(table, vm::stack_value_at(lua, -1));
   lua_pop(lua, 1);
   constexpr std::uint64_t kStepsPerLookup = 8;
   charge_steps(lua, Runtime::kCallsPerCostSample *
                         (kStepsPerLookup + Runtime::from_lua_state(lua).cache_miss_steps() +
-                         hash_collision_steps(count)));
+                         hash_collision_steps(chain_length)));
 }
 
 // Calls lua_next(), and charges for the lookup.
@@ -572,16 +576,16 @@ inline void raw_set_field(lua_State* lua, int index) {
   lua_rawset(lua, index);
 }
 
-// Charges the script for accessing table[first] to table[last]. `times` is the number of accesses
+// Charges the script for accessing table[first] to table[last]. `accesses_per_key` is the number of accesses
 // to each element. Call this function before the accesses.
 inline void charge_integer_key_lookups(lua_State* lua, int index, std::int64_t first,
-                                       std::int64_t last, std::uint64_t times = 1) {
+                                       std::int64_t last, std::uint64_t accesses_per_key = 1) {
   const auto& table = *static_cast<const vm::Table*>(lua_topointer(lua, index));
   if (std::size_t{1} << table.header.log2_hash_node_count <= vm::kMaxUnchargedChainLength) return;
   for (std::int64_t i = first; i <= last; ++i) {
     vm::LookupCostCounter lookups(lua);
     (void)lookups.probe_integer_key(table, i);
-    charge_steps(lua, 1 + times * lookups.steps());
+    charge_steps(lua, 1 + accesses_per_key * lookups.steps());
   }
 }
 

@@ -114,12 +114,12 @@ inline int reverse(lua_State* lua) {
 
 inline int repeat(lua_State* lua) {
   const std::string_view piece = string_argument(lua, 1);
-  const std::int64_t times = integer_argument(lua, 2);
+  const std::int64_t count = integer_argument(lua, 2);
   StringBuilder text(lua);
-  if (piece.size() == 1 && times > 0) {
-    text.append(static_cast<std::size_t>(times), piece[0]);
+  if (piece.size() == 1 && count > 0) {
+    text.append(static_cast<std::size_t>(count), piece[0]);
   } else if (!piece.empty()) {
-    for (std::int64_t i = 0; i < times; ++i) text.append(piece);
+    for (std::int64_t i = 0; i < count; ++i) text.append(piece);
   }
   return text.push_result();
 }
@@ -183,8 +183,8 @@ inline int match(lua_State* lua) { return find_or_match(lua, false); }
 inline int gmatch_next(lua_State* lua) {
   const std::string_view text = string_at(lua, lua_upvalueindex(1));
   PatternMatcher matcher(lua, text, string_at(lua, lua_upvalueindex(2)));
-  const double continues_at = lua_tonumber(lua, lua_upvalueindex(3));
-  for (auto from = static_cast<std::size_t>(continues_at); from <= text.size(); ++from) {
+  const double next_offset = lua_tonumber(lua, lua_upvalueindex(3));
+  for (auto from = static_cast<std::size_t>(next_offset); from <= text.size(); ++from) {
     const std::size_t end = matcher.match(from);
     if (end == PatternMatcher::kNoMatch) continue;
     lua_pushnumber(lua, static_cast<double>(end == from ? end + 1 : end));
@@ -311,30 +311,30 @@ struct FormatSpecifier {
 // Parses the specifier that follows a "%", and advances `rest` past the specifier.
 inline FormatSpecifier parse_format_specifier(lua_State* lua, std::string_view& rest) {
   constexpr std::string_view kFlagCharacters = "-+ #0";
-  const auto at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
+  const auto char_at = [&](std::size_t i) { return i < rest.size() ? rest[i] : '\0'; };
   std::size_t end = std::min(
       rest.substr(0, kFlagCharacters.size() + 1).find_first_not_of(kFlagCharacters), rest.size());
   if (end > kFlagCharacters.size()) raise_error(lua, "invalid format (repeated flags)");
   const auto skip_number = [&] {
-    for (int digits = 0; digits < 2 && is_digit(at(end)); ++digits) ++end;
+    for (int digits = 0; digits < 2 && is_digit(char_at(end)); ++digits) ++end;
   };
-  FormatSpecifier conversion;
+  FormatSpecifier specifier;
   skip_number();
-  if (at(end) == '.') {
-    conversion.has_precision = true;
+  if (char_at(end) == '.') {
+    specifier.has_precision = true;
     const std::size_t first = ++end;
     skip_number();
-    (void)std::from_chars(rest.data() + first, rest.data() + end, conversion.precision);
+    (void)std::from_chars(rest.data() + first, rest.data() + end, specifier.precision);
   }
-  if (is_digit(at(end))) raise_error(lua, "invalid format (width or precision too long)");
-  conversion.type = at(end);
-  const bool is_integer = std::string_view("diouxX").find(conversion.type) != rest.npos;
+  if (is_digit(char_at(end))) raise_error(lua, "invalid format (width or precision too long)");
+  specifier.type = char_at(end);
+  const bool is_integer = std::string_view("diouxX").find(specifier.type) != rest.npos;
   std::string format = "%" + std::string(rest.substr(0, end));
   if (is_integer) format += "ll";
-  format += conversion.type;
-  std::copy(format.begin(), format.end(), conversion.format.begin());
+  format += specifier.type;
+  std::copy(format.begin(), format.end(), specifier.format.begin());
   rest.remove_prefix(std::min(end + 1, rest.size()));
-  return conversion;
+  return specifier;
 }
 
 // Appends `text` as a quoted Lua string literal, for the format "%q".
@@ -356,26 +356,26 @@ inline void append_quoted(std::string_view text, StringBuilder& out) {
 // Formats `value` with snprintf() and appends the result. The output ends at the first '\0', as in
 // Lua 5.1.
 template <class Value>
-void append_with_snprintf(const FormatSpecifier& conversion, Value value, StringBuilder& out) {
+void append_with_snprintf(const FormatSpecifier& specifier, Value value, StringBuilder& out) {
   std::array<char, 512> printed{};  // "%99.99f" of the largest number has 409 characters
-  (void)std::snprintf(printed.data(), printed.size(), conversion.format.data(), value);
+  (void)std::snprintf(printed.data(), printed.size(), specifier.format.data(), value);
   out.append(std::string_view(printed.data()));
 }
 
 // Formats the Lua argument at `index` for one specifier of string.format(), such as "%d".
-inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& conversion, int index,
+inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& specifier, int index,
                                       StringBuilder& out) {
   // A "%s" without a precision copies strings of at least this size directly.
   constexpr std::size_t kMinBytesToBypassPrintf = 100;
   luaL_argcheck(lua, index <= lua_gettop(lua), index, "no value");
-  const char type = conversion.type;
+  const char type = specifier.type;
   const auto is_one_of = [&](std::string_view types) { return types.find(type) != types.npos; };
   if (type == 'c') {
-    append_with_snprintf(conversion, static_cast<int>(integer_argument(lua, index)), out);
+    append_with_snprintf(specifier, static_cast<int>(integer_argument(lua, index)), out);
   } else if (is_one_of("di")) {
-    append_with_snprintf<long long>(conversion, integer_argument(lua, index), out);
+    append_with_snprintf<long long>(specifier, integer_argument(lua, index), out);
   } else if (is_one_of("ouxX")) {
-    append_with_snprintf<unsigned long long>(conversion,
+    append_with_snprintf<unsigned long long>(specifier,
                                              truncate_to_uint64(luaL_checknumber(lua, index)), out);
   } else if (is_one_of("eEfgG")) {
     const double number = luaL_checknumber(lua, index);
@@ -383,14 +383,14 @@ inline void append_formatted_argument(lua_State* lua, const FormatSpecifier& con
     constexpr std::uint64_t kStepsPerDigit = 6;
     const int exponent = std::isnormal(number) ? std::ilogb(number) : 1000;
     charge_steps(lua, kStepsToFormatNumber +
-                          kStepsPerDigit * (conversion.precision + std::abs(exponent) / 3));
-    append_with_snprintf(conversion, with_canonical_nan(number), out);
+                          kStepsPerDigit * (specifier.precision + std::abs(exponent) / 3));
+    append_with_snprintf(specifier, with_canonical_nan(number), out);
   } else if (type == 'q') {
     append_quoted(string_argument(lua, index), out);
   } else if (type == 's') {
     const std::string_view text = string_argument(lua, index);
-    const bool is_verbatim = !conversion.has_precision && text.size() >= kMinBytesToBypassPrintf;
-    is_verbatim ? out.append(text) : append_with_snprintf(conversion, text.data(), out);
+    const bool is_verbatim = !specifier.has_precision && text.size() >= kMinBytesToBypassPrintf;
+    is_verbatim ? out.append(text) : append_with_snprintf(specifier, text.data(), out);
   } else {
     raise_error(lua, "invalid option '%%%c' to 'format'", type);
   }
@@ -401,9 +401,9 @@ inline int format(lua_State* lua) {
   StringBuilder out(lua);
   int index = 1;
   while (!rest.empty()) {
-    const std::size_t plain = std::min(rest.find('%'), rest.size());
-    out.append(rest.substr(0, plain));
-    rest.remove_prefix(plain);
+    const std::size_t literal_bytes = std::min(rest.find('%'), rest.size());
+    out.append(rest.substr(0, literal_bytes));
+    rest.remove_prefix(literal_bytes);
     if (rest.empty()) break;
     rest.remove_prefix(1);
     charge_steps(lua, 100);

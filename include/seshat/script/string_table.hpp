@@ -82,26 +82,27 @@ template <class Object>
   constexpr std::uint8_t kSweepStringsPhase = 2;
   vm::GlobalState& global = global_state_of(lua);
   if (global.collector_state == kSweepStringsPhase) return;
-  const std::span old(global.strings, static_cast<std::size_t>(global.string_bucket_count));
+  const std::span old_buckets(global.strings, static_cast<std::size_t>(global.string_bucket_count));
   global.strings = static_cast<vm::String**>(
       reallocate(lua, nullptr, 0, static_cast<std::size_t>(buckets) * sizeof(void*)));
   global.string_bucket_count = buckets;
   std::fill_n(global.strings, buckets, nullptr);
-  for (vm::String* chain : old) {
+  for (vm::String* chain : old_buckets) {
     while (chain != nullptr) {
       vm::String* const text = std::exchange(chain, chain->next);
       text->next = std::exchange(bucket_head(global, text->hash), text);
     }
   }
-  (void)reallocate(lua, old.data(), old.size_bytes(), 0);
+  (void)reallocate(lua, old_buckets.data(), old_buckets.size_bytes(), 0);
 }
 
 [[gnu::used]] inline vm::String* intern(lua_State* lua, const char* bytes, std::size_t size) {
   vm::GlobalState& global = global_state_of(lua);
   const std::string_view wanted(bytes, size);
-  const bool is_ours = global.allocate == &Runtime::allocate;
-  Runtime* const runtime = is_ours ? static_cast<Runtime*>(global.allocator_user_data) : nullptr;
-  const ClusterVersion version = is_ours ? runtime->cluster_version : ClusterVersion::k1_0;
+  const bool is_seshat_state = global.allocate == &Runtime::allocate;
+  Runtime* const runtime =
+      is_seshat_state ? static_cast<Runtime*>(global.allocator_user_data) : nullptr;
+  const ClusterVersion version = is_seshat_state ? runtime->cluster_version : ClusterVersion::k1_0;
   const std::uint32_t hash = hash_of(wanted, version);
   for (vm::String* text = bucket_head(global, hash); text != nullptr; text = text->next) {
     if (text->hash != hash ||

@@ -190,7 +190,7 @@ inline int pack(lua_State* lua) {
 // Unpacks and pushes a string for the format code "s" or "c". Returns the number of bytes consumed.
 // For "c0", the previously unpacked value is popped and used as the length.
 inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std::string_view rest,
-                                 int& results) {
+                                 int& result_count) {
   std::size_t size = format.value_size();
   if (format.format_code() == 's') {
     size = rest.find('\0');
@@ -199,19 +199,19 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format, std
       raise_error(lua, "unfinished string in data");
     }
     push_string(lua, rest.substr(0, size));
-    ++results;
+    ++result_count;
     return size + 1;
   }
   if (size == 0) {
-    if (results == 0 || lua_isnumber(lua, -1) == 0)
+    if (result_count == 0 || lua_isnumber(lua, -1) == 0)
       raise_error(lua, "format 'c0' needs a previous size");
     size = static_cast<std::size_t>(truncate_to_int64(lua_tonumber(lua, -1)));
     lua_pop(lua, 1);
-    --results;
+    --result_count;
     luaL_argcheck(lua, size <= rest.size(), 2, "data string too short");
   }
   push_string(lua, rest.substr(0, size));
-  ++results;
+  ++result_count;
   return size;
 }
 
@@ -221,7 +221,7 @@ inline int unpack(lua_State* lua) {
   const std::int64_t first = integer_argument(lua, 3, 1);
   luaL_argcheck(lua, first > 0, 3, "offset must be 1 or greater");
   std::size_t position = static_cast<std::size_t>(first - 1);
-  int results = 0;
+  int result_count = 0;
   while (format.read_next_format_code(position)) {
     position += format.padding();
     std::size_t size = format.value_size();
@@ -235,22 +235,22 @@ inline int unpack(lua_State* lua) {
     if (format.is_integer_format_code()) {
       const bool is_signed = format.format_code() >= 'a';
       lua_pushnumber(lua, integer_to_lua_number(number, size, is_signed));
-      ++results;
+      ++result_count;
     } else if (format.format_code() == 'f') {
       lua_pushnumber(lua, std::bit_cast<float>(static_cast<std::uint32_t>(number)));
-      ++results;
+      ++result_count;
     } else if (format.format_code() == 'd') {
       lua_pushnumber(lua, std::bit_cast<double>(number));
-      ++results;
+      ++result_count;
     } else if (format.format_code() == 'c' || format.format_code() == 's') {
-      size = unpack_string(lua, format, rest, results);
+      size = unpack_string(lua, format, rest, result_count);
     } else if (format.format_code() != 'x') {
       format.set_byte_order_or_alignment();
     }
     position += size;
   }
   lua_pushnumber(lua, static_cast<double>(position + 1));
-  return results + 1;
+  return result_count + 1;
 }
 
 inline int size(lua_State* lua) {

@@ -153,8 +153,9 @@ inline int for_each_array_element(lua_State* lua) {
 
 // Compares two values with `<`, for table.sort().
 inline int default_comparator(lua_State* lua) {
-  const bool are_texts = lua_type(lua, 1) == LUA_TSTRING && lua_type(lua, 2) == LUA_TSTRING;
-  if (are_texts) charge_steps(lua, steps_to_compare_strings(string_at(lua, 1), string_at(lua, 2)));
+  const bool are_strings = lua_type(lua, 1) == LUA_TSTRING && lua_type(lua, 2) == LUA_TSTRING;
+  if (are_strings)
+    charge_steps(lua, steps_to_compare_strings(string_at(lua, 1), string_at(lua, 2)));
   lua_pushboolean(lua, lua_lessthan(lua, 1, 2));
   return 1;
 }

@@ -279,19 +279,19 @@ struct HashChainStats {
 // keeps each function's constants in such a table. Must be called from the lua_Reader callback.
 [[nodiscard]] inline HashChainStats measure_compiler_hash_chains(lua_State* lua) {
   HashChainStats chains;
-  const auto follow = [&](const auto* next) {
+  const auto measure_chain = [&](const auto* next) {
     chains.longest_chain_length = std::max(
         chains.longest_chain_length, hash_chain_length(next, HashChainStats::kMaxCountedLength));
     ++chains.bucket_count;
   };
   const Thread& thread = *reinterpret_cast<const Thread*>(lua);
-  const auto texts = static_cast<std::size_t>(thread.global->string_bucket_count);
-  for (std::size_t i = 0; i < texts; ++i) follow(thread.global->strings[i]);
+  const auto string_bucket_count = static_cast<std::size_t>(thread.global->string_bucket_count);
+  for (std::size_t i = 0; i < string_bucket_count; ++i) measure_chain(thread.global->strings[i]);
   for (const Value* value = thread.base; value < thread.top; ++value) {
     if (value->type != LUA_TTABLE) continue;
     const Table& table = *reinterpret_cast<const Table*>(value->object);
     const std::size_t nodes = std::size_t{1} << table.header.log2_hash_node_count;
-    for (std::size_t i = 0; i < nodes; ++i) follow(table.nodes + i);
+    for (std::size_t i = 0; i < nodes; ++i) measure_chain(table.nodes + i);
   }
   return chains;
 }

@@ -134,7 +134,7 @@ namespace seshat::script {
   const vm::Frame frame(lua);
   const vm::Instruction current = frame.current_instruction();
   const vm::Instruction previous = frame.previous_instruction();
-  std::size_t count = 0;
+  std::size_t total_chain_length = 0;
   std::uint64_t steps = 0;
   if (previous.opcode() == vm::kConcat) {
     const vm::Value& concatenated = frame.register_value(previous.operand_a());
@@ -143,12 +143,14 @@ namespace seshat::script {
   const auto look_up = [&](const vm::Value& table, const vm::Value& key) {
     if (table.type != LUA_TTABLE) return;
     steps += 2 + Runtime::from_lua_state(lua).cache_miss_steps();
-    count += vm::key_chain_length(*reinterpret_cast<const vm::Table*>(table.object), key);
+    total_chain_length +=
+        vm::key_chain_length(*reinterpret_cast<const vm::Table*>(table.object), key);
   };
   switch (current.opcode()) {
     case vm::kGetGlobal:
     case vm::kSetGlobal:
-      count += vm::key_chain_length(frame.globals(), frame.constant(current.operand_bx()));
+      total_chain_length +=
+          vm::key_chain_length(frame.globals(), frame.constant(current.operand_bx()));
       break;
     case vm::kGetTable:
     case vm::kSelf:
@@ -162,7 +164,7 @@ namespace seshat::script {
     default:
       break;
   }
-  return steps + hash_collision_steps(count) + vm::implicit_lookup_steps(lua);
+  return steps + hash_collision_steps(total_chain_length) + vm::implicit_lookup_steps(lua);
 }
 
 // Implements Lua's count hook: charges the script for the instructions since the hook last ran.
@@ -170,11 +172,11 @@ inline void instruction_count_hook(lua_State* lua, lua_Debug* /*where*/) {
   Runtime& runtime = Runtime::from_lua_state(lua);
   const auto instructions = static_cast<std::uint64_t>(lua_gethookcount(lua));
   if (instructions == 1) {
-    const std::uint64_t collisions =
+    const std::uint64_t lookup_steps =
         runtime.should_sample_cost() ? Runtime::kCallsPerCostSample * instruction_lookup_steps(lua)
                                      : 0;
     constexpr std::uint64_t kStepsPerHookCall = 8;
-    return charge_steps(lua, kStepsPerHookCall + extra_instruction_steps(lua) + collisions);
+    return charge_steps(lua, kStepsPerHookCall + extra_instruction_steps(lua) + lookup_steps);
   }
   charge_steps(lua,
                instructions + Runtime::kMaxInstructionsBetweenHooks / 2 *

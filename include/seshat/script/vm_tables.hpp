@@ -95,19 +95,20 @@ class LookupCostCounter {
   }
 
  private:
-  // Adds the cost of searching a hash chain of length `keys`. Short chains are free.
-  void add_hash_chain_cost(std::size_t keys) {
-    steps_ += keys > kMaxUnchargedChainLength ? keys : 0;
+  // Adds the cost of searching a hash chain of length `chain_length`. Short chains are free.
+  void add_hash_chain_cost(std::size_t chain_length) {
+    steps_ += chain_length > kMaxUnchargedChainLength ? chain_length : 0;
   }
   // Returns table[key], or null if the value is nil. `key` must be a string or a nonzero number.
   const Value* find_table_value(const Table& table, const Value& key) {
     const HashNode* node =
         table.nodes + bucket_of(key, std::size_t{1} << table.header.log2_hash_node_count);
-    std::size_t keys = 0;
-    for (; node != nullptr && !(node->key.type == key.type && node->key.bits == key.bits); ++keys) {
+    std::size_t chain_length = 0;
+    for (; node != nullptr && !(node->key.type == key.type && node->key.bits == key.bits);
+         ++chain_length) {
       node = node->next;
     }
-    add_hash_chain_cost(keys);
+    add_hash_chain_cost(chain_length);
     return node != nullptr && node->value.type != LUA_TNIL ? &node->value : nullptr;
   }
   const Value* find_metamethod(const Value& value, const GcHeader* name) {
@@ -192,9 +193,9 @@ class LookupCostCounter {
     const HashNode& node = table.nodes[i];
     if (node.value.type == LUA_TNIL) continue;
     const double number = node.key.type == LUA_TNUMBER ? node.key.number : 0;
-    const bool moves_to_list =
+    const bool moves_to_array_part =
         number >= 1 && number <= table.array_size && number == static_cast<int>(number);
-    if (moves_to_list) continue;
+    if (moves_to_array_part) continue;
     const std::uint32_t length = ++chain_lengths[bucket_of(node.key, nodes)];
     steps += length > kMaxUnchargedChainLength ? length : 0;
   }

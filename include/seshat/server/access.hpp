@@ -155,18 +155,19 @@ class AccessControl {
     const acl::User& user = users.default_account().user;
     return !default_user_password.empty() || !user.accepts_any_password || !user.is_enabled;
   }
-  // Returns the account of `user` if `given` is a valid password for it. Returns null for a wrong
+  // Returns the account of `user` if `password` is a valid password for it. Returns null for a wrong
   // password, an unknown user or a disabled user. As in Redis, a user without a password accepts
   // any password, because some clients always send one. The password is hashed even for an unknown
   // user, so that the timing does not reveal which names exist.
-  [[nodiscard]] const Account* authenticate(std::string_view user, std::string_view given) const {
+  [[nodiscard]] const Account* authenticate(std::string_view user,
+                                            std::string_view password) const {
     static const acl::User kNobody;
     const Account* account = users.find(user);
-    bool is_accepted = (account == nullptr ? kNobody : account->user).accepts_password(given);
+    bool is_accepted = (account == nullptr ? kNobody : account->user).accepts_password(password);
     if (account == nullptr || !account->user.is_enabled) return nullptr;
     if (user == kDefaultUserName && !default_user_password.empty()) {
       const bool matches_acl_password = is_accepted && !account->user.accepts_any_password;
-      is_accepted = constant_time_equals(given, default_user_password) || matches_acl_password;
+      is_accepted = constant_time_equals(password, default_user_password) || matches_acl_password;
     }
     return is_accepted ? account : nullptr;
   }
@@ -179,12 +180,12 @@ class AccessControl {
   enum class PauseMode : std::uint8_t { kNone, kWrites, kAll };
   // Pauses clients. If a pause is already active, keeps the stricter mode and the later end time,
   // as in Redis.
-  void pause_clients(PauseMode what, std::uint64_t until_ms, std::uint64_t now_ms) {
+  void pause_clients(PauseMode mode, std::uint64_t until_ms, std::uint64_t now_ms) {
     if (are_clients_paused() && paused_until_ms_ > now_ms) {
-      what = std::max(what, pause_mode_);
+      mode = std::max(mode, pause_mode_);
       until_ms = std::max(until_ms, paused_until_ms_);
     }
-    pause_mode_ = what;
+    pause_mode_ = mode;
     paused_until_ms_ = until_ms;
   }
   void unpause_clients() { pause_mode_ = PauseMode::kNone; }

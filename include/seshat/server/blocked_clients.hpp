@@ -71,7 +71,7 @@ struct AwaitedKeys {
   bool takes_elements = true;  // the command consumes elements (BLPOP, but not XREAD)
   // A label shared by requests that compete for the same elements. Each data type and each stream
   // consumer group has its own label.
-  std::string consumer_group = {};
+  std::string competition_label = {};
   std::optional<std::string> destination = {};  // for BLMOVE: the key that gets the element
 };
 
@@ -89,9 +89,9 @@ class BlockedClients {
   // command may not have seen elements that arrived while it ran. That can happen to reads and
   // forwarded writes.
   void on_attempt_found_nothing(Id id, bool may_have_missed_key_change);
-  // Schedules the request to run again at time `ms`. Meant for an attempt that failed temporarily
+  // Schedules the request to run again at time `due_at_ms`. Meant for an attempt that failed temporarily
   // without changing any data.
-  void retry_at(Id id, std::uint64_t ms);
+  void retry_at(Id id, std::uint64_t due_at_ms);
   // Records that the request's keys have moved to `group`.
   void set_request_raft_group(Id id, GroupId group) {
     requests_.at(id).awaited.group = group;
@@ -148,17 +148,17 @@ class BlockedClients {
     std::optional<UnblockReason> unblock_reason = {};
     std::uint64_t due_at_ms = 0;  // time of the next timeout or retry; 0 if there is none
   };
-  // The requests that wait for one key, grouped by the fields `takes_elements` and `consumer_group`
+  // The requests that wait for one key, grouped by the fields `takes_elements` and `competition_label`
   // of AwaitedKeys. A request is not listed while its command is running.
   using WaitingRequestIds = std::map<std::pair<bool, std::string>, std::set<Id>>;
 
-  // Replaces the request's entry in deadlines_ with the time `ms`. If `ms` is 0, removes the entry.
-  void set_due_time(Id id, RequestState& waiting, std::uint64_t ms) {
-    if (waiting.due_at_ms != 0) deadlines_.erase({waiting.due_at_ms, id});
-    waiting.due_at_ms = ms;
-    if (ms != 0) deadlines_.emplace(ms, id);
+  // Replaces the request's entry in deadlines_ with the time `due_at_ms`. If `due_at_ms` is 0, removes the entry.
+  void set_due_time(Id id, RequestState& request_state, std::uint64_t due_at_ms) {
+    if (request_state.due_at_ms != 0) deadlines_.erase({request_state.due_at_ms, id});
+    request_state.due_at_ms = due_at_ms;
+    if (due_at_ms != 0) deadlines_.emplace(due_at_ms, id);
   }
-  void set_attempt_in_flight(Id id, RequestState& waiting, bool has_attempt_in_flight);
+  void set_attempt_in_flight(Id id, RequestState& request_state, bool has_attempt_in_flight);
   // Retries a blocked request, unless a retry is already in flight. `woken_for_key` is the key
   // whose change caused the retry, if any.
   void start_attempt(Id id, const std::optional<Key>& woken_for_key);
@@ -234,20 +234,21 @@ inline BlockedClients::Id BlockedClients::add(BlockedRequest& request, AwaitedKe
   const Id id = ++last_request_id_;
   last_redirect_state_by_group_.try_emplace(awaited.group);
   in_flight_request_ids_.insert(id);
-  RequestState& waiting =
+  RequestState& request_state =
       requests_.emplace(id, RequestState{&request, std::move(awaited)}).first->second;
-  if (waiting.awaited.deadline_ms) set_due_time(id, waiting, *waiting.awaited.deadline_ms);
+  if (request_state.awaited.deadline_ms)
+    set_due_time(id, request_state, *request_state.awaited.deadline_ms);
   return id;
 }
 
 // Marks a request as running or as waiting. Running requests are kept in in_flight_request_ids_,
 // and waiting ones in waiting_requests_by_key_. A request's keys may contain duplicates.
-inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
+inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& request_state,
                                                   bool has_attempt_in_flight) {
-  if (waiting.has_attempt_in_flight == has_attempt_in_flight) return;
-  waiting.has_attempt_in_flight = has_attempt_in_flight;
-  const AwaitedKeys& awaited = waiting.awaited;
-  const std::pair kind(awaited.takes_elements, awaited.consumer_group);
+  if (request_state.has_attempt_in_flight == has_attempt_in_flight) return;
+  request_state.has_attempt_in_flight = has_attempt_in_flight;
+  const AwaitedKeys& awaited = request_state.awaited;
+  const std::pair kind(awaited.takes_elements, awaited.competition_label);
   if (!has_attempt_in_flight) {
     in_flight_request_ids_.erase(id);
     for (const std::string& key : awaited.keys)
@@ -266,40 +267,41 @@ inline void BlockedClients::set_attempt_in_flight(Id id, RequestState& waiting,
 }
 
 inline void BlockedClients::on_attempt_found_nothing(Id id, bool may_have_missed_key_change) {
-  RequestState& waiting = requests_.at(id);
-  set_attempt_in_flight(id, waiting, false);
-  if (is_stopping_ && !waiting.unblock_reason)
-    waiting.unblock_reason = UnblockReason::kNodeStopping;
-  if (waiting.unblock_reason) return waiting.request->end_wait(*waiting.unblock_reason);
-  if (std::exchange(waiting.has_key_changed, false) && may_have_missed_key_change) {
+  RequestState& request_state = requests_.at(id);
+  set_attempt_in_flight(id, request_state, false);
+  if (is_stopping_ && !request_state.unblock_reason)
+    request_state.unblock_reason = UnblockReason::kNodeStopping;
+  if (request_state.unblock_reason)
+    return request_state.request->end_wait(*request_state.unblock_reason);
+  if (std::exchange(request_state.has_key_changed, false) && may_have_missed_key_change) {
     request_ids_to_retry_.push_back(id);
   } else {
-    waiting.woken_for_key.reset();
+    request_state.woken_for_key.reset();
   }
 }
 
-inline void BlockedClients::retry_at(Id id, std::uint64_t ms) {
+inline void BlockedClients::retry_at(Id id, std::uint64_t due_at_ms) {
   std::optional<Key> woken_for_key = requests_.at(id).woken_for_key;
   on_attempt_found_nothing(id, false);
   const auto found = requests_.find(id);
   if (found == requests_.end()) return;
   found->second.woken_for_key = std::move(woken_for_key);
-  const std::uint64_t until_ms = found->second.awaited.deadline_ms.value_or(ms);
-  set_due_time(id, found->second, std::min(ms, until_ms));
+  const std::uint64_t until_ms = found->second.awaited.deadline_ms.value_or(due_at_ms);
+  set_due_time(id, found->second, std::min(due_at_ms, until_ms));
 }
 
 inline void BlockedClients::remove(Id id, std::string_view reply, bool may_have_missed_key_change) {
   const auto found = requests_.find(id);
-  RequestState waiting = std::move(found->second);
+  RequestState request_state = std::move(found->second);
   requests_.erase(found);
-  set_due_time(id, waiting, 0);
-  set_attempt_in_flight(id, waiting, true);
+  set_due_time(id, request_state, 0);
+  set_attempt_in_flight(id, request_state, true);
   in_flight_request_ids_.erase(id);
-  if (!waiting.woken_for_key || !waiting.awaited.takes_elements) return;
-  const bool has_taken =
-      blocked_clients_detail::reply_has_element_from_key(reply, waiting.woken_for_key->second);
-  if (has_taken && !(may_have_missed_key_change && waiting.has_key_changed)) return;
-  keys_with_pending_wakeup_.push_back(*std::move(waiting.woken_for_key));
+  if (!request_state.woken_for_key || !request_state.awaited.takes_elements) return;
+  const bool has_taken_element = blocked_clients_detail::reply_has_element_from_key(
+      reply, request_state.woken_for_key->second);
+  if (has_taken_element && !(may_have_missed_key_change && request_state.has_key_changed)) return;
+  keys_with_pending_wakeup_.push_back(*std::move(request_state.woken_for_key));
 }
 
 inline void BlockedClients::unblock_request(Id id, UnblockReason why) {
@@ -315,9 +317,10 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken
   const auto found = requests_.find(id);
   if (found == requests_.end() || found->second.has_attempt_in_flight) return;
   set_attempt_in_flight(id, found->second, true);
-  std::optional<Key>& before = found->second.woken_for_key;
-  if (before && before != woken_for_key) keys_with_pending_wakeup_.push_back(*before);
-  before = woken_for_key;
+  std::optional<Key>& previous_key = found->second.woken_for_key;
+  if (previous_key && previous_key != woken_for_key)
+    keys_with_pending_wakeup_.push_back(*previous_key);
+  previous_key = woken_for_key;
   found->second.has_key_changed = false;
   has_woken_any_request_ = true;
   found->second.request->wake();
@@ -329,24 +332,24 @@ inline void BlockedClients::start_attempt(Id id, const std::optional<Key>& woken
 
 inline void BlockedClients::wake_waiters(const Key& key, std::uint64_t elements) {
   // Counts the requests that were already woken for `key`. Requests that compete for the same
-  // elements (equal AwaitedKeys::consumer_group) share one counter.
+  // elements (equal AwaitedKeys::competition_label) share one counter.
   std::map<std::string, std::uint64_t> woken_counts;
   for (const Id id : in_flight_request_ids_) {
-    RequestState& waiting = requests_.at(id);
-    const AwaitedKeys& awaited = waiting.awaited;
-    const bool awaits = awaited.database == key.first &&
-                        std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
-    waiting.has_key_changed = waiting.has_key_changed || awaits;
-    if (waiting.woken_for_key == key) ++woken_counts[awaited.consumer_group];
+    RequestState& request_state = requests_.at(id);
+    const AwaitedKeys& awaited = request_state.awaited;
+    const bool awaits_key = awaited.database == key.first &&
+                            std::ranges::find(awaited.keys, key.second) != awaited.keys.end();
+    request_state.has_key_changed = request_state.has_key_changed || awaits_key;
+    if (request_state.woken_for_key == key) ++woken_counts[awaited.competition_label];
   }
   const auto found = waiting_requests_by_key_.find(key);
   if (found == waiting_requests_by_key_.end()) return;
   std::vector<Id> chosen;
   for (const auto& [kind, ids] : found->second) {
-    const auto& [takes_elements, share] = kind;
-    const std::uint64_t left = elements - std::min(elements, woken_counts[share]);
+    const auto& [takes_elements, label] = kind;
+    const std::uint64_t unclaimed_count = elements - std::min(elements, woken_counts[label]);
     const auto count = static_cast<std::size_t>(
-        takes_elements ? std::min<std::uint64_t>(left, ids.size()) : ids.size());
+        takes_elements ? std::min<std::uint64_t>(unclaimed_count, ids.size()) : ids.size());
     std::copy_n(ids.begin(), count, std::back_inserter(chosen));
   }
   for (const Id id : chosen) start_attempt(id, key);
@@ -366,9 +369,9 @@ inline void BlockedClients::wake_oldest_waiter(const Key& key) {
 
 inline void BlockedClients::wake_all_in_group(GroupId group) {
   std::vector<Id> ids;
-  for (auto& [id, waiting] : requests_) {
-    if (waiting.awaited.group != group) continue;
-    waiting.has_key_changed = waiting.has_attempt_in_flight;
+  for (auto& [id, request_state] : requests_) {
+    if (request_state.awaited.group != group) continue;
+    request_state.has_key_changed = request_state.has_attempt_in_flight;
     ids.push_back(id);
   }
   for (const Id id : ids) start_attempt(id, std::nullopt);
@@ -388,15 +391,16 @@ inline void BlockedClients::stop() {
   is_stopping_ = true;
   std::vector<Id> ids;
   ids.reserve(requests_.size());
-  for (const auto& [id, waiting] : requests_) ids.push_back(id);
+  for (const auto& [id, request_state] : requests_) ids.push_back(id);
   for (const Id id : ids) unblock_request(id, UnblockReason::kNodeStopping);
 }
 
 inline void BlockedClients::redirect_waiters(GroupId group) {
   std::vector<Id> ids;
-  for (const auto& [id, waiting] : requests_) {
-    const bool is_idle = waiting.awaited.group == group && !waiting.has_attempt_in_flight;
-    if (is_idle && waiting.request->must_redirect()) ids.push_back(id);
+  for (const auto& [id, request_state] : requests_) {
+    const bool is_idle =
+        request_state.awaited.group == group && !request_state.has_attempt_in_flight;
+    if (is_idle && request_state.request->must_redirect()) ids.push_back(id);
   }
   for (const Id id : ids) unblock_request(id, UnblockReason::kRedirected);
 }
@@ -404,24 +408,25 @@ inline void BlockedClients::redirect_waiters(GroupId group) {
 inline void BlockedClients::handle_deadlines(std::uint64_t now_ms) {
   while (!deadlines_.empty() && deadlines_.begin()->first <= now_ms) {
     const Id id = deadlines_.begin()->second;
-    RequestState& waiting = requests_.at(id);
-    const std::optional<std::uint64_t> until_ms = waiting.awaited.deadline_ms;
+    RequestState& request_state = requests_.at(id);
+    const std::optional<std::uint64_t> until_ms = request_state.awaited.deadline_ms;
     const bool has_timed_out = until_ms && *until_ms <= now_ms;
-    set_due_time(id, waiting, has_timed_out ? 0 : until_ms.value_or(0));
+    set_due_time(id, request_state, has_timed_out ? 0 : until_ms.value_or(0));
     has_timed_out ? unblock_request(id, UnblockReason::kTimeout) : repeat_attempt(id);
   }
 }
 
 inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms) {
-  for (auto& [group, before] : last_redirect_state_by_group_) {
-    const std::array<bool, 2> now = {store.would_redirect_write(group, false),
-                                     store.would_redirect_write(group, true)};
-    const bool is_new = (now[0] && !before[0]) || (now[1] && !before[1]);
-    before = now;
-    if (is_new) redirect_waiters(group);
-    const ReadyKeys gained = store.key_change_tracker().take_ready_keys(group);
-    if (gained.all_keys_changed) wake_all_in_group(group);
-    for (const auto* entry : gained.sorted_by_fill_order())
+  for (auto& [group, redirected_before] : last_redirect_state_by_group_) {
+    const std::array<bool, 2> redirects_now = {store.would_redirect_write(group, false),
+                                               store.would_redirect_write(group, true)};
+    const bool has_begun_redirecting =
+        (redirects_now[0] && !redirected_before[0]) || (redirects_now[1] && !redirected_before[1]);
+    redirected_before = redirects_now;
+    if (has_begun_redirecting) redirect_waiters(group);
+    const ReadyKeys ready_keys = store.key_change_tracker().take_ready_keys(group);
+    if (ready_keys.all_keys_changed) wake_all_in_group(group);
+    for (const auto* entry : ready_keys.sorted_by_fill_order())
       wake_waiters(entry->first, entry->second.elements);
   }
   for (const Id id : std::exchange(request_ids_to_retry_, {})) repeat_attempt(id);

@@ -34,9 +34,10 @@ class ClientMemoryCounter {
   ClientMemoryCounter& operator=(const ClientMemoryCounter&) = delete;
 
   void set_size_bytes(std::size_t size_bytes) {
-    const std::uint64_t others = all_clients_bytes_.load(std::memory_order_relaxed) - size_bytes_;
+    const std::uint64_t other_clients_bytes =
+        all_clients_bytes_.load(std::memory_order_relaxed) - size_bytes_;
     size_bytes_ = size_bytes;
-    all_clients_bytes_.store(others + size_bytes, std::memory_order_relaxed);
+    all_clients_bytes_.store(other_clients_bytes + size_bytes, std::memory_order_relaxed);
   }
   [[nodiscard]] std::size_t size_bytes() const { return size_bytes_; }
 
@@ -92,12 +93,12 @@ struct Client final : ClientSocket {
   // Returns whether the unsent output is above the hard limit, or has been above the soft limit for
   // too long.
   [[nodiscard]] bool exceeds_output_limit(const OutputBufferLimit& limit, std::uint64_t now_ms) {
-    const std::uint64_t waiting_bytes = connection.output_bytes() + send_buffer_bytes +
-                                        (shared_message ? shared_message->size() : 0);
-    const bool is_over_soft = limit.soft_bytes != 0 && waiting_bytes > limit.soft_bytes;
+    const std::uint64_t unsent_bytes = connection.output_bytes() + send_buffer_bytes +
+                                       (shared_message ? shared_message->size() : 0);
+    const bool is_over_soft = limit.soft_bytes != 0 && unsent_bytes > limit.soft_bytes;
     if (!is_over_soft) over_soft_limit_since_ms = 0;
     if (is_over_soft && over_soft_limit_since_ms == 0) over_soft_limit_since_ms = now_ms;
-    return (limit.hard_bytes != 0 && waiting_bytes > limit.hard_bytes) ||
+    return (limit.hard_bytes != 0 && unsent_bytes > limit.hard_bytes) ||
            (is_over_soft && now_ms - over_soft_limit_since_ms > limit.soft_secs * 1000);
   }
   // Returns whether the client's next requests must wait because too many replies are unsent.
@@ -129,12 +130,13 @@ struct Client final : ClientSocket {
   // while the client has too many requests in flight, so that TCP slows the client down. After QUIT
   // or a protocol error, input is still read, but discarded. If the node stopped reading, a client
   // that sends all requests before it reads any reply could hang.
-  [[nodiscard]] bool try_begin_read(bool saves_memory) {
+  [[nodiscard]] bool try_begin_read(bool is_memory_scarce) {
     if (is_reading || is_closed || has_eof) return false;
-    const bool discards = is_lingering || connection.is_closing();
-    if (discards) input_begin = input_end;
-    if (!discards && !connection.can_process_input() && !should_read_while_blocked()) return false;
-    if (saves_memory && unconsumed_input().empty()) shrink_input_buffer(*this);
+    const bool discards_input = is_lingering || connection.is_closing();
+    if (discards_input) input_begin = input_end;
+    if (!discards_input && !connection.can_process_input() && !should_read_while_blocked())
+      return false;
+    if (is_memory_scarce && unconsumed_input().empty()) shrink_input_buffer(*this);
     reserve_input_space(*this);
     input_bytes = input.size();
     is_reading = true;
@@ -232,12 +234,12 @@ using ClientPtr = std::shared_ptr<Client>;
 }
 
 inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients,
-                                std::size_t max_clients, std::size_t blocked,
+                                std::size_t max_clients, std::size_t blocked_count,
                                 const ServerControl& server, std::string& out) {
   std::size_t input_bytes = 0;
   std::size_t output_bytes = 0;
   for (const auto& [id, client] : clients) {
-    if (client->connection.is_paused()) ++blocked;
+    if (client->connection.is_paused()) ++blocked_count;
     input_bytes = std::max(input_bytes, client->input_bytes);
     output_bytes =
         std::max(output_bytes, client->send_buffer_bytes + client->connection.output_bytes());
@@ -246,7 +248,7 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
   node_info::append_field(out, "maxclients", max_clients);
   node_info::append_field(out, "client_recent_max_input_buffer", input_bytes);
   node_info::append_field(out, "client_recent_max_output_buffer", output_bytes);
-  node_info::append_field(out, "blocked_clients", blocked);
+  node_info::append_field(out, "blocked_clients", blocked_count);
   node_info::append_field(out, "tracking_clients",
                           server.tracked_keys.tracking_client_ids().size());
 }

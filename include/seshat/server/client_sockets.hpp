@@ -46,10 +46,10 @@ namespace seshat {
 struct ClientListener {
   explicit ClientListener(asio::io_context& io) : acceptor(io), spare_socket_(io) {}
 
-  // Binds to the address. Clients can connect only after start_listening(). `key` names the setting
+  // Binds to the address. Clients can connect only after start_listening(). `setting_name` names the setting
   // that holds the address, for error messages.
   [[nodiscard]] Result<void> bind(const std::string& host, std::uint64_t port,
-                                  const std::string& key);
+                                  const std::string& setting_name);
   // Starts listening on the bound socket. Does nothing if no socket is bound.
   [[nodiscard]] Result<void> start_listening() {
     asio::error_code error;
@@ -347,14 +347,15 @@ inline void ClientSockets::poll_events(std::vector<SocketEvent>& events) {
                            sockets_being_read_.begin() + static_cast<std::ptrdiff_t>(count),
                            sockets_being_read_.end());
   sockets_being_read_.clear();
-  socket_poller_.take_ready_sockets([this](WatchedSocket& socket, const SocketReadiness& now) {
-    auto& client = static_cast<ClientSocket&>(socket);
-    client.is_readable = client.is_readable || now.is_readable;
-    client.is_readable_after_short_read =
-        client.is_readable_after_short_read || now.must_read_again;
-    if (now.is_writable && client.is_write_pending) continue_write(client);
-    if (client.is_readable) continue_read(client);
-  });
+  socket_poller_.take_ready_sockets(
+      [this](WatchedSocket& socket, const SocketReadiness& readiness) {
+        auto& client = static_cast<ClientSocket&>(socket);
+        client.is_readable = client.is_readable || readiness.is_readable;
+        client.is_readable_after_short_read =
+            client.is_readable_after_short_read || readiness.must_read_again;
+        if (readiness.is_writable && client.is_write_pending) continue_write(client);
+        if (client.is_readable) continue_read(client);
+      });
   events.insert(events.end(), std::make_move_iterator(completed_events_.begin()),
                 std::make_move_iterator(completed_events_.end()));
   completed_events_.clear();
@@ -383,8 +384,8 @@ inline void ClientSockets::handle_received_bytes(ClientSocket& client, std::size
   using Status = tls::Session::Status;
   const bool was_established = client.tls->is_established();
   std::size_t end = client.input_end;
-  const std::string_view sealed(client.input.data() + end, size);
-  const Status status = client.tls->decrypt(sealed, client.input, end);
+  const std::string_view ciphertext(client.input.data() + end, size);
+  const Status status = client.tls->decrypt(ciphertext, client.input, end);
   const std::size_t decrypted_bytes = end - client.input_end;
   if (decrypted_bytes > 0) return complete_read(client, {}, decrypted_bytes);
   if (status == Status::kClosed) return complete_read(client, asio::error::eof);
@@ -434,9 +435,9 @@ inline void ClientSockets::complete_write(ClientSocket& client, const asio::erro
 // ---- Accepting ----------------------------------------------------------------------------------
 
 inline Result<void> ClientListener::bind(const std::string& host, std::uint64_t port,
-                                         const std::string& key) {
+                                         const std::string& setting_name) {
   using Tcp = asio::ip::tcp;
-  address_description = key + " " + join_host_port(host, static_cast<std::uint16_t>(port));
+  address_description = setting_name + " " + join_host_port(host, static_cast<std::uint16_t>(port));
   asio::error_code error;
   Tcp::resolver resolver(acceptor.get_executor());
   const auto found = resolver.resolve(host, std::to_string(port), Tcp::resolver::passive, error);
@@ -459,7 +460,7 @@ struct ConnectionAddresses {
 // Returns the addresses of a connection, or nullopt if the client has already disconnected.
 [[nodiscard]] inline std::optional<ConnectionAddresses> addresses_of(
     const asio::ip::tcp::socket& socket) {
-  const auto text = [](const asio::ip::tcp::endpoint& endpoint) {
+  const auto format_endpoint = [](const asio::ip::tcp::endpoint& endpoint) {
     asio::ip::address address = endpoint.address();
     // Convert an IPv4-mapped address back to plain IPv4. Dual-stack ports report such addresses.
     if (address.is_v6() && address.to_v6().is_v4_mapped()) {
@@ -472,7 +473,7 @@ struct ConnectionAddresses {
   if (error) return std::nullopt;
   const asio::ip::tcp::endpoint local = socket.local_endpoint(error);
   if (error) return std::nullopt;
-  return ConnectionAddresses{text(peer), text(local)};
+  return ConnectionAddresses{format_endpoint(peer), format_endpoint(local)};
 }
 
 // Turns on TCP keepalive, so that the system detects dead clients. Redis does the same.

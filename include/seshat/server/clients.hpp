@@ -75,7 +75,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     const Logger& logger;
   };
 
-  Clients(Dependencies environment, const Config& config);
+  Clients(Dependencies dependencies, const Config& config);
   ~Clients() override;
   Clients(const Clients&) = delete;
   Clients& operator=(const Clients&) = delete;
@@ -101,10 +101,10 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void refresh_permissions();
 
   // ---- Iterations of the event loop
-  void accept(ClientListener& listener, bool by_tls, asio::error_code& error);
+  void accept(ClientListener& listener, bool uses_tls, asio::error_code& error);
   // Executes requests of the program that embeds the server.
-  void execute_in_process(std::string requests, InProcessClients::ReplyCallback answer) {
-    in_process_clients_.submit_requests(std::move(requests), resp_limits_, std::move(answer));
+  void execute_in_process(std::string requests, InProcessClients::ReplyCallback on_replies) {
+    in_process_clients_.submit_requests(std::move(requests), resp_limits_, std::move(on_replies));
   }
   [[nodiscard]] RemoteReadHandler& remote_reader() { return remote_read_executor_; }
   void process_socket_events() { io_threads_.serve_loop_sockets(); }
@@ -187,11 +187,11 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
       return connection.session().has_sent_shutdown && connection.are_all_requests_answered() &&
              !client.has_unsent_output();
     };
-    const auto has_left = [this](const ClientPtr& client) {
+    const auto has_timed_out = [this](const ClientPtr& client) {
       return exceeds_shutdown_idle_timeout(*client);
     };
     return std::ranges::all_of(clients_, awaits_exit) &&
-           std::ranges::all_of(lingering_clients_, has_left) && in_process_clients_.is_idle();
+           std::ranges::all_of(lingering_clients_, has_timed_out) && in_process_clients_.is_idle();
   }
   // Stops the I/O threads. The event loop takes over their sockets.
   void stop_io_threads() {
@@ -234,7 +234,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   static constexpr std::uint64_t kAclUsersLoadTimeoutMs = 3000;
 
   // Accepting connections
-  void add_client(Tcp::socket socket, IoThread* thread, bool by_tls);
+  void add_client(Tcp::socket socket, IoThread* thread, bool uses_tls);
   void refuse_client(Tcp::socket socket, IoThread* thread, Session session, std::string_view why);
   void remove_from_unauthenticated(Client& client) {
     if (std::exchange(client.is_login_pending, false))
@@ -389,15 +389,15 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 // Bodies
 // =================================================================================================
 
-inline Clients::Clients(Dependencies environment, const Config& config)
-    : dependencies_(environment),
-      access_control_(environment.control.access),
+inline Clients::Clients(Dependencies dependencies, const Config& config)
+    : dependencies_(dependencies),
+      access_control_(dependencies.control.access),
       max_lingering_clients_(open_file_budget(config).closing_clients),
-      io_threads_(environment.loop, [this](SocketEvent& event) { handle_socket_event(event); }),
-      handshake_timer_(environment.loop),
-      unpause_timer_(environment.loop),
-      idle_check_timer_(environment.loop),
-      blocked_request_timer_(environment.loop) {
+      io_threads_(dependencies.loop, [this](SocketEvent& event) { handle_socket_event(event); }),
+      handshake_timer_(dependencies.loop),
+      unpause_timer_(dependencies.loop),
+      idle_check_timer_(dependencies.loop),
+      blocked_request_timer_(dependencies.loop) {
   disconnects_on_unknown_outcome_ =
       config.client.on_unknown_outcome == Config::UnknownOutcomePolicy::kDisconnect;
   if (!dependencies_.store.has_loaded_acl_users()) {
@@ -435,14 +435,14 @@ inline void Clients::apply_config(const Config& config) {
 
 inline void Clients::on_acl_users_changed() {
   const bool is_waiting = access_control_.users.is_awaiting_cluster_users();
-  const bool is_known = !is_waiting || dependencies_.store.has_loaded_acl_users();
+  const bool are_users_loaded = !is_waiting || dependencies_.store.has_loaded_acl_users();
   ChangedUsers changed = dependencies_.store.take_changed_users();
   if (!changed.empty()) {
     access_control_.users.apply_cluster_user_changes(std::move(changed), all_commands());
     refresh_permissions();
   }
   if (!is_waiting) return;
-  if (is_known) {
+  if (are_users_loaded) {
     access_control_.users.mark_cluster_users_loaded();
     for (const ClientPtr& client : connected_clients())
       client->connection.recheck_login_after_acl_load();
@@ -450,9 +450,10 @@ inline void Clients::on_acl_users_changed() {
   if (access_control_.should_wait_for_leader || acl_users_load_deadline_ms_ == 0) {
     acl_users_load_deadline_ms_ = now_ms() + kAclUsersLoadTimeoutMs;
   }
-  const bool awaited = std::exchange(access_control_.should_wait_for_acl_users,
-                                     !is_known && now_ms() < acl_users_load_deadline_ms_);
-  if (awaited && !access_control_.should_wait_for_acl_users) resume_paused_clients();
+  const bool was_waiting_for_users =
+      std::exchange(access_control_.should_wait_for_acl_users,
+                    !are_users_loaded && now_ms() < acl_users_load_deadline_ms_);
+  if (was_waiting_for_users && !access_control_.should_wait_for_acl_users) resume_paused_clients();
 }
 
 inline void Clients::refresh_permissions() {
@@ -470,19 +471,19 @@ inline void Clients::refresh_permissions() {
 // Accepts the next client, or refuses it if no file descriptor is left. Descriptors can run out
 // before the client limit is reached. For example, a program that embeds the server may have opened
 // many files.
-inline void Clients::accept(ClientListener& listener, bool by_tls, asio::error_code& error) {
+inline void Clients::accept(ClientListener& listener, bool uses_tls, asio::error_code& error) {
   IoThread* thread = io_threads_.thread_for_new_client(clients_.size());
   Tcp::socket socket = listener.accept(io_threads_.io_context_for(thread), error);
-  if (!error) return add_client(std::move(socket), thread, by_tls);
+  if (!error) return add_client(std::move(socket), thread, uses_tls);
   if (!ClientListener::is_out_of_descriptors(error)) return;
-  const std::string text = by_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
+  const std::string text = uses_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
   if (!listener.refuse_next_client(text)) return;
   ++dependencies_.control.stats.connections_rejected;
   dependencies_.logger.warn("refused a client", {{"reason", error.message()}});
   error.clear();
 }
 
-inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tls) {
+inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool uses_tls) {
   ++dependencies_.control.stats.connections_received;
   const std::optional<ConnectionAddresses> addresses = addresses_of(socket);
   if (!addresses) return;  // the client has disconnected
@@ -499,32 +500,34 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* thread, bool by_tl
   session.connected_at_ms = session.last_active_at_ms = now_ms();
   const bool is_denied =
       access_control_.is_denied_by_protected_mode(session.address, session.local_address);
-  const bool makes_room = clients_.size() >= max_clients_ && !is_denied;
-  if (const auto id = makes_room ? unauthenticated_connections_.next_to_close() : std::nullopt) {
+  const bool must_make_room = clients_.size() >= max_clients_ && !is_denied;
+  if (const auto id =
+          must_make_room ? unauthenticated_connections_.next_to_close() : std::nullopt) {
     ++control().stats.connections_rejected;
     close(ClientPtr(clients_.at(*id)));
   }
   // Refuse the new client if there are too many clients or they use too much memory. Eviction alone
   // may not free enough, because an evicted client holds memory until its requests finish.
-  const bool too_many = clients_.size() >= max_clients_ || !is_under_client_memory_limit();
-  const bool refused = too_many || is_denied;
-  if (refused) ++dependencies_.control.stats.connections_rejected;
-  if (refused && !by_tls) {
+  const bool is_overloaded = clients_.size() >= max_clients_ || !is_under_client_memory_limit();
+  const bool must_refuse = is_overloaded || is_denied;
+  if (must_refuse) ++dependencies_.control.stats.connections_rejected;
+  if (must_refuse && !uses_tls) {
     return refuse_client(std::move(socket), thread, std::move(session),
-                         too_many ? kMaxClientsError : kProtectedModeError);
+                         is_overloaded ? kMaxClientsError : kProtectedModeError);
   }
   // If the node is overloaded, disconnect a TLS client without an error reply, as Redis does. The
   // reply would require an expensive handshake.
-  if (too_many || (refused && handshake_deadlines_.size() >= kMaxRefusedClientHandshakes)) return;
+  if (is_overloaded || (must_refuse && handshake_deadlines_.size() >= kMaxRefusedClientHandshakes))
+    return;
   connection_commands::reset_to_default_user(session, access_control_);
-  session.uses_tls = by_tls;
+  session.uses_tls = uses_tls;
   auto client = std::make_shared<Client>(std::move(socket), thread, *this, resp_limits_,
                                          std::move(session), memory_bytes_);
   client->last_io_at_ms = now_ms();
-  client->is_refused = refused;
+  client->is_refused = must_refuse;
   clients_.emplace(client->id(), client);
   if (thread != nullptr) thread->increment_client_count();
-  if (by_tls) start_tls_handshake(client);
+  if (uses_tls) start_tls_handshake(client);
   client->is_login_pending = !client->has_completed_login();
   if (client->is_login_pending) {
     unauthenticated_connections_.add(client->id(),
@@ -602,7 +605,7 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
 // Retries blocked requests, such as BLPOP, and sets the timer for their next deadline. Returns
 // whether any request was retried.
 inline bool Clients::serve_blocked_clients() {
-  const bool has_tried = blocked_clients_.run_wakeups_and_timeouts(dependencies_.store, now_ms());
+  const bool has_retried = blocked_clients_.run_wakeups_and_timeouts(dependencies_.store, now_ms());
   if (const auto due_ms = blocked_clients_.next_deadline_ms();
       due_ms != blocked_request_deadline_ms_) {
     blocked_request_deadline_ms_ = due_ms;
@@ -612,7 +615,7 @@ inline bool Clients::serve_blocked_clients() {
                                    [this] { blocked_request_deadline_ms_.reset(); });
     }
   }
-  return has_tried;
+  return has_retried;
 }
 
 inline void Clients::serve() {
@@ -631,9 +634,9 @@ inline void Clients::serve() {
 }
 
 inline void Clients::end_iteration() {
-  const bool has_tried = serve_blocked_clients();
+  const bool has_retried = serve_blocked_clients();
   invalidation_sender_.send_pending(dependencies_.store);
-  if (has_tried || !serve_queue_.empty()) dependencies_.loop.schedule_iteration();
+  if (has_retried || !serve_queue_.empty()) dependencies_.loop.schedule_iteration();
 }
 
 inline void Clients::serve(const ClientPtr& client) {
@@ -658,9 +661,9 @@ inline void Clients::serve(const ClientPtr& client) {
     return client->has_eof ? close(client) : begin_lingering_close(client);
   }
   if (!client->is_writing && !connection.peek_output().empty()) add_to_serve_queue(client);
-  const bool reads_more = client->is_waiting_for_output_drain || connection.needs_input() ||
-                          client->should_read_while_blocked();
-  if (is_closing || reads_more) return start_next_read(client);
+  const bool should_read_more = client->is_waiting_for_output_drain || connection.needs_input() ||
+                                client->should_read_while_blocked();
+  if (is_closing || should_read_more) return start_next_read(client);
   if (connection.can_process_input()) add_to_serve_queue(client);
 }
 
@@ -786,9 +789,9 @@ inline void Clients::evict_largest_clients() {
   std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
     return client->memory_counter.size_bytes() + client->connection.shared_message_bytes();
   });
-  const std::uint64_t enough_bytes = max_memory_bytes_ - max_memory_bytes_ / 16;
+  const std::uint64_t target_bytes = max_memory_bytes_ - max_memory_bytes_ / 16;
   for (const ClientPtr& client : clients) {
-    if (memory_bytes() <= enough_bytes) return;
+    if (memory_bytes() <= target_bytes) return;
     ++dependencies_.control.stats.clients_evicted;
     evict_client(client, "maxmemory-clients");
   }

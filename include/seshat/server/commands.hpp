@@ -71,17 +71,17 @@ CommandTable all_commands() {
   };
   const Command* command = server_detail::command_index().find(args[0]);
   if (command == nullptr) return refuse(command_docs::unknown_command_error(args));
-  const Command& named = *command;
-  const bool asks_for_help =
-      !named.subcommands.empty() && args.size() == 2 && equals_ignoring_case(args[1], "help");
-  if (!named.subcommands.empty() && args.size() > 1 && !asks_for_help) {
-    command = find_command(named.subcommands, args[1]);
+  const Command& top_level_command = *command;
+  const bool asks_for_help = !top_level_command.subcommands.empty() && args.size() == 2 &&
+                             equals_ignoring_case(args[1], "help");
+  if (!top_level_command.subcommands.empty() && args.size() > 1 && !asks_for_help) {
+    command = find_command(top_level_command.subcommands, args[1]);
     if (command == nullptr) return refuse(command_docs::unknown_subcommand_error(args));
   }
   if (!has_valid_arity(*command, args.size())) return refuse(wrong_arity_error(command->name));
   if (!session.authenticated && !command->has_flag(kNoAuth)) return refuse(kNoAuthError);
   if (asks_for_help) {
-    command_docs::write_help(named, reply);
+    command_docs::write_help(top_level_command, reply);
     return nullptr;
   }
   if (session.is_resp2_subscriber() &&

@@ -64,7 +64,7 @@ class Connection {
       if (can_process_input()) executor_.send_next_rdb_chunk();
       return 0;
     }
-    std::size_t used = 0;
+    std::size_t consumed_bytes = 0;
     needs_input_ = false;
     std::uint64_t now_us = server_control_.now_us();
     const std::uint64_t slice_ends_us = now_us + kTimeSliceUs;
@@ -73,16 +73,16 @@ class Connection {
       // serve other clients and check this client's memory use.
       if (reply_queue_.end_block_if_full() || now_us > slice_ends_us) break;
       parser_.set_trusted(session_.authenticated);
-      const resp::Status status = parser_.parse(input.substr(used));
+      const resp::Status status = parser_.parse(input.substr(consumed_bytes));
       if (status == resp::Status::kError) close_with_error(explain_parser_error(parser_.error()));
       if (status == resp::Status::kComplete && !try_handle_request(parser_.args(), now_us)) break;
-      used += parser_.consumed();
+      consumed_bytes += parser_.consumed();
       needs_input_ = status == resp::Status::kIncomplete;
       if (status != resp::Status::kComplete) break;
     }
     // A blocking command such as BLPOP can end the loop above before it has set `needs_input_`.
-    if (is_blocked() && used == input.size()) needs_input_ = true;
-    return used;
+    if (is_blocked() && consumed_bytes == input.size()) needs_input_ = true;
+    return consumed_bytes;
   }
   // Returns whether process_input() can process another request now.
   [[nodiscard]] bool can_process_input() const {
@@ -273,7 +273,7 @@ class Connection {
     ++server_control_.stats.commands_processed;
     // CLIENT REPLY may suppress this request's reply. If the reply queue is empty, the reply can go
     // straight to the output buffer. Save the buffer's size, so that the reply can be removed.
-    const bool is_direct = reply_queue_.empty();
+    const bool can_reply_directly = reply_queue_.empty();
     const std::size_t output_size = reply_queue_.output_buffer().size();
     is_executing_request_ = true;
     if (command != nullptr) {
@@ -284,7 +284,7 @@ class Connection {
     }
     const bool is_push_reply = command != nullptr && command->has_flag(kRepliesWithPush) &&
                                !session_.should_queue(*command);
-    if (is_direct && session_.is_reply_suppressed() && !is_push_reply) {
+    if (can_reply_directly && session_.is_reply_suppressed() && !is_push_reply) {
       reply_queue_.output_buffer().resize(output_size);
     }
     is_executing_request_ = false;
@@ -300,10 +300,11 @@ class Connection {
     const std::uint64_t began_us = now_us;
     if (server_control_.tracer.is_enabled() || session_.next_trace_id != 0)
       maybe_begin_trace(command);
-    const std::size_t waiting = reply_queue_.size();
+    const std::size_t queue_size_before = reply_queue_.size();
     const std::size_t output_size = reply_queue_.output_buffer().size();
     executor_.execute(command, args);
-    Request* queued_request = reply_queue_.size() > waiting ? &reply_queue_.back() : nullptr;
+    Request* queued_request =
+        reply_queue_.size() > queue_size_before ? &reply_queue_.back() : nullptr;
     if (queued_request != nullptr && queued_request->reply_receiver != nullptr)
       queued_request = &queued_request->reply_receiver->parent_request();
     if (queued_request != nullptr && !queued_request->is_complete) {

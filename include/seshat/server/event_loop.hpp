@@ -110,7 +110,7 @@ class EventLoop {
   // another thread is already in an iteration, that thread does the work instead. The caller must
   // hold no lock.
   void run_or_delegate_iteration() {
-    const bool has_more = iteration_lock_.run_or_delegate_to_holder([this] {
+    const bool has_more_work = iteration_lock_.run_or_delegate_to_holder([this] {
       if (!is_running_) return wake();
       record_iteration_start();
       owner_.handle_pending_work();
@@ -119,7 +119,7 @@ class EventLoop {
       // Wake the loop's thread, because only that thread checks whether the loop should exit.
       if (owner_.is_stopping()) schedule_iteration();
     });
-    if (has_more) wake();
+    if (has_more_work) wake();
   }
   // Schedules `work` on the loop's thread.
   template <class Work>
@@ -142,9 +142,9 @@ class EventLoop {
     };
   }
   [[nodiscard]] asio::io_context& io_context() { return io_; }
-  // Registers the poller of the sockets that serve_sockets() handles. `watch` must live until run()
+  // Registers the poller of the sockets that serve_sockets() handles. `poller` must live until run()
   // returns.
-  void set_socket_poller(const SocketPoller& watch) { socket_poller_ = &watch; }
+  void set_socket_poller(const SocketPoller& poller) { socket_poller_ = &poller; }
   // Returns the value that Owner::clock_ms() had when this iteration began.
   [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
   // Returns the time left until `due_ms`, or 0 if it has passed.

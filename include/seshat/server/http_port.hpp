@@ -49,9 +49,9 @@ struct BoundHttpEndpoint {
   const auto open_at = [&](std::uint16_t port,
                            const std::string& addr) -> Result<BoundHttpEndpoint> {
     ClientListener listener(context);
-    Result<void> done = listener.bind(address->host, port, "admin.http_addr");
-    if (done) done = listener.start_listening();
-    if (!done) return done.error();
+    Result<void> result = listener.bind(address->host, port, "admin.http_addr");
+    if (result) result = listener.start_listening();
+    if (!result) return result.error();
     options.listener_fd = listener.acceptor.release();
     auto endpoint = open_http_endpoint(options);
     if (!endpoint) return endpoint.error();

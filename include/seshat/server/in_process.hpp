@@ -32,9 +32,10 @@ class InProcessClients final : private ConnectionHost {
 
   explicit InProcessClients(ConnectionHost& server) : server_(server) {}
 
-  // Queues `requests`, which must be complete RESP requests. A later serve() calls `answer` with
+  // Queues `requests`, which must be complete RESP requests. A later serve() calls `on_replies` with
   // the replies.
-  void submit_requests(std::string&& requests, const resp::Limits& limits, ReplyCallback&& answer) {
+  void submit_requests(std::string&& requests, const resp::Limits& limits,
+                       ReplyCallback&& on_replies) {
     Session session;
     session.id = next_client_id_++;
     session.address = session.local_address = "127.0.0.1:0";
@@ -43,7 +44,7 @@ class InProcessClients final : private ConnectionHost {
     const std::uint64_t id = session.id;
     ConnectionHost& host = *this;
     clients_.try_emplace(id, host, limits, std::move(session), std::move(requests),
-                         std::move(answer));
+                         std::move(on_replies));
     ready_client_ids_.push_back(id);
   }
   // Executes queued requests. Runs each ReplyCallback once all of its replies are complete. Call
@@ -67,10 +68,10 @@ class InProcessClients final : private ConnectionHost {
   // The connection and buffers for one call of submit_requests().
   struct Client {
     Client(ConnectionHost& host, const resp::Limits& limits, Session session, std::string requests,
-           ReplyCallback to)
+           ReplyCallback callback)
         : connection(host, limits, std::move(session)),
           input(std::move(requests)),
-          on_replies(std::move(to)) {}
+          on_replies(std::move(callback)) {}
 
     Connection connection;
     std::string input;
@@ -93,10 +94,10 @@ class InProcessClients final : private ConnectionHost {
     }
     const bool has_ended = client.consumed_bytes == client.input.size() || connection.is_closing();
     if (!has_ended || !connection.are_all_requests_answered()) return;
-    const ReplyCallback answer = std::move(client.on_replies);
+    const ReplyCallback on_replies = std::move(client.on_replies);
     std::string replies = std::move(client.replies);
     clients_.erase(found);
-    answer(std::move(replies));
+    on_replies(std::move(replies));
   }
 
   [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }

@@ -69,11 +69,11 @@ class InvalidationSender {
     }
     // After a change of the shard map, a cached key may be in a shard that does not report changed
     // keys yet. So turn those reports on in every shard, and then invalidate all cached keys.
-    const auto reports = [&](GroupId shard) {
+    const auto try_start_key_tracking = [&](GroupId shard) {
       return store.key_change_tracker().start_tracking_changed_keys(shard);
     };
     if (last_seen_routing_epoch_ != store.routing_table().routing_epoch() &&
-        std::ranges::all_of(shards, reports)) {
+        std::ranges::all_of(shards, try_start_key_tracking)) {
       last_seen_routing_epoch_ = store.routing_table().routing_epoch();
       invalidate_all();
     }
@@ -120,52 +120,55 @@ class InvalidationSender {
       const ClientTracking& tracking = client->session().tracking;
       if (!tracking.is_on() || (tracking.mode == Mode::kBroadcast) != stale.is_prefix_match)
         continue;
-      const StaleKeys others =
+      const StaleKeys changed_by_others =
           tracking.skips_own_writes ? keys_changed_by_others(group, stale, id) : StaleKeys{};
-      if (!tracking.skips_own_writes || others.keys.size() == stale.keys.size()) {
+      if (!tracking.skips_own_writes || changed_by_others.keys.size() == stale.keys.size()) {
         send_or_hold_message(*client, &stale, texts);
         continue;
       }
       if (!stale.is_prefix_match) keys_to_track_again_.emplace_back(id, stale.keys.front().first);
       EncodedMessages own_texts;
-      if (!others.keys.empty()) send_or_hold_message(*client, &others, own_texts);
+      if (!changed_by_others.keys.empty())
+        send_or_hold_message(*client, &changed_by_others, own_texts);
     }
   }
   // Returns the keys in `stale` that the client has not changed itself, for NOLOOP.
   [[nodiscard]] StaleKeys keys_changed_by_others(GroupId group, const StaleKeys& stale,
                                                  std::uint64_t client) const {
-    StaleKeys others = stale;
-    std::erase_if(others.keys, [&](const auto& key) {
+    StaleKeys changed_by_others = stale;
+    std::erase_if(changed_by_others.keys, [&](const auto& key) {
       return tracked_keys_.did_client_write_log_entry(group, key.second, client);
     });
-    return others;
+    return changed_by_others;
   }
   // Sends an invalidation to `client` or to its REDIRECT target. A null `stale` invalidates all
   // keys. A RESP2 connection gets the message only if it is a REDIRECT target and has a
   // subscription.
   void send_or_hold_message(Connection& client, const StaleKeys* stale, EncodedMessages& texts) {
-    const std::uint64_t redirect = client.session().tracking.redirect_client_id;
-    Connection* const receiver = redirect == 0 ? &client : host_.connection_of(redirect);
+    const std::uint64_t redirect_client_id = client.session().tracking.redirect_client_id;
+    Connection* const receiver =
+        redirect_client_id == 0 ? &client : host_.connection_of(redirect_client_id);
     if (receiver == nullptr) {
       client.on_tracking_redirect_broken();
       return host_.schedule_connection(client.session().id);
     }
     const bool is_push = receiver->session().protocol == resp::Protocol::kResp3;
-    const bool listens = redirect != 0 && receiver->session().subscriber.has_subscriptions();
-    if (!is_push && !listens) return;
+    const bool is_subscribed_target =
+        redirect_client_id != 0 && receiver->session().subscriber.has_subscriptions();
+    if (!is_push && !is_subscribed_target) return;
     SharedText& text = texts[is_push ? 0 : 1];
     if (!text) {
-      const auto form = is_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
-      text = host_.make_shared_text(encode_invalidation(stale, form));
+      const auto encoding = is_push ? InvalidationEncoding::kPush : InvalidationEncoding::kChannel;
+      text = host_.make_shared_text(encode_invalidation(stale, encoding));
     }
     // With REDIRECT, the invalidation goes to another connection, and could overtake a reply with
     // the old value. So delay it until the client's pending requests are answered. Don't wait for a
     // blocked request such as BLPOP, which may never end.
-    const bool must_hold =
-        redirect != 0 && !client.are_all_requests_answered() && !client.is_oldest_request_blocked();
+    const bool must_hold = redirect_client_id != 0 && !client.are_all_requests_answered() &&
+                           !client.is_oldest_request_blocked();
     if (must_hold)
       return held_messages_.push_back(
-          {client.session().id, client.enqueued_request_count(), redirect, text});
+          {client.session().id, client.enqueued_request_count(), redirect_client_id, text});
     receiver->send_push_message(text);
     host_.schedule_connection(receiver->session().id);
   }

@@ -97,10 +97,10 @@ class LiveEventPublisher final : private EventSink {
   LiveEventPublisher(const LiveEventPublisher&) = delete;
   LiveEventPublisher& operator=(const LiveEventPublisher&) = delete;
 
-  // Starts or stops producing events. `listens` says whether any HTTP client reads them.
-  void set_enabled(bool listens, std::uint64_t now_ms) {
-    if (listens == event_writer_.has_value()) return;
-    if (!listens) {
+  // Starts or stops producing events. `has_listeners` says whether any HTTP client reads them.
+  void set_enabled(bool has_listeners, std::uint64_t now_ms) {
+    if (has_listeners == event_writer_.has_value()) return;
+    if (!has_listeners) {
       environment_.node.raft_recorder().forward_events_to(nullptr);
       environment_.stats.on_request_answered = {};
       return event_writer_.reset();
@@ -152,8 +152,8 @@ class LiveEventPublisher final : private EventSink {
   // ---- EventSink
   [[nodiscard]] bool wants_event(EventKind kind) override {
     if (!is_rate_limited(kind)) return true;
-    const std::uint64_t slice = wall_clock_us() / kRateLimitWindowUs;
-    if (std::exchange(rate_limit_window_index_, slice) != slice) {
+    const std::uint64_t window_index = wall_clock_us() / kRateLimitWindowUs;
+    if (std::exchange(rate_limit_window_index_, window_index) != window_index) {
       events_in_window_ = {};
       report_dropped_events();
     }
@@ -204,11 +204,11 @@ class LiveEventPublisher final : private EventSink {
     if (request.client_name.starts_with(kToolClientNamePrefix))
       return exclude_read_from_statistics(request);
     if (!wants_event(EventKind::kRequest)) return;
-    const std::uint64_t number = next_request_id_++;
+    const std::uint64_t request_id = next_request_id_++;
     const std::uint64_t now_us = wall_clock_us();
     const auto write = [&](std::uint64_t time_us, EventKind kind, auto add_details) {
       EventLine line(time_us, {.node = environment_.id}, kind);
-      line.add("client", request.client_address).add("request", number);
+      line.add("client", request.client_address).add("request", request_id);
       add_details(line);
       this->write(kind, line.finish());
     };
@@ -292,11 +292,12 @@ class LiveEventPublisher final : private EventSink {
     const auto per_sec = [&](std::uint64_t now, std::uint64_t then) {
       return (now < then ? now : now - then) * 1000 / elapsed_ms;
     };
-    const Histogram took = baseline_totals_.latencies.delta_since(before.latencies);
+    const Histogram recent_latencies = baseline_totals_.latencies.delta_since(before.latencies);
     EventLine line = this->begin_event_line(EventKind::kRequestStats);
     line.add("writes", per_sec(baseline_totals_.writes, before.writes));
     line.add("reads", per_sec(baseline_totals_.reads, before.reads));
-    line.add_time("p50", took.percentile_us(500)).add_time("p99", took.percentile_us(990));
+    line.add_time("p50", recent_latencies.percentile_us(500))
+        .add_time("p99", recent_latencies.percentile_us(990));
     std::uint64_t clients = 0;
     environment_.clients.for_each_session([&](const Session& session) {
       clients += session.name.starts_with(kToolClientNamePrefix) ? 0 : 1;

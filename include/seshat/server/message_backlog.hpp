@@ -53,20 +53,20 @@ class MessageBacklog {
   // Sends the message to its subscribers, or queues it if must_queue_messages() is true. Returns
   // the number of receivers. For a queued message, pattern subscribers are not counted.
   std::size_t deliver_or_enqueue(const PublishedMessage& message) {
-    Subscriptions::MatchCursor search;
+    Subscriptions::MatchCursor cursor;
     const std::size_t receivers = must_queue_messages() ? channel_subscriber_count(message)
-                                                        : send_to_subscribers(message, search);
-    if (!search.has_ended) enqueue_or_drop(message, std::move(search));
+                                                        : send_to_subscribers(message, cursor);
+    if (!cursor.has_ended) enqueue_or_drop(message, std::move(cursor));
     return receivers;
   }
   // Returns the number of receivers that deliver_or_enqueue() would report, without sending the
   // message.
   [[nodiscard]] std::size_t count_receivers(const PublishedMessage& message) {
     if (must_queue_messages()) return channel_subscriber_count(message);
-    Subscriptions::MatchCursor search;
+    Subscriptions::MatchCursor cursor;
     std::size_t receivers = 0;
     match_steps_this_iteration_ += subscriptions_.visit_receivers(
-        message, search, kMatchStepsPerIteration,
+        message, cursor, kMatchStepsPerIteration,
         [&](const auto*, const auto& ids) { receivers += ids.size(); });
     return receivers;
   }
@@ -109,23 +109,23 @@ class MessageBacklog {
   // kMatchStepsPerIteration, however much earlier calls have used. With only the remainder,
   // matching would often stop early, and PUBLISH would report too few receivers.
   [[nodiscard]] std::size_t send_to_subscribers(const PublishedMessage& message,
-                                                Subscriptions::MatchCursor& search) {
+                                                Subscriptions::MatchCursor& cursor) {
     std::size_t receivers = 0;
     const auto visit = [&](const std::string* pattern, const Subscriptions::ClientIds& ids) {
       receivers += send_to_clients_(message, pattern, ids);
     };
     match_steps_this_iteration_ +=
-        subscriptions_.visit_receivers(message, search, kMatchStepsPerIteration, visit);
+        subscriptions_.visit_receivers(message, cursor, kMatchStepsPerIteration, visit);
     return receivers;
   }
-  void enqueue_or_drop(const PublishedMessage& message, Subscriptions::MatchCursor search) {
+  void enqueue_or_drop(const PublishedMessage& message, Subscriptions::MatchCursor cursor) {
     if (size_bytes_ >= kMaxBytes) {
       ++dropped_message_count_;
       return;
     }
     size_bytes_ += queued_size_bytes(message);
     queued_messages_.push_back({std::string(message.channel), std::string(message.text),
-                                message.is_sharded, message.tls_filter, std::move(search)});
+                                message.is_sharded, message.tls_filter, std::move(cursor)});
   }
 
   const Subscriptions& subscriptions_;

@@ -144,18 +144,18 @@ class RedisServer final : public Server,
     if (routing().has_shard_map() && applied_routing_epoch_ != routing().routing_epoch())
       clients_->apply_shard_map(live_config_,
                                 !std::exchange(applied_routing_epoch_, routing().routing_epoch()));
-    const bool awaited =
+    const bool was_waiting_for_leader =
         std::exchange(access.should_wait_for_leader, node_->update_pending_elections());
-    if (awaited && !access.should_wait_for_leader) clients_->resume_paused_clients();
+    if (was_waiting_for_leader && !access.should_wait_for_leader) clients_->resume_paused_clients();
   }
   void announce_leaders();
   // Disconnects blocked and subscribed clients during a network partition. They send no requests,
   // so they would not notice the partition otherwise.
   void disconnect_waiting_clients() {
-    Session nobody;
+    Session placeholder_session;
     const std::uint64_t count = kill_sessions(
         [](const Session& each) { return each.is_blocked || each.subscriber.has_subscriptions(); },
-        nobody);
+        placeholder_session);
     if (count != 0)
       logger_.warn("disconnects clients that wait or subscribe, because it has no leader",
                    {{"clients", count}});
@@ -228,9 +228,9 @@ class RedisServer final : public Server,
       std::span<const std::string_view> names_and_values) override;
   [[nodiscard]] std::optional<std::string> reload_acl_file() override {
     if (startup_config_.client.acl_file.empty()) return ServerControl::reload_acl_file();
-    const Result<void> read = load_acl_file_users();
-    if (read) return std::nullopt;
-    return "ERR " + read.error().text + "; nothing was changed";
+    const Result<void> loaded = load_acl_file_users();
+    if (loaded) return std::nullopt;
+    return "ERR " + loaded.error().text + "; nothing was changed";
   }
   void run_sql_admin_command(Args words, const std::function<void(std::string)>& done) override {
     if (!sql_server_) return ServerControl::run_sql_admin_command(words, done);
@@ -254,10 +254,10 @@ class RedisServer final : public Server,
   std::size_t publish(const PublishedMessage& message) override {
     const GroupId shard =
         message.database == 0 ? GroupId{} : routing().shard_of(message.database, 0);
-    const bool is_next = node_->pubsub_relay().publish_to_peers(message.is_sharded, message.channel,
-                                                                message.text, shard);
-    return is_next ? message_backlog_.deliver_or_enqueue(message)
-                   : message_backlog_.count_receivers(message);
+    const bool must_deliver_now = node_->pubsub_relay().publish_to_peers(
+        message.is_sharded, message.channel, message.text, shard);
+    return must_deliver_now ? message_backlog_.deliver_or_enqueue(message)
+                            : message_backlog_.count_receivers(message);
   }
   // Records that the script in log entry `entry` has published Pub/Sub messages.
   void record_script_publish(GroupId group, Index entry) override {
@@ -418,8 +418,9 @@ inline Result<void> RedisServer::bind_client_ports() {
   if (!address)
     return Error{"node.client_addr " + startup_config_.node.client_addr + " is not an address"};
   if (!startup_config_.client.tls_only) {
-    Result<void> done = plaintext_listener_.bind(address->host, address->port, "node.client_addr");
-    if (!done) return done;
+    Result<void> result =
+        plaintext_listener_.bind(address->host, address->port, "node.client_addr");
+    if (!result) return result;
   }
   if (startup_config_.client.tls_port == 0) return {};
   return tls_listener_.bind(address->host, startup_config_.client.tls_port, "client.tls_port");
@@ -433,8 +434,9 @@ inline Result<void> RedisServer::open_http() {
   options.request_metrics = [this] {
     loop_.post([this] { http_endpoint_->publish_metrics(collect_metrics()); });
   };
-  options.set_events_enabled = [this](bool listens) {
-    loop_.post([this, listens] { live_event_publisher_->set_enabled(listens, now_ms()); });
+  options.set_events_enabled = [this](bool has_listeners) {
+    loop_.post(
+        [this, has_listeners] { live_event_publisher_->set_enabled(has_listeners, now_ms()); });
   };
   Result<BoundHttpEndpoint> port =
       open_http_port(startup_config_, loop_.io_context(), std::move(options), logger_);
@@ -463,7 +465,7 @@ inline Result<void> RedisServer::start_services() {
         startup_config_.admin.page_addr,
         [this] { return sql_server_ ? std::optional(sql_server_->metrics()) : std::nullopt; }});
   }
-  if (Result<void> read = load_acl_file_users(); !read) return read;
+  if (Result<void> loaded = load_acl_file_users(); !loaded) return loaded;
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
     if (Result<void> opened = listener->start_listening(); !opened) return opened;
   }
@@ -523,11 +525,11 @@ inline Result<void> RedisServer::run() {
 inline void RedisServer::flush() {
   node_->end_loop_iteration();
   refresh_cluster_state();
-  const bool may_write = node_->try_end_write_pause();
-  const bool was_busy = message_backlog_.must_queue_messages();
+  const bool has_write_pause_ended = node_->try_end_write_pause();
+  const bool had_backlog = message_backlog_.must_queue_messages();
   message_backlog_.resume_delivery();
-  const bool has_caught_up = was_busy && !message_backlog_.must_queue_messages();
-  if (node_->pubsub_relay().poll_all_peers_resumed() || may_write || has_caught_up)
+  const bool has_caught_up = had_backlog && !message_backlog_.must_queue_messages();
+  if (node_->pubsub_relay().poll_all_peers_resumed() || has_write_pause_ended || has_caught_up)
     clients_->resume_paused_clients();
   clients_->serve();
   node_->end_loop_iteration();  // call again: serve() may have started further requests
@@ -555,9 +557,9 @@ inline void RedisServer::announce_leaders() {
     clients_->unsubscribe_moved_shard_channels();
     const SwitchMasterAnnouncer::Announcements texts =
         switch_master_announcer.record_new_leader(routing(), shard, *node);
-    for (const bool by_tls : {false, true}) {
-      for (const std::string& text : by_tls ? texts.tls : texts.plain)
-        (void)message_backlog_.deliver_or_enqueue({kSwitchMasterChannel, text, false, by_tls});
+    for (const bool uses_tls : {false, true}) {
+      for (const std::string& text : uses_tls ? texts.tls : texts.plain)
+        (void)message_backlog_.deliver_or_enqueue({kSwitchMasterChannel, text, false, uses_tls});
     }
   }
 }
@@ -589,8 +591,9 @@ inline void RedisServer::tick_sql() {
           tls::PeerVerification::kRequired;
   const bool is_restricted = access.requires_authentication() || needs_certificate ||
                              access.users.default_account().permissions != nullptr;
-  const Access if_open = node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
-  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : if_open);
+  const Access unrestricted_mode =
+      node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
+  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : unrestricted_mode);
   if (is_sql_handover_pending_) begin_shutdown();
 }
 
@@ -615,22 +618,22 @@ inline void RedisServer::accept_clients() {
 // ready, so that tools can query its status. Requests that can't be served yet get an error with
 // the reason.
 inline void RedisServer::report_readiness() {
-  const std::string wait = node_->view().startup_wait_reason();
+  const std::string wait_reason = node_->view().startup_wait_reason();
   const bool is_first_report = logged_not_ready_reason_.empty();
-  if (wait.empty()) {
+  if (wait_reason.empty()) {
     has_reported_ready_ = true;
-    const bool plain = plaintext_listener_.acceptor.is_open();
+    const bool has_plaintext_port = plaintext_listener_.acceptor.is_open();
     logger_.info("ready for clients",
-                 {{"address", plain ? startup_config_.node.client_addr : "none"},
+                 {{"address", has_plaintext_port ? startup_config_.node.client_addr : "none"},
                   {"tls_port", startup_config_.client.tls_port},
                   {"data", startup_config_.node.data_dir}});
   } else {
-    if (wait == logged_not_ready_reason_) return;
+    if (wait_reason == logged_not_ready_reason_) return;
     if (now_ms() < std::max(started_at_ms_, not_ready_logged_at_ms_) + kNotReadyLogIntervalMs)
       return;
-    logged_not_ready_reason_ = wait;
+    logged_not_ready_reason_ = wait_reason;
     not_ready_logged_at_ms_ = now_ms();
-    logger_.info("not ready yet: waiting for " + wait);
+    logger_.info("not ready yet: waiting for " + wait_reason);
   }
   if (!http_endpoint_ || !is_first_report) return;
   const std::string scheme = startup_config_.admin.tls ? "https" : "http";
@@ -726,32 +729,32 @@ inline void RedisServer::apply_live_settings() {
 
 // Sets the connection limit to `wanted`, or lower if there are too few file descriptors.
 inline void RedisServer::set_client_limit(std::size_t wanted) {
-  const std::size_t allowed = clients_ ? clients_->max_clients() : 0;
-  const std::size_t possible =
-      wanted > allowed ? reserve_client_descriptors(startup_config_, wanted) : wanted;
-  if (possible < wanted) {
+  const std::size_t current_limit = clients_ ? clients_->max_clients() : 0;
+  const std::size_t achievable_limit =
+      wanted > current_limit ? reserve_client_descriptors(startup_config_, wanted) : wanted;
+  if (achievable_limit < wanted) {
     logger_.warn("the limit of open files is too low for max_concurrent_client_connections",
-                 {{"clients", std::uint64_t{possible}}});
+                 {{"clients", std::uint64_t{achievable_limit}}});
   }
-  live_config_.limits.max_concurrent_client_connections = possible;
+  live_config_.limits.max_concurrent_client_connections = achievable_limit;
 }
 
 inline void RedisServer::reload_config() {
   systemd::notify_reloading();
   Settings reloaded = reload_settings_();  // reads files, so it runs without the loop's lock
   loop_.wrap_in_iteration([&] {
-    const CommandLine& line = reloaded.command_line;
-    for (const ConfigDiagnostic& problem : line.problems) {
+    const CommandLine& command_line = reloaded.command_line;
+    for (const ConfigDiagnostic& problem : command_line.problems) {
       logger_.error("the new configuration is invalid; nothing was changed",
                     {{"reason", problem.text()}});
     }
-    if (!line.problems.empty()) return;
-    for (const ConfigDiagnostic& warning : line.warnings) logger_.warn(warning.text());
-    ReloadResult read =
-        merge_reloaded_config(startup_config_, file_config_, line.config, std::move(live_config_));
-    file_config_ = line.config;
-    live_config_ = std::move(read.effective_config);
-    log_setting_changes(logger_, live_config_, read);
+    if (!command_line.problems.empty()) return;
+    for (const ConfigDiagnostic& warning : command_line.warnings) logger_.warn(warning.text());
+    ReloadResult reload_result = merge_reloaded_config(
+        startup_config_, file_config_, command_line.config, std::move(live_config_));
+    file_config_ = command_line.config;
+    live_config_ = std::move(reload_result.effective_config);
+    log_setting_changes(logger_, live_config_, reload_result);
     set_client_limit(live_config_.limits.max_concurrent_client_connections);
     apply_live_settings();
     node_->set_dial_overrides(live_config_.cluster.dial);
@@ -760,7 +763,7 @@ inline void RedisServer::reload_config() {
     }
     certificate_watcher_->set_config(live_config_);
     const std::size_t changes =
-        read.changed_settings.size() + apply_credentials(std::move(reloaded.credentials));
+        reload_result.changed_settings.size() + apply_credentials(std::move(reloaded.credentials));
     logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{changes}}});
     logger_.set_levels(log_levels(live_config_));
   })();
@@ -769,24 +772,25 @@ inline void RedisServer::reload_config() {
 
 inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
-  IgnoredSettings ignored = ignored_settings_;
-  std::vector<std::string_view> others;
-  if (auto problem = ignored.handle_config_set(names_and_values, others)) return problem;
+  IgnoredSettings new_ignored_settings = ignored_settings_;
+  std::vector<std::string_view> live_setting_args;
+  if (auto problem = new_ignored_settings.handle_config_set(names_and_values, live_setting_args))
+    return problem;
   Config changed = live_config_;
-  if (auto problem = change_live_settings(changed, others)) return problem;
+  if (auto problem = change_live_settings(changed, live_setting_args)) return problem;
   const std::size_t clients = changed.limits.max_concurrent_client_connections;
   if (clients > clients_->max_clients()) {
-    const std::size_t possible = reserve_client_descriptors(startup_config_, clients);
-    if (possible < clients) {
+    const std::size_t achievable_limit = reserve_client_descriptors(startup_config_, clients);
+    if (achievable_limit < clients) {
       return format_config_set_error(
           "maxclients",
           "The operating system is not able to handle the specified number of "
           "clients, try with " +
-              std::to_string(possible));
+              std::to_string(achievable_limit));
     }
   }
   live_config_ = std::move(changed);
-  ignored_settings_ = std::move(ignored);
+  ignored_settings_ = std::move(new_ignored_settings);
   apply_live_settings();
   logger_.set_levels(log_levels(live_config_));
   return std::nullopt;
@@ -798,9 +802,9 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
   if (section == "server") {
     const ClientListener& listener =
         plaintext_listener_.acceptor.is_open() ? plaintext_listener_ : tls_listener_;
-    asio::error_code closed;  // ignored: local_endpoint() fails once shutdown has begun
+    asio::error_code ignored;  // ignored: local_endpoint() fails once shutdown has begun
     return info_commands::append_server_section(
-        run_id_, listener.acceptor.local_endpoint(closed).port(), clients_->has_io_threads(),
+        run_id_, listener.acceptor.local_endpoint(ignored).port(), clients_->has_io_threads(),
         (now_ms() - started_at_ms_) / 1000, out);
   }
   if (section == "clients") clients_->append_info_section(out);

@@ -13,56 +13,56 @@
 namespace seshat {
 
 inline void log_setting_changes(const Logger& logger, const Config& live,
-                                const ReloadResult& read) {
-  for (const config::SettingDefinition* key : read.changed_settings) {
-    const config::Value value = key->get(live);
+                                const ReloadResult& reload_result) {
+  for (const config::SettingDefinition* setting : reload_result.changed_settings) {
+    const config::Value value = setting->get(live);
     const auto* text = std::get_if<std::string>(&value);
     logger.info("a setting has changed",
-                {{"key", key->path},
-                 {"value", key->is_hidden_in_messages() ? "(secret)"
-                           : text != nullptr            ? *text
-                                                        : config::format_value(value)}});
+                {{"key", setting->path},
+                 {"value", setting->is_hidden_in_messages() ? "(secret)"
+                           : text != nullptr                ? *text
+                                                            : config::format_value(value)}});
   }
-  for (const config::SettingDefinition* key : read.settings_needing_restart) {
-    logger.warn("a changed setting needs a restart", {{"key", key->path}});
+  for (const config::SettingDefinition* setting : reload_result.settings_needing_restart) {
+    logger.warn("a changed setting needs a restart", {{"key", setting->path}});
   }
 }
 
-// Moves the new certificates and secrets from `reloaded` into `used`, and logs each change. Returns
+// Moves the new certificates and secrets from `reloaded` into `current`, and logs each change. Returns
 // the number of changes. TLS can't be switched on or off while the node runs.
-inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials& used,
+inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials& current,
                                               Credentials reloaded) {
   std::size_t changes = 0;
-  const auto note = [&](bool has_changed, std::string_view what) {
+  const auto record_change = [&](bool has_changed, std::string_view what) {
     if (has_changed) logger.info(what);
     changes += has_changed ? 1 : 0;
   };
-  if (used.client_tls_context && reloaded.client_tls_context &&
-      reloaded.client_tls_hash != used.client_tls_hash) {
-    note(true, "new client connections use the new certificate, key and authorities");
-    used.client_tls_context = std::move(reloaded.client_tls_context);
-    used.client_tls_hash = reloaded.client_tls_hash;
+  if (current.client_tls_context && reloaded.client_tls_context &&
+      reloaded.client_tls_hash != current.client_tls_hash) {
+    record_change(true, "new client connections use the new certificate, key and authorities");
+    current.client_tls_context = std::move(reloaded.client_tls_context);
+    current.client_tls_hash = reloaded.client_tls_hash;
   }
-  if (used.sql_tls_context && reloaded.sql_tls_context) {
-    used.sql_tls_context = std::move(reloaded.sql_tls_context);
+  if (current.sql_tls_context && reloaded.sql_tls_context) {
+    current.sql_tls_context = std::move(reloaded.sql_tls_context);
   }
-  if (reloaded.https_credentials != used.https_credentials) {
-    note(true, "the HTTP endpoint uses the new certificate, key and authorities");
-    used.https_credentials = reloaded.https_credentials;
+  if (reloaded.https_credentials != current.https_credentials) {
+    record_change(true, "the HTTP endpoint uses the new certificate, key and authorities");
+    current.https_credentials = reloaded.https_credentials;
   }
-  PeerSecurity peers = used.peer_security;
+  PeerSecurity peers = current.peer_security;
   peers.secrets = std::move(reloaded.peer_security.secrets);
-  note(
-      peers.secrets != used.peer_security.secrets,
+  record_change(
+      peers.secrets != current.peer_security.secrets,
       "new connections between nodes use the new secrets: the first one is sent, all are accepted");
   if (peers.has_tls() && reloaded.peer_security.has_tls()) {
     reloaded.peer_security.secrets = peers.secrets;
-    note(reloaded.peer_security != peers,
-         "new connections between nodes use the new certificate, key and authorities");
+    record_change(reloaded.peer_security != peers,
+                  "new connections between nodes use the new certificate, key and authorities");
     peers = std::move(reloaded.peer_security);
-    used.peer_cert_expires_at_secs = reloaded.peer_cert_expires_at_secs;
+    current.peer_cert_expires_at_secs = reloaded.peer_cert_expires_at_secs;
   }
-  used.peer_security = peers;
+  current.peer_security = peers;
   return changes;
 }
 

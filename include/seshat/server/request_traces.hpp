@@ -69,12 +69,12 @@ class RequestTracer {
   // Configures tracing: samples every `one_in`-th request, and traces every request slower than
   // `slower_than_ms`. Passing 0 for a parameter disables its rule.
   void set_sampling(std::uint64_t one_in, std::uint64_t slower_than_ms) {
-    const bool records_all = slow_threshold_us_ != 0;
+    const bool was_recording_all = slow_threshold_us_ != 0;
     requests_per_sample_ = one_in;
     slow_threshold_us_ = slower_than_ms * 1000;
     // To catch slow requests, record all the time. Any request may turn out to be slow.
-    if (!records_all && slow_threshold_us_ != 0) recorder_->start_recording();
-    if (records_all && slow_threshold_us_ == 0) recorder_->stop_recording();
+    if (!was_recording_all && slow_threshold_us_ != 0) recorder_->start_recording();
+    if (was_recording_all && slow_threshold_us_ == 0) recorder_->stop_recording();
   }
 
   // Returns whether tracing is enabled, for sampled requests or for slow ones.
@@ -99,27 +99,27 @@ class RequestTracer {
     return {new_trace_id(), kNoMinimumDuration};
   }
   // Records that the traced request has reached the processing phase `kind`.
-  void record_event(const TraceHandle& traced, RequestEvent::Kind kind) {
-    recorder_->on_request_event({.kind = kind, .trace_id = traced.id});
+  void record_event(const TraceHandle& handle, RequestEvent::Kind kind) {
+    recorder_->on_request_event({.kind = kind, .trace_id = handle.id});
   }
   // Ends the trace of an answered request. The trace is either discarded, or queued for
   // finish_pending_traces().
-  void on_request_answered(const TraceHandle& traced, const AnsweredRequest& request,
+  void on_request_answered(const TraceHandle& handle, const AnsweredRequest& request,
                            std::uint64_t wall_us) {
     const std::uint64_t took_us = request.ended_at_us - request.began_at_us;
-    if (traced.min_duration_us != kNoMinimumDuration) {
+    if (handle.min_duration_us != kNoMinimumDuration) {
       if (slow_threshold_us_ == 0 || took_us < slow_threshold_us_)
-        return recorder_->discard_trace(traced.id);
+        return recorder_->discard_trace(handle.id);
       recorder_->start_recording();
     }
     const bool is_full = pending_traces_.size() >= kMaxPendingTraces;
-    if (!traced.is_requested_by_client &&
+    if (!handle.is_requested_by_client &&
         (is_full || !rate_limiter_.try_acquire(request.ended_at_us))) {
-      recorder_->discard_trace(traced.id);
+      recorder_->discard_trace(handle.id);
       return recorder_->stop_recording();
     }
     PendingTrace pending;
-    pending.trace.id = traced.id;
+    pending.trace.id = handle.id;
     pending.trace.started_at_us = wall_us - took_us;
     pending.trace.command = request.command;
     pending.trace.has_failed = request.has_failed;
@@ -128,7 +128,7 @@ class RequestTracer {
     pending.request = request;
     pending.peer_deadline_us =
         request.ended_at_us +
-        (traced.is_requested_by_client ? kExplicitTracePeerTimeoutUs : kPeerTimeoutUs);
+        (handle.is_requested_by_client ? kExplicitTracePeerTimeoutUs : kPeerTimeoutUs);
     pending_traces_.push_back(std::move(pending));
   }
 

@@ -185,9 +185,9 @@ class Request : public Waiter, public QueuedReply {
   // See the state diagram at the top of this file.
   enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
 
-  // Creates a request. `its_command` is null if the request executes nothing, and only carries a
+  // Creates a request. `request_command` is null if the request executes nothing, and only carries a
   // reply that is already known.
-  Request(InFlightRequests& owner, const Command* its_command);
+  Request(InFlightRequests& owner, const Command* request_command);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
   virtual ~Request() = default;
@@ -294,13 +294,13 @@ class ValueSizeEstimate {
       : max_estimate_bytes_(largest_bytes), estimate_bytes_(largest_bytes) {}
   // Returns the estimated size of one stored value.
   [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
-  // Updates the estimated size of one value from a reply of `reply_bytes` bytes. `values` is the
+  // Updates the estimated size of one value from a reply of `reply_bytes` bytes. `value_count` is the
   // number of stored values in that reply.
-  void record_reply(std::size_t reply_bytes, std::size_t values) {
-    const std::size_t least_bytes =
+  void record_reply(std::size_t reply_bytes, std::size_t value_count) {
+    const std::size_t min_bytes =
         std::min(max_estimate_bytes_, std::max(kMinEstimateBytes, max_estimate_bytes_ / 32));
-    estimate_bytes_ = std::clamp(std::max(reply_bytes / values, estimate_bytes_ / 2), least_bytes,
-                                 max_estimate_bytes_);
+    estimate_bytes_ = std::clamp(std::max(reply_bytes / value_count, estimate_bytes_ / 2),
+                                 min_bytes, max_estimate_bytes_);
   }
 
  private:
@@ -358,21 +358,21 @@ class InFlightRequests {
  public:
   using Replies = ReplyQueue<Request>;
 
-  InFlightRequests(ConnectionHost& its_host, Session& its_session, Replies& its_replies)
-      : host(its_host),
-        session(its_session),
-        replies(its_replies),
-        routing(its_host.store().routing_table()),
-        value_size_estimate_(its_host.limits().max_value_size_bytes) {}
+  InFlightRequests(ConnectionHost& connection_host, Session& client_session, Replies& reply_queue)
+      : host(connection_host),
+        session(client_session),
+        replies(reply_queue),
+        routing(connection_host.store().routing_table()),
+        value_size_estimate_(connection_host.limits().max_value_size_bytes) {}
   InFlightRequests(const InFlightRequests&) = delete;
   InFlightRequests& operator=(const InFlightRequests&) = delete;
 
   // ---- Beginning and ending
-  // Creates a request and appends it to the reply queue. `values` is the number of stored values
+  // Creates a request and appends it to the reply queue. `value_count` is the number of stored values
   // that the reply may contain. The call reserves the estimated size of these values, plus
   // `reserved_bytes`.
   template <class Type = Request, class... Arguments>
-  Type& add(const Command* command, std::size_t reserved_bytes, std::size_t values = 0,
+  Type& add(const Command* command, std::size_t reserved_bytes, std::size_t value_count = 0,
             Arguments&&... arguments);
   // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
@@ -391,8 +391,8 @@ class InFlightRequests {
     }
     session.close_after_reply = true;
   }
-  // Makes the next added request a sub-request, whose reply goes to `part`.
-  void mark_next_as_sub_request(SubRequestReceiver& part) { next_reply_receiver_ = &part; }
+  // Makes the next added request a sub-request, whose reply goes to `receiver`.
+  void mark_next_as_sub_request(SubRequestReceiver& receiver) { next_reply_receiver_ = &receiver; }
   // Returns the estimated size of one stored value in a reply.
   [[nodiscard]] std::size_t estimated_value_bytes() const { return value_size_estimate_.bytes(); }
 
@@ -431,13 +431,13 @@ class InFlightRequests {
   }
   // Records the connection's latest write to `group`. The connection's later reads must see this
   // write.
-  void record_last_write(GroupId group, WriteTicket mark) {
-    last_write_tickets_[group] = mark;
+  void record_last_write(GroupId group, WriteTicket ticket) {
+    last_write_tickets_[group] = ticket;
     session.written_groups_mask |= std::uint64_t{1} << group.value;
   }
   // Stops later reads from waiting for a write. Call it if the write may never be committed.
-  void forget_last_write(GroupId group, WriteTicket mark) {
-    if (last_write_ticket(group) == mark) last_write_tickets_.erase(group);
+  void forget_last_write(GroupId group, WriteTicket ticket) {
+    if (last_write_ticket(group) == ticket) last_write_tickets_.erase(group);
   }
 
   // ---- The retry queue
@@ -496,10 +496,10 @@ class InFlightRequests {
   }
   // Records the keys that a script has read, for CLIENT TRACKING. `report` is the text that
   // ScriptCallRecorder::encode_report() returned for the script.
-  void track_script_keys(ScriptTrackingTime tracking, std::string_view report) {
-    if (tracking)
+  void track_script_keys(ScriptTrackingTime submitted_at, std::string_view report) {
+    if (submitted_at)
       host.control().tracked_keys.track_script_reads(
-          session.id, ScriptCallRecorder::read_keys_in_report(report), *tracking);
+          session.id, ScriptCallRecorder::read_keys_in_report(report), *submitted_at);
   }
   // Makes later invalidation messages wait for the reply of `request`. The reply may contain an old
   // value. If the invalidation arrived first, the client would keep that old value in its cache.
@@ -523,8 +523,8 @@ class InFlightRequests {
 
   // Records that the request has reached the processing phase `kind`, if the request is traced.
   void record_trace_event(const Request& request, RequestEvent::Kind kind) {
-    if (const TraceHandle traced = request.trace_handle())
-      host.control().tracer.record_event(traced, kind);
+    if (const TraceHandle handle = request.trace_handle())
+      host.control().tracer.record_event(handle, kind);
   }
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.
   [[nodiscard]] std::string_view acl_rules_text() const {
@@ -602,8 +602,8 @@ class InFlightRequests {
 // Bodies
 // =================================================================================================
 
-inline Request::Request(InFlightRequests& owner, const Command* its_command)
-    : QueuedReply(owner.session.protocol), requests(owner), command(its_command) {}
+inline Request::Request(InFlightRequests& owner, const Command* request_command)
+    : QueuedReply(owner.session.protocol), requests(owner), command(request_command) {}
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::client_follows_redirects() const { return requests.session.is_cluster_aware; }
@@ -625,21 +625,21 @@ inline void Request::refuse(Refusal refusal) {
       (is_outcome_unknown(refusal) || must_reconnect) && session.closes_on_unknown_outcome;
   // Act as if the connection had broken before this reply. Earlier replies are still sent.
   if (ends_connection) discards_remaining_output = session.close_after_reply = true;
-  InFlightRequests& all = requests;
-  all.finish(*this);
-  if (ends_connection) all.on_end_of_input();
+  InFlightRequests& in_flight = requests;
+  in_flight.finish(*this);
+  if (ends_connection) in_flight.on_end_of_input();
 }
 
 // ---- Beginning and ending -----------------------------------------------------------------------
 
 template <class Type, class... Arguments>
-Type& InFlightRequests::add(const Command* command, std::size_t reserved_bytes, std::size_t values,
-                            Arguments&&... arguments) {
+Type& InFlightRequests::add(const Command* command, std::size_t reserved_bytes,
+                            std::size_t value_count, Arguments&&... arguments) {
   Type& request =
       replies.add(std::make_unique<Type>(*this, command, std::forward<Arguments>(arguments)...),
-                  reserved_bytes + values * value_size_estimate_.bytes());
+                  reserved_bytes + value_count * value_size_estimate_.bytes());
   request.sequence_number_ = replies.added_count();
-  request.reply_value_count_ = values;
+  request.reply_value_count_ = value_count;
   request.is_suppressed = session.is_reply_suppressed();
   request.reply_receiver = std::exchange(next_reply_receiver_, nullptr);
   return request;
@@ -666,15 +666,15 @@ inline void InFlightRequests::finish(Request& request) {
   if (request.reply_value_count_ != 0) {
     value_size_estimate_.record_reply(request.reply.size(), request.reply_value_count_);
   }
-  if (SubRequestReceiver* const part = request.reply_receiver) {
+  if (SubRequestReceiver* const receiver = request.reply_receiver) {
     // Pass the sub-request's reply to its parent. Both requests survive replies.complete(), because
     // the queue frees requests in order, and the unfinished parent comes first.
-    part->parent_request().discards_remaining_output =
-        part->parent_request().discards_remaining_output || request.discards_remaining_output;
+    receiver->parent_request().discards_remaining_output =
+        receiver->parent_request().discards_remaining_output || request.discards_remaining_output;
     std::string reply = std::exchange(request.reply, {});
     const std::optional<Refusal> refusal = request.refusal_reason;
     replies.complete(request);
-    return part->on_reply(std::move(reply), refusal);
+    return receiver->on_reply(std::move(reply), refusal);
   }
   replies.complete(request);
   host.schedule_connection(session.id);
@@ -746,15 +746,15 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
       (request.reply_receiver != nullptr && !request.reply_receiver->can_wait_for_retry()))
     return false;
   const std::uint64_t now_ms = host.control().now_ms();
-  const std::optional<Request::RetryWait> last = request.retry_wait_;
-  const std::uint64_t since_ms = last ? last->first_queued_at_ms : now_ms;
+  const std::optional<Request::RetryWait> previous_wait = request.retry_wait_;
+  const std::uint64_t since_ms = previous_wait ? previous_wait->first_queued_at_ms : now_ms;
   std::uint64_t deadline_ms = since_ms + host.limits().max_retry_ms;
   if (reason == RetryWaitReason::kLeader) {
-    const bool is_repeated = last && last->reason == reason;
-    deadline_ms = std::min(
-        deadline_ms, is_repeated
-                         ? last->deadline_ms + (now_ms - last_retry_at_ms_) - kWaitChargedPerRetryMs
-                         : now_ms + kMaxLeaderWaitMs);
+    const bool is_repeated = previous_wait && previous_wait->reason == reason;
+    deadline_ms = std::min(deadline_ms, is_repeated ? previous_wait->deadline_ms +
+                                                          (now_ms - last_retry_at_ms_) -
+                                                          kWaitChargedPerRetryMs
+                                                    : now_ms + kMaxLeaderWaitMs);
   }
   if (now_ms >= deadline_ms) return false;
   const bool would_fail_again =
@@ -771,11 +771,11 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
 inline void InFlightRequests::schedule_retry(std::optional<GroupId> group) {
   if (std::exchange(is_retry_scheduled_, true)) return;
   if (!lifetime_token_) lifetime_token_ = std::make_shared<InFlightRequests*>(this);
-  auto serve = [self = std::weak_ptr(lifetime_token_)] {
+  auto retry = [self = std::weak_ptr(lifetime_token_)] {
     if (const auto requests = self.lock()) (*requests)->retry_queued_requests();
   };
-  if (!group) return host.store().post(std::move(serve));
-  host.store().run_on_shard_change_or_tick(std::max(*group, kFirstDataGroup), std::move(serve));
+  if (!group) return host.store().post(std::move(retry));
+  host.store().run_on_shard_change_or_tick(std::max(*group, kFirstDataGroup), std::move(retry));
 }
 
 inline void InFlightRequests::retry_queued_requests() {
@@ -784,12 +784,12 @@ inline void InFlightRequests::retry_queued_requests() {
   refuse_overtaken_writes();
   if (retry_queue_.empty() || defer_retry_if_electing()) return;
   last_retry_at_ms_ = host.control().now_ms();
-  const bool is_alone = std::exchange(has_newly_queued_request_, false);
+  const bool retries_only_oldest = std::exchange(has_newly_queued_request_, false);
   do {
     Request& request = take_from_retry_queue(retry_queue_.begin());
-    request.is_retried_alone_ = is_alone;
+    request.is_retried_alone_ = retries_only_oldest;
     request.restart();
-  } while (!is_alone && !has_newly_queued_request_ && !retry_queue_.empty());
+  } while (!retries_only_oldest && !has_newly_queued_request_ && !retry_queue_.empty());
 }
 
 // Returns whether a request that uses a shard or a key is still running. Ignores commands that have

@@ -248,15 +248,16 @@ template <class SizeOf>
 std::vector<std::string> truncate_and_redact(std::span<const std::string_view> args,
                                              std::size_t count, SizeOf size_of) {
   // If there are too many arguments, the last element says how many were omitted.
-  const std::size_t shown = count > kMaxArguments ? kMaxArguments - 1 : count;
+  const std::size_t shown_count = count > kMaxArguments ? kMaxArguments - 1 : count;
   std::vector<std::string> texts;
-  for (std::size_t i = 0; i < shown; ++i) {
+  for (std::size_t i = 0; i < shown_count; ++i) {
     const bool is_hidden = is_secret_argument(args, i);
     texts.emplace_back(is_hidden ? kRedacted : args[i].substr(0, kMaxArgumentSizeBytes));
     if (is_hidden || size_of(i) <= kMaxArgumentSizeBytes) continue;
     texts.back() += "... (" + std::to_string(size_of(i) - kMaxArgumentSizeBytes) + " more bytes)";
   }
-  if (count > shown) texts.push_back("... (" + std::to_string(count - shown) + " more arguments)");
+  if (count > shown_count)
+    texts.push_back("... (" + std::to_string(count - shown_count) + " more arguments)");
   return texts;
 }
 

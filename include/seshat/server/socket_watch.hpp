@@ -137,12 +137,12 @@ inline asio::error_code AsioSocketPoller::watch_socket(WatchedSocket& socket,
   using Tcp = asio::ip::tcp;
   const auto wait =
       interest == SocketInterest::kReadable ? Tcp::socket::wait_read : Tcp::socket::wait_write;
-  const auto signal = [this, watched = socket.weak_from_this(),
-                       interest](const asio::error_code& error) {
+  const auto on_socket_ready = [this, watched = socket.weak_from_this(),
+                                interest](const asio::error_code& error) {
     if (error == asio::error::operation_aborted) return;
     ready_events_.push_back({watched, interest});  // the next read or write reports any error
   };
-  socket.socket.async_wait(wait, signal);
+  socket.socket.async_wait(wait, on_socket_ready);
   return {};
 }
 
@@ -169,12 +169,12 @@ inline EpollSocketPoller::EpollSocketPoller(asio::io_context& loop) : epoll_(loo
 
 inline asio::error_code EpollSocketPoller::watch_socket(WatchedSocket& socket, SocketInterest) {
   if (std::exchange(socket.is_watched, true)) return {};
-  epoll_event changes{};
-  changes.events = EPOLLIN | EPOLLOUT | EPOLLPRI | EPOLLRDHUP | EPOLLET;
-  changes.data.ptr = &socket;
-  const int done =
-      ::epoll_ctl(epoll_.native_handle(), EPOLL_CTL_ADD, socket.socket.native_handle(), &changes);
-  if (done == 0) return {};
+  epoll_event event{};
+  event.events = EPOLLIN | EPOLLOUT | EPOLLPRI | EPOLLRDHUP | EPOLLET;
+  event.data.ptr = &socket;
+  const int result =
+      ::epoll_ctl(epoll_.native_handle(), EPOLL_CTL_ADD, socket.socket.native_handle(), &event);
+  if (result == 0) return {};
   return {errno, asio::error::get_system_category()};
 }
 

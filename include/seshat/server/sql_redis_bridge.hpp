@@ -90,8 +90,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
     resp::append_command(bytes, args);
     server_.execute(std::move(bytes), [done = std::move(done)](std::string replies) {
       constexpr std::string_view kSetupReplies = "+OK\r\n+OK\r\n";
-      const bool is_prepared = replies.starts_with(kSetupReplies);
-      replies.erase(0, is_prepared ? kSetupReplies.size() : replies.find('-'));
+      const bool has_setup_succeeded = replies.starts_with(kSetupReplies);
+      replies.erase(0, has_setup_succeeded ? kSetupReplies.size() : replies.find('-'));
       done(std::move(replies));
     });
   }
@@ -142,32 +142,35 @@ class SqlRedisBridge final : public sql::RedisBridge {
             return needs_newer_cluster_version(row);
           }))
         return done({});
-      const auto all = std::make_shared<std::pair<BatchResult, std::size_t>>(
+      const auto result_and_pending_count = std::make_shared<std::pair<BatchResult, std::size_t>>(
           BatchResult{BatchResult::Status::kDone}, 1);
-      const auto add = [all, done](BatchResult part) {
+      const auto add_shard_result = [result_and_pending_count, done](BatchResult part) {
         if (part.status != BatchResult::Status::kDone &&
-            all->first.status != BatchResult::Status::kTooLarge)
-          all->first.status = part.status;
-        all->first.errors.merge(part.errors);
-        if (--all->second == 0) done(std::move(all->first));
+            result_and_pending_count->first.status != BatchResult::Status::kTooLarge)
+          result_and_pending_count->first.status = part.status;
+        result_and_pending_count->first.errors.merge(part.errors);
+        if (--result_and_pending_count->second == 0)
+          done(std::move(result_and_pending_count->first));
       };
       std::map<GroupId, std::vector<OutboxRow>> rows_by_shard;
       for (const OutboxRow& row : batch.rows) {
         const std::vector<std::string_view> args(row.command.words.begin(),
                                                  row.command.words.end());
-        const Result<GroupId> allowed =
+        const Result<GroupId> validated_shard =
             routing_.routing_epoch() == 0
                 ? batch.shard
                 : validate_outbox_command(row.command);  // keys may have moved
-        if (allowed)
+        if (validated_shard)
           rows_by_shard[routing_.shard_of(row.command.database, outbox::slot_of_command(args))]
               .push_back(row);
-        if (!allowed) all->first.errors[row.id] = allowed.error().text;
+        if (!validated_shard)
+          result_and_pending_count->first.errors[row.id] = validated_shard.error().text;
       }
-      all->second += rows_by_shard.size();
+      result_and_pending_count->second += rows_by_shard.size();
       for (auto& [shard, rows] : rows_by_shard)
-        propose_outbox_batch({shard, batch.source, batch.number, std::move(rows)}, add);
-      add({BatchResult::Status::kDone});
+        propose_outbox_batch({shard, batch.source, batch.number, std::move(rows)},
+                             add_shard_result);
+      add_shard_result({BatchResult::Status::kDone});
     });
   }
 

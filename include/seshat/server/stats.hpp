@@ -116,9 +116,9 @@ inline void append_cpu_section(std::string& out) {
     micros.insert(0, 6 - std::min<std::size_t>(micros.size(), 6), '0');
     return std::to_string(time.tv_sec) + "." + micros;
   };
-  const auto append = [&](int whose, const std::string& suffix) {
+  const auto append = [&](int rusage_target, const std::string& suffix) {
     rusage usage{};
-    if (getrusage(whose, &usage) != 0) return;
+    if (getrusage(rusage_target, &usage) != 0) return;
     node_info::append_field(out, "used_cpu_sys" + suffix, seconds(usage.ru_stime));
     node_info::append_field(out, "used_cpu_user" + suffix, seconds(usage.ru_utime));
   };

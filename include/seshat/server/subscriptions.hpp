@@ -156,32 +156,32 @@ class Subscriptions {
   // Finds the receivers of `message`. Calls visit(nullptr, clients) for the channel's subscribers,
   // and visit(pattern, clients) for each matching pattern. A client gets the message once per
   // visit. `visit` must not change subscriptions. Returns the work done, in pattern-matching steps.
-  // Stops after `max_steps`; call again with the same `search` to resume.
+  // Stops after `max_steps`; call again with the same `cursor` to resume.
   template <class Visit>
-  std::uint64_t visit_receivers(const PublishedMessage& message, MatchCursor& search,
+  std::uint64_t visit_receivers(const PublishedMessage& message, MatchCursor& cursor,
                                 std::uint64_t max_steps, Visit visit) const {
-    if (!search.next_pattern) {
+    if (!cursor.next_pattern) {
       const auto found = subscribers_by_name(message.subscription_kind()).find(message.channel);
       if (found != subscribers_by_name(message.subscription_kind()).end()) {
         visit(static_cast<const std::string*>(nullptr), found->second);
       }
     }
     const SubscribersByName& patterns = subscribers_by_name(SubscriptionKind::kPattern);
-    auto next = search.next_pattern ? patterns.lower_bound(*search.next_pattern) : patterns.begin();
+    auto next = cursor.next_pattern ? patterns.lower_bound(*cursor.next_pattern) : patterns.begin();
     if (message.is_sharded) next = patterns.end();  // sharded Pub/Sub has no patterns
     std::uint64_t steps = 0;
     for (; next != patterns.end() && steps < max_steps; ++next) {
       steps += visit_if_pattern_matches(message, *next, visit);
     }
-    search.has_ended = next == patterns.end();
-    if (!search.has_ended) search.next_pattern = next->first;
+    cursor.has_ended = next == patterns.end();
+    if (!cursor.has_ended) cursor.next_pattern = next->first;
     return steps;
   }
   // Calls `visit` for all subscribers of the message, with no limit on the work.
   template <class Visit>
   void visit_all_receivers(const PublishedMessage& message, Visit visit) const {
-    MatchCursor search;
-    (void)visit_receivers(message, search, GlobMatcher::kUnlimited, visit);
+    MatchCursor cursor;
+    (void)visit_receivers(message, cursor, GlobMatcher::kUnlimited, visit);
   }
 
   [[nodiscard]] bool empty() const {
@@ -291,16 +291,16 @@ class SwitchMasterAnnouncer {
   // no messages if the shard had no known leader before.
   [[nodiscard]] Announcements record_new_leader(const RoutingTable& routing, GroupId shard,
                                                 const ClusterNode& node) {
-    const ClusterNode before = std::exchange(last_known_leaders_[shard.value], node);
+    const ClusterNode old_leader = std::exchange(last_known_leaders_[shard.value], node);
     Announcements texts;
-    if (before.id == NodeId{}) return texts;
-    const auto address = [](const ClusterNode& master, bool by_tls) {
-      return " " + master.host + " " + std::to_string(master.client_port(by_tls));
+    if (old_leader.id == NodeId{}) return texts;
+    const auto address = [](const ClusterNode& master, bool uses_tls) {
+      return " " + master.host + " " + std::to_string(master.client_port(uses_tls));
     };
     for (const std::string& name : master_names_) {
       if (shard_for_master_name(routing, name) != shard) continue;
-      texts.plain.push_back(name + address(before, false) + address(node, false));
-      texts.tls.push_back(name + address(before, true) + address(node, true));
+      texts.plain.push_back(name + address(old_leader, false) + address(node, false));
+      texts.tls.push_back(name + address(old_leader, true) + address(node, true));
     }
     return texts;
   }

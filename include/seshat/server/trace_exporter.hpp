@@ -102,24 +102,24 @@ inline void append_attribute(std::string& out, std::string_view key, std::string
 // Returns the OTLP span id for the trace step at index `step`. The id is unique within its trace.
 inline std::string span_id(std::size_t step) { return to_padded_hex(std::uint64_t{step} + 1); }
 
-// Returns the index of the parent of step `number`. A parent precedes its children in `steps`.
-inline std::size_t parent_step_index(const std::vector<TraceStep>& steps, std::size_t number) {
-  std::size_t parent = number;
-  while (steps[parent].depth >= steps[number].depth) --parent;
+// Returns the index of the parent of step `step_index`. A parent precedes its children in `steps`.
+inline std::size_t parent_step_index(const std::vector<TraceStep>& steps, std::size_t step_index) {
+  std::size_t parent = step_index;
+  while (steps[parent].depth >= steps[step_index].depth) --parent;
   return parent;
 }
 
-// Appends step `number` of `trace` as an OpenTelemetry span in JSON.
-inline void append_span(std::string& out, const RequestTrace& trace, std::size_t number,
+// Appends step `step_index` of `trace` as an OpenTelemetry span in JSON.
+inline void append_span(std::string& out, const RequestTrace& trace, std::size_t step_index,
                         std::uint64_t trace_id_prefix) {
-  const TraceStep& step = trace.steps[number];
+  const TraceStep& step = trace.steps[step_index];
   const bool is_root = step.depth == 0;
   const std::uint64_t begin_us = trace.started_at_us + step.begin_us;
   if (!out.empty()) out += ',';
   out += "{\"traceId\":\"" + to_padded_hex(trace_id_prefix) + to_padded_hex(trace.id) +
-         "\",\"spanId\":\"" + span_id(number) + "\"";
+         "\",\"spanId\":\"" + span_id(step_index) + "\"";
   if (!is_root)
-    out += ",\"parentSpanId\":\"" + span_id(parent_step_index(trace.steps, number)) + "\"";
+    out += ",\"parentSpanId\":\"" + span_id(parent_step_index(trace.steps, step_index)) + "\"";
   out += ",\"name\":";
   append_json_string(out, step.name);
   out += is_root ? ",\"kind\":2" : ",\"kind\":1";  // span kinds SERVER and INTERNAL

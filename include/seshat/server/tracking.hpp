@@ -98,9 +98,9 @@ class TrackedKeys {
   explicit TrackedKeys(std::size_t max_bytes = kDefaultMaxBytes) : max_bytes_(max_bytes) {}
 
   // ---- Clients
-  // Updates the tables after a client has changed its tracking options from `before` to `now`.
+  // Updates the tables after a client has changed its tracking options from `before` to `after`.
   void update_client_options(std::uint64_t client, const ClientTracking& before,
-                             const ClientTracking& now);
+                             const ClientTracking& after);
   // Turns tracking off for a client. Call this function before destroying any client.
   void disable_tracking(std::uint64_t client, ClientTracking& tracking) {
     update_client_options(client, std::exchange(tracking, {}), {});
@@ -140,15 +140,15 @@ class TrackedKeys {
   [[nodiscard]] std::uint64_t change_epoch() const { return change_epoch_; }
   // Tracks the keys that a script has read for `client`. If a key may have changed after the script
   // was submitted, marks the key as uncacheable instead. `keys` is nullopt if the keys are unknown.
-  // `change_clock_at_start` is the value of change_epoch() at submission.
+  // `change_epoch_at_start` is the value of change_epoch() at submission.
   void track_script_reads(std::uint64_t client, const std::optional<std::vector<std::string>>& keys,
-                          std::uint64_t change_clock_at_start) {
+                          std::uint64_t change_epoch_at_start) {
     if (!keys) {
       uncacheable_keys.emplace_back(client, std::nullopt);
       return;
     }
     for (const std::string& key : *keys) {
-      if (std::max(all_keys_changed_epoch_, last_change_epoch_of(key)) <= change_clock_at_start) {
+      if (std::max(all_keys_changed_epoch_, last_change_epoch_of(key)) <= change_epoch_at_start) {
         track_key(client, key);
       } else {
         uncacheable_keys.emplace_back(client, key);
@@ -242,9 +242,9 @@ enum class InvalidationEncoding : std::uint8_t { kPush, kChannel };
 inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
 // Encodes an invalidation message for `keys`, or for all keys if `keys` is null.
 [[nodiscard]] inline std::string encode_invalidation(const StaleKeys* keys,
-                                                     InvalidationEncoding form) {
+                                                     InvalidationEncoding encoding) {
   std::string out;
-  const bool is_push = form == InvalidationEncoding::kPush;
+  const bool is_push = encoding == InvalidationEncoding::kPush;
   resp::Writer writer(out, is_push ? resp::Protocol::kResp3 : resp::Protocol::kResp2);
   if (is_push) {
     writer.push(2);
@@ -275,13 +275,13 @@ inline constexpr std::string_view kInvalidationChannel = "__redis__:invalidate";
 // ---- Clients ------------------------------------------------------------------------------------
 
 inline void TrackedKeys::update_client_options(std::uint64_t client, const ClientTracking& before,
-                                               const ClientTracking& now) {
-  now.is_on() ? (void)tracking_client_ids_.insert(client)
-              : (void)tracking_client_ids_.erase(client);
+                                               const ClientTracking& after) {
+  after.is_on() ? (void)tracking_client_ids_.insert(client)
+                : (void)tracking_client_ids_.erase(client);
   for (const std::string& prefix : before.prefixes) {
-    if (!now.prefixes.contains(prefix)) remove_prefix(client, prefix);
+    if (!after.prefixes.contains(prefix)) remove_prefix(client, prefix);
   }
-  for (const std::string& prefix : now.prefixes) {
+  for (const std::string& prefix : after.prefixes) {
     if (!before.prefixes.contains(prefix)) add_prefix(client, prefix);
   }
 }

@@ -97,8 +97,8 @@ class Users {
 
   // Returns the account of a user, or null if there is none. The default user always exists.
   [[nodiscard]] const Account* find(std::string_view name) const {
-    const auto own = acl_file_accounts_.find(name);
-    if (own != acl_file_accounts_.end()) return &own->second;
+    const auto file_account = acl_file_accounts_.find(name);
+    if (file_account != acl_file_accounts_.end()) return &file_account->second;
     if (restricted_default_account_)
       return name == acl::kDefaultUserName ? &*restricted_default_account_ : nullptr;
     const auto found = cluster_accounts_.find(name);
@@ -166,10 +166,11 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
   if (words.size() < 2 || words[0] != "user") {
     return Error{"it must begin with the word user and a name"};
   }
-  std::size_t unmatched = 0;
+  std::size_t unmatched_index = 0;
   const std::span<const std::string_view> given = std::span(words).subspan(2);
-  const auto rules = acl::merge_selector_arguments(given, unmatched);
-  if (!rules) return Error{"the parenthesis of '" + std::string(given[unmatched]) + "' is open"};
+  const auto rules = acl::merge_selector_arguments(given, unmatched_index);
+  if (!rules)
+    return Error{"the parenthesis of '" + std::string(given[unmatched_index]) + "' is open"};
   const std::vector<std::string_view> views(rules->begin(), rules->end());
   acl::User user;
   if (const auto error =
@@ -189,15 +190,16 @@ inline Result<std::pair<std::string, acl::User>> parse_acl_line(std::string_view
 [[nodiscard]] inline Result<AclFileUsers> parse_acl_file(std::string_view text,
                                                          CommandTable commands) {
   AclFileUsers users;
-  for (std::size_t number = 1; !text.empty(); ++number) {
+  for (std::size_t line_number = 1; !text.empty(); ++line_number) {
     std::string_view line = text.substr(0, text.find('\n'));
     text.remove_prefix(std::min(line.size() + 1, text.size()));
     if (line.ends_with('\r')) line.remove_suffix(1);
     if (split(line, " ").empty() || line.starts_with('#')) continue;
-    auto read = users_detail::parse_acl_line(line, commands);
-    const std::string place = "line " + std::to_string(number) + ": ";
-    if (!read) return Error{place + read.error().text};
-    if (!users.insert(*std::move(read)).second) return Error{place + "this user exists already"};
+    auto parsed = users_detail::parse_acl_line(line, commands);
+    const std::string error_prefix = "line " + std::to_string(line_number) + ": ";
+    if (!parsed) return Error{error_prefix + parsed.error().text};
+    if (!users.insert(*std::move(parsed)).second)
+      return Error{error_prefix + "this user exists already"};
   }
   return users;
 }

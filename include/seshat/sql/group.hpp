@@ -88,8 +88,8 @@ class RaftGroup {
   // Tells await_replica_majority() which other nodes have a copy of the SQL database.
   virtual void set_replicas(Term term, std::vector<NodeId> replicas) = 0;
   // Reads a batch of WAL pieces (chunks of WAL) from the Raft log, starting at piece number
-  // `first`. The batch is empty if the log lacks that piece. Blocks on the disk.
-  [[nodiscard]] virtual Result<std::vector<WalPiece>> read_wal(std::uint64_t first) = 0;
+  // `first_piece`. The batch is empty if the log lacks that piece. Blocks on the disk.
+  [[nodiscard]] virtual Result<std::vector<WalPiece>> read_wal(std::uint64_t first_piece) = 0;
 
   // Returns whether this node leads in `term` and holds a lease. The lease guarantees that no other
   // node can become leader before this call returns.

@@ -109,7 +109,7 @@ class Postgres {
   // its WAL is in `log`.
   virtual void try_demote_to_standby(const WalMetadata& log) = 0;
   // Starts the PostgreSQL server in the given role: primary or replica.
-  virtual void start(LocalCopyMetadata::Kind as) = 0;
+  virtual void start(LocalCopyMetadata::Kind role) = 0;
 
   // ---- while the server is a replica
   [[nodiscard]] virtual Result<ReplayProgress> replay_progress(const WalMetadata& log) = 0;

@@ -115,14 +115,14 @@ class PostgresReportTable {
   [[nodiscard]] std::vector<NodeId> caught_up_replicas(const RaftGroupView& view,
                                                        std::uint64_t first,
                                                        std::uint64_t now_ms) const {
-    std::vector<NodeId> found = view.voters;
-    std::erase_if(found, [&](NodeId voter) {
+    std::vector<NodeId> replicas = view.voters;
+    std::erase_if(replicas, [&](NodeId voter) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
       return voter == view.self || report == nullptr || report->replica_term != view.term ||
              report->database != view.wal_metadata.database.token ||
              report->first_needed_piece < first;
     });
-    return found;
+    return replicas;
   }
   // Returns whether a majority of the voters has a usable copy of the SQL database. It counts the
   // PostgreSQL replicas of the other voters, and adds `extra_copies`.
@@ -131,13 +131,13 @@ class PostgresReportTable {
     return caught_up_replicas(view, view.wal_metadata.first, now_ms).size() + extra_copies >=
            raft::majority_of(view.voters.size());
   }
-  // Returns another voter whose report passes `test`, or 0 if there is none.
-  template <class Test>
+  // Returns another voter whose report passes `predicate`, or 0 if there is none.
+  template <class Predicate>
   [[nodiscard]] NodeId find_other_voter(const RaftGroupView& view, std::uint64_t now_ms,
-                                        Test test) const {
+                                        Predicate predicate) const {
     for (const NodeId voter : view.voters) {
       const PostgresReport* report = fresh_report_of(voter, now_ms);
-      if (voter != view.self && report != nullptr && test(*report)) return voter;
+      if (voter != view.self && report != nullptr && predicate(*report)) return voter;
     }
     return {};
   }
@@ -168,21 +168,22 @@ class PostgresReportTable {
                                                   std::uint64_t max_kept_bytes,
                                                   std::uint64_t now_ms) const {
     const WalMetadata& log = view.wal_metadata;
-    std::uint64_t needed = log.next;
+    std::uint64_t first_needed = log.next;
     for (const NodeId member : view.members) {
       const auto found = latest_reports_.find(member);
       const PostgresReport* report =
           found == latest_reports_.end() ? nullptr : &found->second.report;
-      needed = report == nullptr
-                   ? 0
-                   : std::min({needed, report->first_needed_piece, report->first_unarchived_piece});
+      first_needed = report == nullptr ? 0
+                                       : std::min({first_needed, report->first_needed_piece,
+                                                   report->first_unarchived_piece});
     }
     if (log.retained_bytes() > max_kept_bytes) {
       const std::uint64_t piece_bytes =
           log.retained_bytes() / std::max<std::uint64_t>(log.next - log.first, 1) + 1;
-      needed = std::max(needed, log.first + (log.retained_bytes() - max_kept_bytes) / piece_bytes);
+      first_needed =
+          std::max(first_needed, log.first + (log.retained_bytes() - max_kept_bytes) / piece_bytes);
     }
-    return std::min(needed, pieces_synced_by_majority(view, now_ms).value_or(0));
+    return std::min(first_needed, pieces_synced_by_majority(view, now_ms).value_or(0));
   }
 
   // Returns the best other voter to take over leadership, or 0 if none can. Voters that are short
@@ -206,11 +207,11 @@ class PostgresReportTable {
   // Returns whether a majority of the voters has enough free disk space. A node counts as having
   // enough until it reports otherwise.
   [[nodiscard]] bool majority_has_disk_space(const RaftGroupView& view) const {
-    const auto with_room = std::ranges::count_if(view.voters, [this](NodeId voter) {
+    const auto voters_with_space = std::ranges::count_if(view.voters, [this](NodeId voter) {
       const auto found = latest_reports_.find(voter);
       return found == latest_reports_.end() || !found->second.report.disk_low;
     });
-    return static_cast<std::size_t>(with_room) >= raft::majority_of(view.voters.size());
+    return static_cast<std::size_t>(voters_with_space) >= raft::majority_of(view.voters.size());
   }
 
  private:

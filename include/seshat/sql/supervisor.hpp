@@ -323,14 +323,15 @@ inline void PostgresSupervisor::step(std::uint64_t now_ms) {
 }
 
 inline void PostgresSupervisor::handle_postgres_status(const Postgres::Status& status) {
-  const LifecycleState before = std::exchange(postgres_state_, status.lifecycle_state);
-  if (before == LifecycleState::kShuttingDown && postgres_state_ == LifecycleState::kStopped) {
+  const LifecycleState previous_state = std::exchange(postgres_state_, status.lifecycle_state);
+  if (previous_state == LifecycleState::kShuttingDown &&
+      postgres_state_ == LifecycleState::kStopped) {
     stop_postgres();
     if (local_copy_metadata_.timeline == group_view_.wal_metadata.current_timeline().token)
       postgres_.try_demote_to_standby(group_view_.wal_metadata);
   }
   if (status.failure) stop_and_back_off(*status.failure);
-  if (status.failure && before == LifecycleState::kCopying) is_clone_requested_ = false;
+  if (status.failure && previous_state == LifecycleState::kCopying) is_clone_requested_ = false;
   if (status.copied_to_lsn) install_database_copy(*status.copied_to_lsn);
   if (postgres_state_ == LifecycleState::kStopped &&
       local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary &&
@@ -453,10 +454,10 @@ inline void PostgresSupervisor::handle_too_few_replicas() {
   const auto can_resume = [](const PostgresReport& other) {
     return other.can_resume && other.can_lead;
   };
-  const bool is_needed =
+  const bool is_being_cloned =
       term_as_clone_source_ == group_view_.term &&
       node_reports_.find_other_voter(group_view_, now_ms_, is_cloning) != NodeId{};
-  if (!is_needed &&
+  if (!is_being_cloned &&
       try_transfer_leadership(node_reports_.find_other_voter(group_view_, now_ms_, can_resume)))
     return;
   term_as_clone_source_ = group_view_.term;
@@ -473,9 +474,9 @@ inline void PostgresSupervisor::maybe_begin_leader_transfer() {
   NodeId to = group_view_.transfer_target.value_or(NodeId{});
   if (to == NodeId{})
     to = node_reports_.best_next_leader(group_view_, !group_view_.transfer_target, now_ms_);
-  const PostgresReport* next = node_reports_.fresh_report_of(to, now_ms_);
-  if (next == nullptr || next->replica_term != group_view_.term || !next->can_lead ||
-      !next->is_current)
+  const PostgresReport* target_report = node_reports_.fresh_report_of(to, now_ms_);
+  if (target_report == nullptr || target_report->replica_term != group_view_.term ||
+      !target_report->can_lead || !target_report->is_current)
     return;
   leadership_transfer_ = LeadershipTransfer{
       to, group_view_.term, LeadershipTransfer::Phase::kCheckpoint, now_ms_ + kCheckpointTimeoutMs};
@@ -487,10 +488,10 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
   // How long to wait for the transfer's target to be elected.
   constexpr std::uint64_t kElectionWaitMs = 2'000;
   auto& [to, term, phase, deadline_ms] = *leadership_transfer_;
-  const bool is_late = now_ms_ >= deadline_ms;
+  const bool is_past_deadline = now_ms_ >= deadline_ms;
   group_.request_transfer(to);
   if (phase == LeadershipTransfer::Phase::kCheckpoint && is_serving_as_primary_) {
-    if (!postgres_.start_or_poll_checkpoint() && !is_late) return false;
+    if (!postgres_.start_or_poll_checkpoint() && !is_past_deadline) return false;
     postgres_.shut_down_cleanly();
     postgres_state_ = LifecycleState::kShuttingDown;
     is_serving_as_primary_ = false;
@@ -499,7 +500,7 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
     return true;
   }
   if (phase == LeadershipTransfer::Phase::kShutdown) {
-    if (postgres_state_ == LifecycleState::kShuttingDown && !is_late) return true;
+    if (postgres_state_ == LifecycleState::kShuttingDown && !is_past_deadline) return true;
     stop_postgres();
     phase = LeadershipTransfer::Phase::kElection;
     deadline_ms = now_ms_ + kElectionWaitMs;
@@ -556,30 +557,33 @@ inline void PostgresSupervisor::run_primary() {
 inline void PostgresSupervisor::start_wal_feed() {
   constexpr std::uint64_t kWalFeedRetryIntervalMs = 100;
   const WalMetadata& log = group_view_.wal_metadata;
-  const Result<Postgres::PrimaryWalState> origin = postgres_.primary_wal_state();
-  if (!origin) return stop_and_back_off(origin.error());
-  WalPiece first{log.next, local_copy_metadata_.timeline, origin->timeline, log.end};
+  const Result<Postgres::PrimaryWalState> primary_wal = postgres_.primary_wal_state();
+  if (!primary_wal) return stop_and_back_off(primary_wal.error());
+  WalPiece first_piece{log.next, local_copy_metadata_.timeline, primary_wal->timeline, log.end};
   if (!log.has_timeline(local_copy_metadata_.timeline) &&
       local_copy_metadata_.database == log.database.token) {
-    first.offset = origin->fork_lsn;
-    first.beginning = {log.database, origin->parent_timeline, origin->timeline_history};
+    first_piece.offset = primary_wal->fork_lsn;
+    first_piece.beginning = {log.database, primary_wal->parent_timeline,
+                             primary_wal->timeline_history};
   } else if (!log.has_timeline(local_copy_metadata_.timeline)) {
-    first.offset = origin->redo_lsn;
-    first.beginning =
+    first_piece.offset = primary_wal->redo_lsn;
+    first_piece.beginning =
         TimelineStart{DatabaseIdentity{local_copy_metadata_.database, local_postgres_build_->major,
                                        local_postgres_build_->platform}};
   }
   const bool is_new_database = local_copy_metadata_.database != log.database.token;
-  const bool continues = first.beginning ? is_new_database || origin->parent_timeline != 0
-                                         : origin->timeline == log.current_timeline().number;
-  if (!continues || !log.can_append(first) || origin->flushed_lsn < first.offset) {
+  const bool continues_timeline = first_piece.beginning
+                                      ? is_new_database || primary_wal->parent_timeline != 0
+                                      : primary_wal->timeline == log.current_timeline().number;
+  if (!continues_timeline || !log.can_append(first_piece) ||
+      primary_wal->flushed_lsn < first_piece.offset) {
     is_data_damaged_ = true;
     return stop_and_back_off(
         {"the WAL of this node's server does not continue the log, so it needs a clone"});
   }
-  wal_feed_ = std::make_shared<WalFeed>(group_, term_as_primary_, std::move(first));
+  wal_feed_ = std::make_shared<WalFeed>(group_, term_as_primary_, std::move(first_piece));
   wal_feed_retry_at_ms_ = now_ms_ + kWalFeedRetryIntervalMs;
-  min_lsn_to_serve_ = origin->flushed_lsn;
+  min_lsn_to_serve_ = primary_wal->flushed_lsn;
   postgres_.stream_wal(wal_feed_);
 }
 
@@ -592,13 +596,13 @@ inline void PostgresSupervisor::run_primary_maintenance() {
   const WalMetadata& log = group_view_.wal_metadata;
   is_read_only_ = group_view_.is_disk_low || !node_reports_.majority_has_disk_space(group_view_);
   postgres_.set_read_only(is_read_only_);
-  const auto count_replicas = [&] {
+  const auto publish_replicas = [&] {
     group_.set_replicas(
         term_as_primary_,
         node_reports_.caught_up_replicas(
             group_view_, std::max(log.first, proposed_first_piece_to_keep_), now_ms_));
   };
-  count_replicas();
+  publish_replicas();
   if (now_ms_ < next_log_maintenance_at_ms_) return;
   SqlLogEntry entry;
   if (log.is_established) {
@@ -613,7 +617,7 @@ inline void PostgresSupervisor::run_primary_maintenance() {
   if (entry.trim_before <= log.first && entry.establishes == 0) return;
   next_log_maintenance_at_ms_ = now_ms_ + kMaintenanceIntervalMs;
   proposed_first_piece_to_keep_ = std::max(proposed_first_piece_to_keep_, entry.trim_before);
-  count_replicas();
+  publish_replicas();
   group_.propose(term_as_primary_, encode(entry), [](bool) {});
 }
 
@@ -631,18 +635,19 @@ inline void PostgresSupervisor::step_as_follower() {
   const bool can_copy = leader != nullptr &&
                         (from_replica || leader->primary_term == group_view_.term) &&
                         leader->timeline == group_view_.wal_metadata.current_timeline().token;
-  const bool is_useless = local_copy_role_ == CopyRole::kNone ||
-                          local_copy_role_ == CopyRole::kFormerPrimary ||
-                          (has_database_copy() && is_data_damaged_);
-  if (can_copy && (is_useless || (local_copy_role_ == CopyRole::kReplica && is_clone_requested_))) {
+  const bool is_copy_unusable = local_copy_role_ == CopyRole::kNone ||
+                                local_copy_role_ == CopyRole::kFormerPrimary ||
+                                (has_database_copy() && is_data_damaged_);
+  if (can_copy &&
+      (is_copy_unusable || (local_copy_role_ == CopyRole::kReplica && is_clone_requested_))) {
     stop_postgres();
     if (!can_start_postgres()) return;
-    const bool rewinds = local_copy_role_ == CopyRole::kFormerPrimary && !is_clone_requested_ &&
-                         !is_data_damaged_ && !from_replica;
+    const bool should_rewind = local_copy_role_ == CopyRole::kFormerPrimary &&
+                               !is_clone_requested_ && !is_data_damaged_ && !from_replica;
     return begin_database_copy(
-        {rewinds ? CopyMethod::kRewind : CopyMethod::kClone,
+        {should_rewind ? CopyMethod::kRewind : CopyMethod::kClone,
          group_view_.wal_metadata.current_timeline(), from_replica,
-         is_useless && !from_replica &&
+         is_copy_unusable && !from_replica &&
              node_reports_.majority_has_database_copy(group_view_, 1, now_ms_)});
   }
   local_copy_role_ == CopyRole::kReplica ? run_replica() : stop_postgres();
@@ -706,9 +711,9 @@ inline void PostgresSupervisor::install_database_copy(Lsn copied_to_lsn) {
   const WalMetadata& log = group_view_.wal_metadata;
   if (database_copy_method_ != CopyMethod::kCreate &&
       pending_copy_metadata_.next_piece < log.first) {
-    const bool is_covered =
+    const bool copy_has_trimmed_wal =
         log.start <= copied_to_lsn && log.current_timeline().begins_at < log.start;
-    if (!is_covered)
+    if (!copy_has_trimmed_wal)
       return stop_and_back_off({"the primary has written WAL faster than this node could copy"});
     pending_copy_metadata_.next_piece = log.first;
   }

@@ -62,18 +62,18 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
                    entry.piece->end_lsn()};
     const Lsn end = next_piece_.offset;
     lock.unlock();
-    group_.propose(term_, encode(entry), [self = shared_from_this(), end](bool counts) {
-      self->on_proposal_done(counts, end);
+    group_.propose(term_, encode(entry), [self = shared_from_this(), end](bool took_effect) {
+      self->on_proposal_done(took_effect, end);
     });
   }
-  // Waits up to `time` until more WAL may be added. Returns false on timeout or if the feed is
+  // Waits up to `timeout` until more WAL may be added. Returns false on timeout or if the feed is
   // broken.
-  [[nodiscard]] bool wait_for_capacity(std::chrono::milliseconds time) {
+  [[nodiscard]] bool wait_for_capacity(std::chrono::milliseconds timeout) {
     std::unique_lock lock(mutex_);
     const auto may_continue = [this] {
       return is_broken_ || next_piece_.offset - committed_end_lsn_ < kMaxUncommittedBytes;
     };
-    return (may_continue() || proposal_done_.wait_for(lock, time, may_continue)) && !is_broken_;
+    return (may_continue() || proposal_done_.wait_for(lock, timeout, may_continue)) && !is_broken_;
   }
   // Repeats the last acknowledgement to PostgreSQL.
   void repeat_acknowledgement() {
@@ -89,11 +89,11 @@ class WalFeed : public std::enable_shared_from_this<WalFeed> {
   }
 
  private:
-  // Handles the result of proposing the WAL up to `end`. `counts` is true if the entry was
+  // Handles the result of proposing the WAL up to `end`. `took_effect` is true if the entry was
   // committed and took effect; otherwise the feed is marked as broken.
-  void on_proposal_done(bool counts, Lsn end) {
+  void on_proposal_done(bool took_effect, Lsn end) {
     const std::lock_guard lock(mutex_);
-    is_broken_ = is_broken_ || !counts;
+    is_broken_ = is_broken_ || !took_effect;
     proposal_done_.notify_all();
     if (is_broken_) return;
     committed_end_lsn_ = end;

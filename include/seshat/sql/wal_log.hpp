@@ -126,11 +126,11 @@ struct WalMetadata {
     if (piece.beginning->parent == 0) return !is_established;
     // Allow a new timeline to begin after `end`, up to the end of the current WAL file. Such a gap
     // is valid, because PostgreSQL can skip the rest of a file (a segment switch).
-    const Lsn furthest = (end + kWalSegmentBytes - 1) / kWalSegmentBytes * kWalSegmentBytes;
+    const Lsn segment_end_lsn = (end + kWalSegmentBytes - 1) / kWalSegmentBytes * kWalSegmentBytes;
     return piece.beginning->database == database &&
            piece.beginning->parent == current_timeline().number &&
            piece.timeline > current_timeline().number &&
-           piece.offset > current_timeline().begins_at && piece.offset <= furthest;
+           piece.offset > current_timeline().begins_at && piece.offset <= segment_end_lsn;
   }
   // Updates the metadata for an appended piece. Requires can_append(piece).
   void update_after_append(const WalPiece& piece) {

@@ -80,7 +80,7 @@ class BatchScanner final : private OrderedMap {
                                        const VisitOrSkip& visit) const override {
     std::string begin(from);  // key at which the search for the next row began
     Clock::time_point search_start_time = Clock::now();
-    bool continues = true;
+    bool should_continue = true;
     const auto visit_unchanged = [&](std::string_view key, std::string_view value,
                                      std::string& skip_to) {
       if (batch_changes_.find(key) != nullptr) {
@@ -88,17 +88,17 @@ class BatchScanner final : private OrderedMap {
         return true;
       }
       cache_empty_range_if_slow(begin, key, search_start_time);
-      continues = visit(key, value, skip_to);
+      should_continue = visit(key, value, skip_to);
       begin = skip_to;
       if (begin.empty()) begin.assign(key) += '\0';
       skip_empty_range(begin, skip_to);
       search_start_time = Clock::now();
-      return continues;
+      return should_continue;
     };
     std::string first(from);
     skip_empty_range(from, first);
     const Lookup lookup = disk_rows_.scan_with_skips(first, to, visit_unchanged);
-    if (lookup == Lookup::kFound && continues)
+    if (lookup == Lookup::kFound && should_continue)
       cache_empty_range_if_slow(begin, to, search_start_time);
     return lookup;
   }

@@ -101,11 +101,12 @@ class CallbackFilterFactory final : public rocksdb::CompactionFilterFactory {
   const MakeFilter make_filter_;
 };
 
-// A compaction filter that drops all log rows whose keys are below `floor`. It tells RocksDB to
-// skip to `floor`, instead of filtering the rows one by one.
+// A compaction filter that drops all log rows whose keys are below `first_kept_key`. It tells RocksDB to
+// skip to `first_kept_key`, instead of filtering the rows one by one.
 class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit ObsoleteLogRowsFilter(std::string floor) : first_kept_key_(std::move(floor)) {}
+  explicit ObsoleteLogRowsFilter(std::string first_kept_key)
+      : first_kept_key_(std::move(first_kept_key)) {}
   const char* Name() const override { return "seshat.BelowFloor"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string* skip_until) const override {
@@ -118,54 +119,56 @@ class ObsoleteLogRowsFilter final : public rocksdb::CompactionFilter {
   std::string first_kept_key_;
 };
 
-// Returns a factory for compaction filters that drop the Raft log rows below the key `floor`.
+// Returns a factory for compaction filters that drop the Raft log rows below the key `low_watermark`.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory> obsolete_log_filter_factory(
-    std::shared_ptr<const LogLowWatermark> floor) {
+    std::shared_ptr<const LogLowWatermark> low_watermark) {
   return std::make_shared<CallbackFilterFactory>(
-      "seshat.BelowFloorFactory", true, [floor = std::move(floor)] {
-        return std::make_unique<ObsoleteLogRowsFilter>(floor->first_needed_key());
+      "seshat.BelowFloorFactory", true, [low_watermark = std::move(low_watermark)] {
+        return std::make_unique<ObsoleteLogRowsFilter>(low_watermark->first_needed_key());
       });
 }
 
-// Estimates how many bytes the rows below the key `floor` take in the table files of `log`. Returns
+// Estimates how many bytes the rows below the key `first_kept_key` take in the table files of `log`. Returns
 // 0 after an error.
 [[nodiscard]] inline std::uint64_t sst_bytes_below_key(rocksdb::DB& db,
                                                        rocksdb::ColumnFamilyHandle& log,
-                                                       const std::string& floor) {
-  const rocksdb::Range below({}, floor);
+                                                       const std::string& first_kept_key) {
+  const rocksdb::Range below({}, first_kept_key);
   std::uint64_t size_bytes = 0;
-  rocksdb::SizeApproximationOptions tables;
-  tables.include_files = true;
-  return db.GetApproximateSizes(tables, &log, &below, 1, &size_bytes).ok() ? size_bytes : 0;
+  rocksdb::SizeApproximationOptions options;
+  options.include_files = true;
+  return db.GetApproximateSizes(options, &log, &below, 1, &size_bytes).ok() ? size_bytes : 0;
 }
 
-// Deletes the level-0 tables whose keys are all below `floor`. It does so by compacting them: the
+// Deletes the level-0 tables whose keys are all below `first_kept_key`. It does so by compacting them: the
 // compaction filter drops every row.
 inline void drop_level_0_tables_below_key(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
-                                          const std::string& floor) {
+                                          const std::string& first_kept_key) {
   rocksdb::ColumnFamilyMetaData family;
   db.GetColumnFamilyMetaData(&log, &family);
   // The names of the table files that hold only compacted log entries.
-  std::vector<std::string> dead;
+  std::vector<std::string> obsolete_tables;
   for (const rocksdb::SstFileMetaData& table : family.levels.front().files) {
-    if (table.largestkey < floor) dead.push_back(table.name);
+    if (table.largestkey < first_kept_key) obsolete_tables.push_back(table.name);
   }
   rocksdb::CompactionOptions options;
   options.compression = rocksdb::kNoCompression;
-  if (!dead.empty()) db.CompactFiles(options, &log, dead, 0).PermitUncheckedError();
+  if (!obsolete_tables.empty())
+    db.CompactFiles(options, &log, obsolete_tables, 0).PermitUncheckedError();
 }
 
-// Frees the disk space of the rows of `log` below the key `floor`. Up to `min_compaction_bytes` of
+// Frees the disk space of the rows of `log` below the key `first_kept_key`. Up to `min_compaction_bytes` of
 // such rows may remain. Files that can't be deleted now are left to the next call. Disk errors are
 // reported to the RocksDB event listener.
 inline void reclaim_log_space(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log,
-                              const std::string& floor, std::uint64_t min_compaction_bytes) {
-  const rocksdb::Slice end(floor);
+                              const std::string& first_kept_key,
+                              std::uint64_t min_compaction_bytes) {
+  const rocksdb::Slice end(first_kept_key);
   rocksdb::DeleteFilesInRange(&db, &log, nullptr, &end, /*include_end=*/false)
       .PermitUncheckedError();
-  if (sst_bytes_below_key(db, log, floor) < min_compaction_bytes) return;
-  drop_level_0_tables_below_key(db, log, floor);
-  if (sst_bytes_below_key(db, log, floor) < min_compaction_bytes) return;
+  if (sst_bytes_below_key(db, log, first_kept_key) < min_compaction_bytes) return;
+  drop_level_0_tables_below_key(db, log, first_kept_key);
+  if (sst_bytes_below_key(db, log, first_kept_key) < min_compaction_bytes) return;
   // CompactRange is the last resort: it also rewrites live entries, and flushes the memtable.
   rocksdb::CompactRangeOptions options;
   options.exclusive_manual_compaction = false;
@@ -287,10 +290,10 @@ class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
 // Returns a factory of compaction filters that drop the rows of emptied databases. The factory
 // creates no filter if no database was emptied.
 [[nodiscard]] inline std::shared_ptr<rocksdb::CompactionFilterFactory>
-emptied_database_filter_factory(std::shared_ptr<const EmptiedDatabaseTracker> databases) {
+emptied_database_filter_factory(std::shared_ptr<const EmptiedDatabaseTracker> tracker) {
   return std::make_shared<CallbackFilterFactory>(
-      "seshat.DeadRowsFactory", false, [databases = std::move(databases)] {
-        EmptiedDatabaseTracker::DatabaseStorageNumbers numbers = databases->storage_numbers();
+      "seshat.DeadRowsFactory", false, [tracker = std::move(tracker)] {
+        EmptiedDatabaseTracker::DatabaseStorageNumbers numbers = tracker->storage_numbers();
         return numbers.has_dead_numbers()
                    ? std::make_unique<EmptiedDatabaseFilter>(std::move(numbers))
                    : nullptr;
@@ -323,9 +326,9 @@ class SplitKeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
     rocksdb::PartitionerResult ShouldPartition(const rocksdb::PartitionerRequest& rows) override {
       const auto next = std::upper_bound(split_keys_.begin(), split_keys_.end(),
                                          rows.prev_user_key->ToStringView());
-      const bool splits =
+      const bool should_split =
           next != split_keys_.end() && *next <= rows.current_user_key->ToStringView();
-      return splits ? rocksdb::kRequired : rocksdb::kNotRequired;
+      return should_split ? rocksdb::kRequired : rocksdb::kNotRequired;
     }
     bool CanDoTrivialMove(const rocksdb::Slice&, const rocksdb::Slice&) override { return false; }
 

@@ -93,48 +93,49 @@ class CompactionPicker {
   // too large for that, returns a compaction that shrinks level 1. Level 0 must not be empty.
   [[nodiscard]] CompactionStep pick_level_0_merge() const {
     CompactionStep step;
-    for (Tables left = tables_in_level(0); !left.empty(); left = left.first(left.size() - 1)) {
+    for (Tables remaining = tables_in_level(0); !remaining.empty();
+         remaining = remaining.first(remaining.size() - 1)) {
       if (!step.input_tables.empty() &&
-          step.input_bytes + left.back().size > max_level_0_input_bytes_ / 3 * 2)
+          step.input_bytes + remaining.back().size > max_level_0_input_bytes_ / 3 * 2)
         break;
-      step.add_input_tables(left.last(1));
+      step.add_input_tables(remaining.last(1));
     }
-    const int top = next_nonempty_level(0);
-    const bool fits = size_bytes_of(top) == 0 ||
-                      step.input_bytes + size_bytes_of(top) <= max_level_0_input_bytes_;
-    if (!fits && top == 1) return pick_merge_into_level(1, 2);
-    const bool is_cheap = size_bytes_of(top) <=
+    const int base_level = next_nonempty_level(0);
+    const bool fits = size_bytes_of(base_level) == 0 ||
+                      step.input_bytes + size_bytes_of(base_level) <= max_level_0_input_bytes_;
+    if (!fits && base_level == 1) return pick_merge_into_level(1, 2);
+    const bool is_cheap = size_bytes_of(base_level) <=
                           std::max(kLevelSizeRatio * step.input_bytes, kCheapMergeMaxLevelBytes);
-    step.output_level = fits && (is_cheap || top == 1) ? top : top - 1;
+    step.output_level = fits && (is_cheap || base_level == 1) ? base_level : base_level - 1;
     step.add_input_tables(tables_in_level(step.output_level));
     return step;
   }
 
   [[nodiscard]] FullCompactionPlan plan_full_compaction() const {
-    FullCompactionPlan full;
+    FullCompactionPlan plan;
     for (int level = 0; level <= bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
-        full.last_sequence = std::max(full.last_sequence, table.largest_seqno);
-        full.last_file_number = std::max(full.last_file_number, table.file_number);
+        plan.last_sequence = std::max(plan.last_sequence, table.largest_seqno);
+        plan.last_file_number = std::max(plan.last_file_number, table.file_number);
       }
     }
-    return full;
+    return plan;
   }
 
-  // Returns the next step of the full compaction `full`, or nullopt if `full` is complete. The
+  // Returns the next step of the full compaction `plan`, or nullopt if `plan` is complete. The
   // steps first move all old rows to the bottom level, then rewrite that level's remaining old
   // tables.
-  [[nodiscard]] std::optional<CompactionStep> pick_next_step(const FullCompactionPlan& full) const {
+  [[nodiscard]] std::optional<CompactionStep> pick_next_step(const FullCompactionPlan& plan) const {
     for (int level = 0; level < bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
-        if (table.smallest_seqno > full.last_sequence) continue;
+        if (table.smallest_seqno > plan.last_sequence) continue;
         return level == 0 ? pick_level_0_merge()
                           : pick_merge_into_level(table, level, next_nonempty_level(level));
       }
     }
     CompactionStep step{.output_level = bottom_level()};
     for (const Table& table : tables_in_level(bottom_level())) {
-      const bool is_old = table.file_number <= full.last_file_number;
+      const bool is_old = table.file_number <= plan.last_file_number;
       if (!step.input_tables.empty() &&
           (!is_old || step.input_bytes + table.size > max_step_input_bytes_))
         break;

@@ -255,11 +255,11 @@ class StoreCompactor {
   // Updates the estimate of the group's dead (deleted or overwritten) bytes.
   void update_dead_bytes_estimate(StoreGroup& group) {
     const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
-    const DeadBytesEstimate found = estimate_dead_bytes(
+    const DeadBytesEstimate estimate = estimate_dead_bytes(
         db(), generation->column_family(),
         database_.column_families_of(group.id).emptied_database_tracker->storage_numbers());
-    compaction_state_of(group).dead_bytes_estimate = found;
-    group.dead_bytes = found.dead_bytes;
+    compaction_state_of(group).dead_bytes_estimate = estimate;
+    group.dead_bytes = estimate.dead_bytes;
   }
   // Estimates the dead (deleted or overwritten) bytes of all groups, and starts full compactions
   // where needed. The next run is scheduled so that estimating takes about 1 % of the time, or 10 %
@@ -303,22 +303,22 @@ class StoreCompactor {
     if (progress.full_compaction_plan ||
         database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
       return false;
-    const DeadBytesEstimate& found = progress.dead_bytes_estimate;
+    const DeadBytesEstimate& estimate = progress.dead_bytes_estimate;
     const DiskSpace& space = database_.disk_space();
     const std::uint64_t free_bytes = space.free_bytes() / database_.shard_count();
     const std::uint64_t tolerated_bytes =
         std::min(kToleratedDeadBytes / database_.shard_count(), free_bytes / 32);
-    const std::uint64_t usual_bytes =
-        is_idle ? found.table_bytes / 10 : std::max(found.table_bytes / 4, tolerated_bytes);
-    const std::uint64_t allowed_bytes =
-        std::max(kMinBytesToFree / database_.shard_count(), std::min(usual_bytes, free_bytes / 2));
-    if (found.dead_bytes + found.unsampled_bytes > allowed_bytes)
+    const std::uint64_t default_limit_bytes =
+        is_idle ? estimate.table_bytes / 10 : std::max(estimate.table_bytes / 4, tolerated_bytes);
+    const std::uint64_t allowed_bytes = std::max(kMinBytesToFree / database_.shard_count(),
+                                                 std::min(default_limit_bytes, free_bytes / 2));
+    if (estimate.dead_bytes + estimate.unsampled_bytes > allowed_bytes)
       return progress.were_memtables_flushed || Clock::now() >= progress.cooldown_ends_at;
     if (Clock::now() < progress.cooldown_ends_at) return false;
-    if (space.is_below_reserve()) return found.tombstone_count != 0 || found.dead_bytes != 0;
+    if (space.is_below_reserve()) return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
     const std::uint64_t cost_rows =
-        4 * found.tombstone_count + found.table_bytes / kTombstoneSkipCostBytes;
-    return found.tombstone_count >= kMinTombstonesToRemove &&
+        4 * estimate.tombstone_count + estimate.table_bytes / kTombstoneSkipCostBytes;
+    return estimate.tombstone_count >= kMinTombstonesToRemove &&
            ticker_count_per_shard(rocksdb::NUMBER_ITER_SKIP) >
                progress.baseline_skipped_rows + cost_rows;
   }

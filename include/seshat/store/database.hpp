@@ -223,8 +223,8 @@ class StoreDatabase {
   // Marks the data directory as unusable. Returns `why`, followed by advice for the operator.
   [[nodiscard]] std::string mark_data_dir_unusable(const std::string& why) {
     const std::string text = why + ". " + node_rebuild_instructions(path());
-    const Result<void> rejected = data_dir().mark_unusable(text);
-    return rejected ? text : text + ". Do not start it before: " + rejected.error().text;
+    const Result<void> marked = data_dir().mark_unusable(text);
+    return marked ? text : text + ". Do not start it before: " + marked.error().text;
   }
   // Returns instructions for the operator on how to replace the unusable data directory `path`.
   [[nodiscard]] static std::string node_rebuild_instructions(const std::string& path) {
@@ -247,8 +247,8 @@ class StoreDatabase {
     }
     // Disables RocksDB's automatic error recovery, so that a failed operation is never retried.
     void OnErrorRecoveryBegin(rocksdb::BackgroundErrorReason, rocksdb::Status,
-                              bool* tries_again) override {
-      *tries_again = false;
+                              bool* auto_recovery) override {
+      *auto_recovery = false;
     }
     // Lowers the priority of the compacting thread, because no client waits for a compaction.
     void OnCompactionBegin(rocksdb::DB*, const rocksdb::CompactionJobInfo&) override {
@@ -343,22 +343,24 @@ class StoreDatabase {
   }
   // Stores identity_ durably. No other thread writes yet, so the synced write blocks nobody.
   [[nodiscard]] Result<void> write_identity() {
-    rocksdb::WriteOptions synced;
-    synced.sync = true;
-    const rocksdb::Status status = db_->Put(synced, kNodeIdentityKey, codec::encode(identity_));
+    rocksdb::WriteOptions sync_options;
+    sync_options.sync = true;
+    const rocksdb::Status status =
+        db_->Put(sync_options, kNodeIdentityKey, codec::encode(identity_));
     if (status.ok()) return {};
     return unusable_data_dir_error("it can't be written: " + status.ToString());
   }
-  // Returns the error for a disk that has lost synced data. `found` is the last sequence number
+  // Returns the error for a disk that has lost synced data. `found_sequence` is the last sequence number
   // that is still on disk.
-  [[nodiscard]] Error synced_data_lost_error(std::uint64_t found, const std::string& file) const {
+  [[nodiscard]] Error synced_data_lost_error(std::uint64_t found_sequence,
+                                             const std::string& file) const {
     const std::string where = file.empty() ? data_dir_->rocksdb_path() : file;
-    return Error{"synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
-                 " says that all changes up to " +
-                 std::to_string(synced_sequence_file_->sequence()) +
-                 " are on disk, but only those up to " + std::to_string(found) + " are there (" +
-                 where + "). The disk has lost synced data, which may include votes " +
-                 "and log entries of this node. " + node_rebuild_instructions(path())};
+    return Error{
+        "synced data is missing or damaged: " + data_dir_->synced_sequence_file_path() +
+        " says that all changes up to " + std::to_string(synced_sequence_file_->sequence()) +
+        " are on disk, but only those up to " + std::to_string(found_sequence) + " are there (" +
+        where + "). The disk has lost synced data, which may include votes " +
+        "and log entries of this node. " + node_rebuild_instructions(path())};
   }
 
   std::unique_ptr<rocksdb::Env> real_disk_env_;  // null if a test supplies its own Env
@@ -451,10 +453,10 @@ inline Result<void> StoreDatabase::open_data_dir() {
                  data_dir_->path() + " could not be detected. " +
                  node_rebuild_instructions(data_dir_->path())};
   }
-  Result<SyncedSequenceFile> mark =
+  Result<SyncedSequenceFile> sequence_file =
       SyncedSequenceFile::open(*options_.env, data_dir_->synced_sequence_file_path());
-  if (!mark) return mark.error();
-  synced_sequence_file_.emplace(std::move(*mark));
+  if (!sequence_file) return sequence_file.error();
+  synced_sequence_file_.emplace(std::move(*sequence_file));
   return {};
 }
 
@@ -477,14 +479,14 @@ StoreDatabase::list_family_descriptors() {
     const auto is_generation = [&](const std::string& name) {
       return store_detail::parse_generation_number(name, id).has_value();
     };
-    const bool has_rows = std::ranges::any_of(existing, is_generation);
-    if (!store_detail::uses_builtin_families(id) && !has_rows &&
+    const bool has_data_family = std::ranges::any_of(existing, is_generation);
+    if (!store_detail::uses_builtin_families(id) && !has_data_family &&
         std::ranges::count(existing, log) == 0)
       continue;
     const GroupColumnFamilies& group = find_or_add_group_families(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
     descriptors.emplace_back(log, group.log_options);
-    if (!has_rows)
+    if (!has_data_family)
       descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.data_options);
     for (const std::string& name : existing) {
       const auto generation = store_detail::parse_generation_number(name, id);
@@ -533,14 +535,14 @@ inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_group_fami
 inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& missing) {
   std::vector<rocksdb::ColumnFamilyDescriptor> descriptors;
   // This batch records the name of each new group's data column family.
-  rocksdb::WriteBatch created;
+  rocksdb::WriteBatch batch;
   for (const GroupId id : missing) {
     const std::string key = store_detail::current_generation_key(id);
     if (std::string name; db_->Get(rocksdb::ReadOptions(), key, &name).ok()) {
       return unusable_data_dir_error("group " + std::to_string(id.value) + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
-    created.Put(key, store_detail::generation_family_name(id, 0)).PermitUncheckedError();
+    batch.Put(key, store_detail::generation_family_name(id, 0)).PermitUncheckedError();
     const GroupColumnFamilies& group = find_or_add_group_families(id);
     descriptors.emplace_back(store_detail::log_family_name(id), group.log_options);
     descriptors.emplace_back(store_detail::generation_family_name(id, 0), group.data_options);
@@ -548,7 +550,7 @@ inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& mis
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
   const std::unique_lock lock(column_families_mutex_);
   rocksdb::Status status = db_->CreateColumnFamilies(descriptors, &handles);
-  if (status.ok()) status = db_->Write(rocksdb::WriteOptions(), &created);
+  if (status.ok()) status = db_->Write(rocksdb::WriteOptions(), &batch);
   unassigned_family_handles_.insert(unassigned_family_handles_.end(), handles.begin(),
                                     handles.end());
   if (!status.ok())
@@ -566,23 +568,23 @@ inline Result<void> StoreDatabase::create_groups(const std::vector<GroupId>& mis
 inline Result<void> StoreDatabase::open_rocksdb() {
   const auto descriptors = list_family_descriptors();
   if (!descriptors) return descriptors.error();
-  rocksdb::DBOptions with_filter = db_options_;
-  with_filter.wal_filter = &wal_gap_detector_;
-  with_filter.create_if_missing = true;
-  with_filter.create_missing_column_families = true;
+  rocksdb::DBOptions open_options = db_options_;
+  open_options.wal_filter = &wal_gap_detector_;
+  open_options.create_if_missing = true;
+  open_options.create_missing_column_families = true;
   const std::string path = data_dir_->rocksdb_path();
   const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db_, [&](auto* db) {
-    return options_.read_only ? rocksdb::DB::OpenForReadOnly(with_filter, path, *descriptors,
+    return options_.read_only ? rocksdb::DB::OpenForReadOnly(open_options, path, *descriptors,
                                                              &unassigned_family_handles_, db)
-                              : rocksdb::DB::Open(with_filter, path, *descriptors,
+                              : rocksdb::DB::Open(open_options, path, *descriptors,
                                                   &unassigned_family_handles_, db);
   });
   if (!status.ok()) return unusable_data_dir_error(status.ToString());
-  if (Result<void> sorted = assign_family_handles(); !sorted) return sorted;
+  if (Result<void> assigned = assign_family_handles(); !assigned) return assigned;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
-  const std::uint64_t found = db_->GetLatestSequenceNumber();
-  if (found < synced_sequence_file_->sequence())
-    return synced_data_lost_error(found, wal_gap_detector_.last_good_file());
+  const std::uint64_t found_sequence = db_->GetLatestSequenceNumber();
+  if (found_sequence < synced_sequence_file_->sequence())
+    return synced_data_lost_error(found_sequence, wal_gap_detector_.last_good_file());
   return {};
 }
 

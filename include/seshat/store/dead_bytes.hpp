@@ -121,15 +121,15 @@ class RowSamplerFactory final : public rocksdb::TablePropertiesCollectorFactory 
 // one of the samples in the table property `property`. An unreadable row counts as live.
 [[nodiscard]] inline bool is_sampled_row_dead(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-    const EmptiedDatabaseTracker::DatabaseStorageNumbers& numbers, std::string_view property,
-    double position) {
+    const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers,
+    std::string_view property, double position) {
   std::vector<std::pair<std::string_view, std::string_view>> samples;
   for (std::string_view key, hash; take_snapshot_row(property, key, hash);)
     samples.emplace_back(key, hash);
   if (samples.empty()) return false;
   const auto [key, hash] =
       samples[static_cast<std::size_t>(position * static_cast<double>(samples.size()))];
-  if (const auto number = storage_number_of_row(key); number && numbers.is_dead(*number))
+  if (const auto number = storage_number_of_row(key); number && storage_numbers.is_dead(*number))
     return true;
   rocksdb::ReadOptions options;
   options.fill_cache = false;
@@ -152,41 +152,41 @@ struct DeadBytesEstimate {
 // sampled rows. Returns zeros if the tables can't be read.
 [[nodiscard]] inline DeadBytesEstimate estimate_dead_bytes(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
-    const EmptiedDatabaseTracker::DatabaseStorageNumbers& numbers) {
+    const EmptiedDatabaseTracker::DatabaseStorageNumbers& storage_numbers) {
   constexpr std::uint64_t kMaxLookups = 128;
   constexpr std::uint64_t kMinSampleDistanceBytes = 64 << 10;
-  DeadBytesEstimate found;
+  DeadBytesEstimate estimate;
   rocksdb::TablePropertiesCollection unordered;
-  if (!db.GetPropertiesOfAllTables(&family, &unordered).ok()) return found;
+  if (!db.GetPropertiesOfAllTables(&family, &unordered).ok()) return estimate;
   const std::map tables(unordered.begin(), unordered.end());
   const auto size_of = [](const rocksdb::TableProperties& table) {
     return table.data_size + table.index_size + table.filter_size;
   };
   db.GetIntProperty(&family, rocksdb::DB::Properties::kNumDeletesActiveMemTable,
-                    &found.tombstone_count);
+                    &estimate.tombstone_count);
   for (const auto& [name, table] : tables) {
-    found.table_bytes += size_of(*table);
-    found.tombstone_count += table->num_deletions;
+    estimate.table_bytes += size_of(*table);
+    estimate.tombstone_count += table->num_deletions;
   }
   const std::uint64_t distance_bytes =
-      std::max(found.table_bytes / kMaxLookups, kMinSampleDistanceBytes);
+      std::max(estimate.table_bytes / kMaxLookups, kMinSampleDistanceBytes);
   std::uint64_t offset = distance_bytes / 2;
   for (const auto& [name, table] : tables) {
     const std::uint64_t size_bytes = size_of(*table);
     const auto samples = table->user_collected_properties.find(store_detail::kRowSamplesProperty);
     if (samples == table->user_collected_properties.end()) {
-      found.unsampled_bytes += size_bytes;
+      estimate.unsampled_bytes += size_bytes;
       continue;
     }
     for (; offset < size_bytes; offset += distance_bytes) {
       const double position = static_cast<double>(offset) / static_cast<double>(size_bytes);
-      if (store_detail::is_sampled_row_dead(db, family, numbers, samples->second, position))
-        found.dead_bytes += distance_bytes;
+      if (store_detail::is_sampled_row_dead(db, family, storage_numbers, samples->second, position))
+        estimate.dead_bytes += distance_bytes;
     }
     offset -= size_bytes;
   }
-  found.dead_bytes = std::min(found.dead_bytes, found.table_bytes);
-  return found;
+  estimate.dead_bytes = std::min(estimate.dead_bytes, estimate.table_bytes);
+  return estimate;
 }
 
 }  // namespace seshat

@@ -38,8 +38,8 @@ namespace seshat {
 // disk.
 class NonblockingReadScope {
  public:
-  explicit NonblockingReadScope(bool applies = true)
-      : was_previously_active_(std::exchange(is_active_, applies)) {}
+  explicit NonblockingReadScope(bool should_activate = true)
+      : was_previously_active_(std::exchange(is_active_, should_activate)) {}
   ~NonblockingReadScope() { is_active_ = was_previously_active_; }
   NonblockingReadScope(const NonblockingReadScope&) = delete;
   NonblockingReadScope& operator=(const NonblockingReadScope&) = delete;

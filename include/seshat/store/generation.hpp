@@ -48,7 +48,7 @@ class DataGeneration {
   // can't wait for the disk.
   DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family,
                  std::size_t row_cache_size_bytes, ReadTier nonblocking_read_mode,
-                 ColumnFamilyMap::OnCorruption on_damage)
+                 ColumnFamilyMap::OnCorruption on_corruption)
       : db_(db),
         column_family_(family),
         // The expiry index is not cached, because only scans read it.
@@ -57,9 +57,10 @@ class DataGeneration {
         memory_only_view_(write_behind_buffer_, row_cache_,
                           ColumnFamilyMap(db, family, ReadTier::kMemory)),
         nonblocking_view_(write_behind_buffer_, row_cache_,
-                          ColumnFamilyMap(db, family, nonblocking_read_mode, on_damage)),
-        blocking_disk_view_(write_behind_buffer_, row_cache_,
-                            ColumnFamilyMap(db, family, ReadTier::kDisk, std::move(on_damage))) {}
+                          ColumnFamilyMap(db, family, nonblocking_read_mode, on_corruption)),
+        blocking_disk_view_(
+            write_behind_buffer_, row_cache_,
+            ColumnFamilyMap(db, family, ReadTier::kDisk, std::move(on_corruption))) {}
   DataGeneration(const DataGeneration&) = delete;
   DataGeneration& operator=(const DataGeneration&) = delete;
   ~DataGeneration() { db_.DestroyColumnFamilyHandle(&column_family_).PermitUncheckedError(); }
@@ -121,12 +122,12 @@ class CurrentGenerationView final : public OrderedMap {
 
 // Returns a point-in-time view of the data in `generation`. The view omits changes that are still
 // in the write-behind buffer. RocksDB keeps overwritten rows while the view exists. Destroying the
-// view may delete files, so do that on a thread that may block. `hold` is a token from
+// view may delete files, so do that on a thread that may block. `cleanup_pause` is a token from
 // EmptiedDatabaseTracker::pause_row_cleanup(). The token keeps compactions from removing the view's
 // rows after a later FLUSHDB.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
     rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
-    std::shared_ptr<const void> hold) {
+    std::shared_ptr<const void> cleanup_pause) {
   // A map that reads a RocksDB snapshot, and the objects that must stay alive for it.
   struct PointInTimeView {
     std::shared_ptr<const void> cleanup_pause_token;
@@ -134,11 +135,12 @@ class CurrentGenerationView final : public OrderedMap {
     std::shared_ptr<const rocksdb::Snapshot> snapshot;
     ColumnFamilyMap map;
   };
-  const ColumnFamilyMap now(db, generation->column_family(), ReadTier::kDisk);
-  auto snapshot = now.take_rocksdb_snapshot();
-  const auto frozen = std::make_shared<const PointInTimeView>(PointInTimeView{
-      std::move(hold), std::move(generation), snapshot, now.view_at_snapshot(*snapshot)});
-  return {frozen, &frozen->map};
+  const ColumnFamilyMap live_map(db, generation->column_family(), ReadTier::kDisk);
+  auto snapshot = live_map.take_rocksdb_snapshot();
+  const auto view = std::make_shared<const PointInTimeView>(
+      PointInTimeView{std::move(cleanup_pause), std::move(generation), snapshot,
+                      live_map.view_at_snapshot(*snapshot)});
+  return {view, &view->map};
 }
 
 namespace store_detail {

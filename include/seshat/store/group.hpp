@@ -41,10 +41,10 @@ namespace seshat {
 // The stored log, data and apply progress of one Raft group.
 class StoreGroup {
  public:
-  // Creates the group, which takes ownership of its data column family from `database`. `on_damage`
+  // Creates the group, which takes ownership of its data column family from `database`. `on_corruption`
   // is called when a read finds corrupt data.
   StoreGroup(const GroupInfo& group, StoreDatabase& database,
-             ColumnFamilyMap::OnCorruption on_damage);
+             ColumnFamilyMap::OnCorruption on_corruption);
 
   // Loads the state of the group's Raft log from disk.
   [[nodiscard]] Result<void> load_log() {
@@ -80,10 +80,10 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited);
   // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
   // of `entries` if their output would be too large. After an error, the store can't continue.
-  // `write_out` must flush the buffered changes to RocksDB, so that range scans see them.
+  // `flush_changes` must flush the buffered changes to RocksDB, so that range scans see them.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
-      std::function<bool()> write_out);
+      std::function<bool()> flush_changes);
 
   // Frees the disk space of deleted log entries. Blocks on the disk. Any thread may call it.
   void reclaim_log_space() {
@@ -209,7 +209,7 @@ class StoreGroup {
 // =================================================================================================
 
 inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
-                              ColumnFamilyMap::OnCorruption on_damage)
+                              ColumnFamilyMap::OnCorruption on_corruption)
     : id(group.id),
       kind(group.kind),
       log(database.db(), *database.column_families_of(id).log_family,
@@ -217,7 +217,7 @@ inline StoreGroup::StoreGroup(const GroupInfo& group, StoreDatabase& database,
           database.column_families_of(id).log_low_watermark,
           store_detail::uses_builtin_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
-      on_corruption_(std::move(on_damage)) {
+      on_corruption_(std::move(on_corruption)) {
   data.switch_to_generation(generation_from_family(*database.take_data_family(id)));
 }
 
@@ -231,9 +231,9 @@ inline Result<raft::Restored> StoreGroup::restore_log(const MachineState& state,
   restored->configuration = state.configuration;
   restored->configuration_index = state.configuration_index;
   if (const auto why = raft::check_restored(*restored)) return inconsistency_error(*why);
-  const std::uint64_t applied_at = state.applied_index - restored->base_index;
+  const std::uint64_t applied_offset = state.applied_index - restored->base_index;
   const Term applied_term =
-      applied_at == 0 ? restored->base_term : restored->entries[applied_at - 1].term;
+      applied_offset == 0 ? restored->base_term : restored->entries[applied_offset - 1].term;
   if (applied_term != state.applied_term) {
     return inconsistency_error("the state machine has applied another entry " +
                                std::to_string(state.applied_index.value) + " than the log holds");
@@ -266,14 +266,14 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
 
 inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited, ThreadPool& readers,
-    std::function<bool()> write_out) {
+    std::function<bool()> flush_changes) {
   const std::shared_ptr<const DataGeneration> generation = data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->nonblocking_view(),
                    batch_changes);
   std::shared_ptr<RowPrefetchState> prefetch;
   batch.enable_disk_fallback(generation->blocking_disk_view(),
                              [&] { prefetch = prefetch_rows(entries, readers); });
-  batch.enable_scans(std::move(write_out));
+  batch.enable_scans(std::move(flush_changes));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited});
   if (prefetch != nullptr)
     prefetch->next_key_index = prefetch->keys.size();  // stop the prefetching threads
@@ -296,8 +296,9 @@ inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
   constexpr std::size_t kMaxPrefetchBytes = 8 << 20;
   auto rows = std::make_shared<RowPrefetchState>();
   rows->keys = machine->rows_to_prefetch(entries);
-  const std::size_t others = rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
-  for (std::size_t i = 0; i < std::min(others, readers.thread_count() / 2); ++i) {
+  const std::size_t extra_key_count =
+      rows->keys.size() - std::min<std::size_t>(rows->keys.size(), 1);
+  for (std::size_t i = 0; i < std::min(extra_key_count, readers.thread_count() / 2); ++i) {
     readers.post([rows, generation = data.current_generation()] {
       for (std::size_t at = rows->next_key_index++; at < rows->keys.size();
            at = rows->next_key_index++) {

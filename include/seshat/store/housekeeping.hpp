@@ -43,10 +43,10 @@ class StoreHousekeeping {
     for (const StoreGroup& group : groups_) {
       if (group.id == kSystemGroup) continue;
       const std::shared_ptr<const DataGeneration> generation = group.data.current_generation();
-      std::string storage;
+      std::string value_buffer;
       MachineState state;
-      const ColumnFamilyMap written(db(), generation->column_family(), ReadTier::kDisk);
-      if (read_machine_state(written, storage, state) != Lookup::kFound) continue;
+      const ColumnFamilyMap flushed_rows(db(), generation->column_family(), ReadTier::kDisk);
+      if (read_machine_state(flushed_rows, value_buffer, state) != Lookup::kFound) continue;
       if (state.applied_index > Index{group.durable_applied_index}) continue;  // not durable yet
       database_.column_families_of(group.id).emptied_database_tracker->update_from_durable_state(
           state);

@@ -250,10 +250,10 @@ class LogSizeEstimator {
   [[nodiscard]] Index last_index_to_compact(std::uint64_t keep_size_bytes) const {
     if (size_bytes() <= keep_size_bytes) return last_compacted_index_;
     const std::uint64_t until_bytes = end_offset_bytes() - keep_size_bytes;
-    const auto beyond = std::partition_point(
+    const auto first_kept = std::partition_point(
         segments_.begin(), segments_.end(),
         [=](const Segment& segment) { return segment.end_offset_bytes <= until_bytes; });
-    return segment_before(static_cast<std::size_t>(beyond - segments_.begin())).last;
+    return segment_before(static_cast<std::size_t>(first_kept - segments_.begin())).last;
   }
   // Returns the size of the entries up to and including `last`.
   [[nodiscard]] std::uint64_t bytes_through_index(Index last) const {
@@ -314,11 +314,11 @@ class LogSizeEstimator {
     if (found == segments_.end()) return end_offset_bytes();
     const Segment from = segment_before(static_cast<std::size_t>(found - segments_.begin()));
     if (index <= from.last) return from.end_offset_bytes;
-    const double part =
+    const double fraction =
         static_cast<double>(index - from.last) / static_cast<double>(found->last - from.last);
     return from.end_offset_bytes +
            static_cast<std::uint64_t>(
-               part * static_cast<double>(found->end_offset_bytes - from.end_offset_bytes));
+               fraction * static_cast<double>(found->end_offset_bytes - from.end_offset_bytes));
   }
 
   // The index before the first entry of the log.
@@ -343,13 +343,13 @@ class StoreLog {
   };
 
   StoreLog(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& log, rocksdb::ColumnFamilyHandle& state,
-           std::shared_ptr<LogLowWatermark> floor, const std::string& key_suffix)
+           std::shared_ptr<LogLowWatermark> low_watermark, const std::string& key_suffix)
       : db_(db),
         log_family_(log),
         raft_state_family_(state),
         hard_state_key_("state" + key_suffix),
         last_compacted_entry_key_("base" + key_suffix),
-        low_watermark_(std::move(floor)) {}
+        low_watermark_(std::move(low_watermark)) {}
 
   // Reads the log's first and last index from disk. Call it before any other function.
   [[nodiscard]] Result<void> load();

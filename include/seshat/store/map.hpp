@@ -50,12 +50,15 @@ class ColumnFamilyMap final : public OrderedMap {
   // A callback that runs on the reading thread when a read finds corrupt data.
   using OnCorruption = std::function<void(const rocksdb::Status&)>;
 
-  ColumnFamilyMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadTier from,
-                  OnCorruption on_damage = nullptr)
-      : db_(&db), family_(&family), read_tier_(from), on_corruption_(std::move(on_damage)) {
+  ColumnFamilyMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& family, ReadTier read_tier,
+                  OnCorruption on_corruption = nullptr)
+      : db_(&db),
+        family_(&family),
+        read_tier_(read_tier),
+        on_corruption_(std::move(on_corruption)) {
     // State machine data has no range deletions. Ignoring them saves a check in every table.
     read_options_.ignore_range_deletions = true;
-    if (from == ReadTier::kMemory) read_options_.read_tier = rocksdb::kBlockCacheTier;
+    if (read_tier == ReadTier::kMemory) read_options_.read_tier = rocksdb::kBlockCacheTier;
   }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
@@ -166,8 +169,9 @@ class ColumnFamilyMap final : public OrderedMap {
 // A column family with the write-behind buffer and the row cache in front of it.
 class CachedColumnFamilyMap final : public OrderedMap {
  public:
-  CachedColumnFamilyMap(const WriteBehindBuffer& buffer, RowCache& cache, ColumnFamilyMap below)
-      : write_behind_buffer_(buffer), row_cache_(cache), rocksdb_map_(std::move(below)) {}
+  CachedColumnFamilyMap(const WriteBehindBuffer& buffer, RowCache& cache,
+                        ColumnFamilyMap rocksdb_map)
+      : write_behind_buffer_(buffer), row_cache_(cache), rocksdb_map_(std::move(rocksdb_map)) {}
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     rocksdb::Status status;
@@ -225,7 +229,7 @@ inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::str
                                                         const VisitRow& visit) const {
   std::vector<std::pair<Lookup, std::string>> rows(keys.size());
   for (int tries = 0; tries < kMaxReadAttempts; ++tries) {
-    const std::uint64_t merged = write_behind_buffer_.added_batch_count();
+    const std::uint64_t batch_count_before = write_behind_buffer_.added_batch_count();
     std::size_t size_bytes = 0;
     for (std::size_t i = 0; i < keys.size(); ++i) {
       auto& [lookup, value] = rows[i];
@@ -235,7 +239,7 @@ inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::str
       size_bytes += value.size();
       if (size_bytes > kMaxInMemoryReadBytes) return Lookup::kNotInMemory;
     }
-    if (write_behind_buffer_.added_batch_count() != merged) continue;
+    if (write_behind_buffer_.added_batch_count() != batch_count_before) continue;
     for (const auto& [lookup, value] : rows) {
       if (!visit(lookup, value)) break;
     }
@@ -268,15 +272,16 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
   constexpr std::size_t kKeysPerBatch = ColumnFamilyMap::kMaxMultiGetKeys;
   for (std::size_t first = 0; first < keys.size(); first += kKeysPerBatch) {
     const auto batch_keys = keys.subspan(first, std::min(kKeysPerBatch, keys.size() - first));
-    std::array<std::string_view, kKeysPerBatch> below;
+    std::array<std::string_view, kKeysPerBatch> unbuffered_keys;
     std::array<Lookup, kKeysPerBatch> lookups{};
     std::array<rocksdb::PinnableSlice, kKeysPerBatch> values;
     std::size_t count = 0;
     for (const std::string& key : batch_keys) {
-      if (!buffered_at(key).lookup) below[count++] = key;
+      if (!buffered_at(key).lookup) unbuffered_keys[count++] = key;
     }
     if (count > 0)
-      rocksdb_map_.multi_get({below.data(), count}, *snapshot, lookups.data(), values.data());
+      rocksdb_map_.multi_get({unbuffered_keys.data(), count}, *snapshot, lookups.data(),
+                             values.data());
     std::size_t next = 0;
     for (const std::string& key : batch_keys) {
       const WriteBehindBuffer::LookupResult& found = buffered_at(key);
@@ -323,11 +328,11 @@ class StoreBatch final : public Batch {
     disk_fallback_map_ = &disk;
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
-  // Enables range scans; call enable_disk_fallback() first. Each scan calls `write_out`. That
+  // Enables range scans; call enable_disk_fallback() first. Each scan calls `flush_changes`. That
   // callback must wait until RocksDB has the changes of all earlier batches. It returns false if
   // those changes can't be written.
-  void enable_scans(std::function<bool()> write_out) {
-    wait_for_earlier_batches_ = std::move(write_out);
+  void enable_scans(std::function<bool()> flush_changes) {
+    wait_for_earlier_batches_ = std::move(flush_changes);
   }
 
   // Returns the RocksDB status of the last failed lookup, or OK if no lookup has failed.
@@ -366,8 +371,8 @@ class StoreBatch final : public Batch {
  private:
   // Looks up `key` in this batch's changes, and then in the stored data.
   [[nodiscard]] Lookup get_ignoring_read_budget(std::string_view key, std::string& value) const {
-    const std::optional<bool> changed = changes_.get(RowTable::hash_of(key), key, value);
-    if (changed) return *changed ? Lookup::kFound : Lookup::kAbsent;
+    const std::optional<bool> has_value = changes_.get(RowTable::hash_of(key), key, value);
+    if (has_value) return *has_value ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;
     Lookup lookup = base_map_.get(key, value, status);
     if (disk_fallback_map_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {

@@ -191,8 +191,8 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& files, const Disk
   rocksdb::DBOptions db;
   if (options.env != nullptr) db.env = options.env;
   std::uint64_t free_bytes = 0;
-  const bool known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
-  db.allow_fallocate = !known || free_bytes >= kFallocateMinFreeDiskBytes;
+  const bool is_free_space_known = db.env->GetFreeSpace(options.data_dir, &free_bytes).ok();
+  db.allow_fallocate = !is_free_space_known || free_bytes >= kFallocateMinFreeDiskBytes;
   // Stop WAL recovery at the first damaged record. SyncedSequenceFile (store/wal.hpp) detects
   // whether that loses synced data.
   db.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;

@@ -78,17 +78,17 @@ class StorageWorkQueue {
     log_writes_.push_back(std::move(write));
     wake_if_writes_ready(lock);
   }
-  // While `holds` is true, new log writes are queued without waking the storage thread.
-  void set_writes_deferred(bool holds) {
+  // While `should_defer` is true, new log writes are queued without waking the storage thread.
+  void set_writes_deferred(bool should_defer) {
     std::unique_lock lock(mutex_);
-    are_writes_deferred_ = holds;
+    are_writes_deferred_ = should_defer;
     wake_if_writes_ready(lock);
   }
   void add(SnapshotInstall install) {
     update_and_wake_consumer([&] { snapshot_installs_.push_back(std::move(install)); });
   }
-  void add(LogCompaction cut) {
-    update_and_wake_consumer([&] { log_compactions_.push_back(cut); });
+  void add(LogCompaction compaction) {
+    update_and_wake_consumer([&] { log_compactions_.push_back(compaction); });
   }
   void add(NodeIdentity identity) {
     update_and_wake_consumer([&] { pending_identity_ = std::move(identity); });
@@ -105,28 +105,28 @@ class StorageWorkQueue {
   // Releases the snapshots that are still queued. Call it after the storage thread has ended.
   void drop_pending_snapshots() { snapshot_installs_.clear(); }
 
-  // Waits for work and moves it into `round`. The wait ends at the deadline `due`, so the batch may
+  // Waits for work and moves it into `work_batch`. The wait ends at the deadline `deadline`, so the batch may
   // be empty. Returns false if the queue is stopped and empty.
-  [[nodiscard]] bool wait_and_take_batch(WorkBatch& round, Clock::time_point due) {
-    round = {};
+  [[nodiscard]] bool wait_and_take_batch(WorkBatch& work_batch, Clock::time_point deadline) {
+    work_batch = {};
     std::unique_lock lock(mutex_);
-    while (!is_stopping_ && !is_wake_requested_ && is_empty() && Clock::now() < due) {
+    while (!is_stopping_ && !is_wake_requested_ && is_empty() && Clock::now() < deadline) {
       lock.unlock();
-      wakeup_.wait_until(due);
+      wakeup_.wait_until(deadline);
       lock.lock();
     }
     is_wake_requested_ = false;
     if (is_stopping_ && is_empty()) return false;
-    take_log_writes(round);
-    round.identity_to_write = std::exchange(pending_identity_, std::nullopt);
-    round.log_compactions.swap(log_compactions_);
+    take_log_writes(work_batch);
+    work_batch.identity_to_write = std::exchange(pending_identity_, std::nullopt);
+    work_batch.log_compactions.swap(log_compactions_);
     // A snapshot must not overtake earlier log writes. So its installation stays in the queue as
     // long as its Raft group has queued log writes.
-    const auto is_earlier = [this](const LogWrite& write) {
+    const auto is_for_snapshot_group = [this](const LogWrite& write) {
       return write.group == snapshot_installs_.front().group;
     };
-    if (!snapshot_installs_.empty() && std::ranges::none_of(log_writes_, is_earlier)) {
-      round.snapshot_install = std::move(snapshot_installs_.front());
+    if (!snapshot_installs_.empty() && std::ranges::none_of(log_writes_, is_for_snapshot_group)) {
+      work_batch.snapshot_install = std::move(snapshot_installs_.front());
       snapshot_installs_.pop_front();
     }
     return true;
@@ -161,12 +161,12 @@ class StorageWorkQueue {
     return log_writes_.empty() && snapshot_installs_.empty() && log_compactions_.empty() &&
            !pending_identity_;
   }
-  // Moves queued log writes into `round` until their size reaches kMaxBatchWriteBytes.
-  void take_log_writes(WorkBatch& round) {
+  // Moves queued log writes into `work_batch` until their size reaches kMaxBatchWriteBytes.
+  void take_log_writes(WorkBatch& work_batch) {
     std::size_t taken_bytes = 0;
     while (!log_writes_.empty() && taken_bytes < kMaxBatchWriteBytes) {
       taken_bytes += log_writes_.front().write.size_bytes();
-      round.log_writes.push_back(std::move(log_writes_.front()));
+      work_batch.log_writes.push_back(std::move(log_writes_.front()));
       log_writes_.pop_front();
     }
   }

@@ -352,15 +352,15 @@ inline Result<void> OfflineRecovery::bootstrap_single_node_cluster() {
 
 inline Result<void> OfflineRecovery::write_batch_durably(rocksdb::WriteBatch& batch,
                                                          rocksdb::Status status) {
-  rocksdb::WriteOptions synced;
-  synced.sync = true;
-  if (status.ok()) status = database_.write(synced, batch);
+  rocksdb::WriteOptions sync_options;
+  sync_options.sync = true;
+  if (status.ok()) status = database_.write(sync_options, batch);
   if (!status.ok())
     return database_.unusable_data_dir_error("it can't be written: " + status.ToString());
-  Result<void> marked =
+  Result<void> recorded =
       database_.synced_sequence_file().advance_to(database_.db().GetLatestSequenceNumber());
-  if (marked) marked = database_.synced_sequence_file().sync();
-  return marked;
+  if (recorded) recorded = database_.synced_sequence_file().sync();
+  return recorded;
 }
 
 inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan& plan,

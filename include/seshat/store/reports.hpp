@@ -45,7 +45,7 @@ class StoreEventDispatcher {
   }
   // Calls StoreEvents::on_batch_end() after a series of events. The lock is not taken, because the
   // receiver may process the events during this call.
-  void end_event_batch(bool has_time) { listener_->on_batch_end(has_time); }
+  void end_event_batch(bool may_run_long) { listener_->on_batch_end(may_run_long); }
 
   // Marks the store as failed and reports `what`. Returns false, and does nothing, if the store has
   // already failed.
@@ -122,10 +122,10 @@ class StoreUsageMeter {
         std::min<std::uint64_t>(group.dead_bytes, group.data_size_bytes);
     measured.dead_bytes += dead_bytes;
     measured.live_bytes += group.data_size_bytes - dead_bytes;
-    std::string tables;
+    std::string table_count_text;
     database_.db().GetProperty(&generation->column_family(), "rocksdb.num-files-at-level0",
-                               &tables);
-    group.level_0_table_count = parse_number<std::uint64_t>(tables).value_or(0);
+                               &table_count_text);
+    group.level_0_table_count = parse_number<std::uint64_t>(table_count_text).value_or(0);
   }
 
   const StoreDatabase& database_;

@@ -210,10 +210,10 @@ class RowCache {
       Partition& partition = partition_of(hash);
       CompactRowTable evicted;
       const std::lock_guard lock(partition.mutex);
-      const bool is_wanted = row.size_bytes() <= kMaxWriteThroughRowBytes ||
-                             partition.young_rows.contains(hash, row.key()) ||
-                             partition.old_rows.contains(hash, row.key());
-      if (row.is_tombstone() || !is_wanted || !is_cacheable_size(row.size_bytes())) {
+      const bool should_cache = row.size_bytes() <= kMaxWriteThroughRowBytes ||
+                                partition.young_rows.contains(hash, row.key()) ||
+                                partition.old_rows.contains(hash, row.key());
+      if (row.is_tombstone() || !should_cache || !is_cacheable_size(row.size_bytes())) {
         partition.young_rows.erase(hash, row.key());
         partition.old_rows.erase(hash, row.key());
       } else {

@@ -150,9 +150,11 @@ struct SnapshotOnDisk {
   ~SnapshotOnDisk() {
     if (!should_delete_files) return;
     const std::size_t slash = path.rfind('/');
-    const std::string out = path.substr(0, slash) + "/removing-" + path.substr(slash + 1);
-    if (env.FileExists(out).ok()) remove_recursively(env, out).PermitUncheckedError();
-    if (env.RenameFile(path, out).ok()) remove_recursively(env, out).PermitUncheckedError();
+    const std::string removal_path = path.substr(0, slash) + "/removing-" + path.substr(slash + 1);
+    if (env.FileExists(removal_path).ok())
+      remove_recursively(env, removal_path).PermitUncheckedError();
+    if (env.RenameFile(path, removal_path).ok())
+      remove_recursively(env, removal_path).PermitUncheckedError();
   }
 
   [[nodiscard]] std::string checkpoint_path() const { return path + "/checkpoint"; }
@@ -257,19 +259,19 @@ class SnapshotDirectory {
   // Returns whether `name` is the directory name of snapshot `id`, with or without a suffix like
   // "-2".
   [[nodiscard]] static bool is_directory_name_of(SnapshotId id, std::string_view name) {
-    const std::string plain = directory_name_of(id);
-    if (!name.starts_with(plain)) return false;
-    name.remove_prefix(plain.size());
+    const std::string unsuffixed = directory_name_of(id);
+    if (!name.starts_with(unsuffixed)) return false;
+    name.remove_prefix(unsuffixed.size());
     if (name.empty()) return true;
     return name.size() > 1 && name.front() == '-' &&
            name.find_first_not_of("0123456789", 1) == std::string_view::npos;
   }
   // Returns a directory path for snapshot `id` that does not exist yet.
   [[nodiscard]] std::string find_unused_snapshot_path(SnapshotId id) const {
-    const std::string plain = path_ + "/" + directory_name_of(id);
-    std::string path = plain;
+    const std::string unsuffixed = path_ + "/" + directory_name_of(id);
+    std::string path = unsuffixed;
     for (int number = 2; env_.FileExists(path).ok(); ++number) {
-      path = plain + "-" + std::to_string(number);
+      path = unsuffixed + "-" + std::to_string(number);
     }
     return path;
   }
@@ -295,9 +297,9 @@ class SnapshotDirectory {
     std::vector<SnapshotPtr> old;  // destroyed after unlocking: deleting files blocks
     const std::lock_guard lock(mutex_);
     const GroupId group = stored->metadata.group;
-    SnapshotPtr& same = snapshots_[{group, stored->metadata.snapshot.last_included_index}];
-    if (same != nullptr) same->should_delete_files = true;
-    old.push_back(std::exchange(same, stored));
+    SnapshotPtr& registered = snapshots_[{group, stored->metadata.snapshot.last_included_index}];
+    if (registered != nullptr) registered->should_delete_files = true;
+    old.push_back(std::exchange(registered, stored));
     const auto last = std::prev(snapshots_.upper_bound({group, Index{UINT64_MAX}}));
     for (auto at = snapshots_.lower_bound({group, Index{}}); at != last;) {
       at->second->should_delete_files = true;
@@ -305,8 +307,8 @@ class SnapshotDirectory {
       at = snapshots_.erase(at);
     }
   }
-  [[nodiscard]] Error make_io_error(const char* doing, const rocksdb::Status& status) const {
-    return Error{std::string("a snapshot could not be ") + doing + " in " + path_ + ": " +
+  [[nodiscard]] Error make_io_error(const char* verb, const rocksdb::Status& status) const {
+    return Error{std::string("a snapshot could not be ") + verb + " in " + path_ + ": " +
                  status.ToString()};
   }
 
@@ -432,8 +434,8 @@ inline rocksdb::Status remove_recursively(rocksdb::Env& env, const std::string& 
   for (const std::string& name : names) {
     if (!status.ok()) return status;
     if (name == "." || name == "..") continue;
-    std::string below = path;
-    status = remove_recursively(env, below.append("/").append(name));
+    std::string child_path = path;
+    status = remove_recursively(env, child_path.append("/").append(name));
   }
   return status.ok() ? env.DeleteDir(path) : status;
 }
@@ -537,8 +539,8 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
   const Result<MachineState> state = detail::read_machine_state(
       generation.blocking_disk_view(), store_detail::machine_state_row_key(group));
   if (!state) return state.error();
-  std::optional<SnapshotMetadata> before = newest_snapshot_metadata(group);
-  if (before && before->snapshot.last_included_index == state->applied_index) return *before;
+  std::optional<SnapshotMetadata> newest = newest_snapshot_metadata(group);
+  if (newest && newest->snapshot.last_included_index == state->applied_index) return *newest;
   const Result<std::string> directory = make_temp_directory("building");
   if (!directory) return directory.error();
   const std::string family = generation.column_family().GetName();

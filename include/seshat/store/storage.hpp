@@ -51,9 +51,9 @@ class StoreEvents {
   virtual void on_storage_failed(std::string what) = 0;
   // Marks the end of a series of on_synced and on_applied calls. This function runs on the thread
   // that made those calls, with no lock held. So the implementation may process those events here
-  // and call the store. If `has_time` is true, the call may take a few milliseconds. Otherwise it
+  // and call the store. If `may_run_long` is true, the call may take a few milliseconds. Otherwise it
   // must return at once.
-  virtual void on_batch_end(bool /*has_time*/) {}
+  virtual void on_batch_end(bool /*may_run_long*/) {}
 };
 
 // The interface to a node's disk. Store implements it with RocksDB.
@@ -68,7 +68,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Records the cluster's founding members and initial number of shards in identity(). Call this
   // function and the next three setters only after start(). All four write in the background: a
   // change reaches the disk with the next Raft log write, or earlier.
-  virtual void set_founded(NodeOrigin origin, std::uint32_t shards) = 0;
+  virtual void set_founding_config(NodeOrigin origin, std::uint32_t shards) = 0;
   virtual void set_cluster_id(std::string cluster_id) = 0;
   // Records that this node was removed from its cluster.
   virtual void set_removed() = 0;
@@ -76,10 +76,10 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
   // Sets whether corrupt data stops the node, instead of failing only the read that finds it.
   // Stopping is useful if other nodes have a replica of the data.
-  virtual void set_stops_on_corruption(bool ends) = 0;
+  virtual void set_stops_on_corruption(bool is_fatal) = 0;
   // Marks the data directory as unusable, so that the node can't start from it again. The mark is
   // durable on return. Returns the reason `why`, followed by advice for the operator.
-  [[nodiscard]] virtual std::string reject_data(const std::string& why) = 0;
+  [[nodiscard]] virtual std::string mark_data_unusable(const std::string& why) = 0;
 
   // ---- starting and stopping
   // Opens or creates the `groups` that are not open yet. Blocks on the disk. Any thread may call
@@ -92,20 +92,22 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // Completes all queued work and reports its results. No callback runs after stop() has returned.
   virtual void stop() = 0;
 
-  // Delays queued log writes while `holds` is true, so that the writes of all groups share a sync.
-  virtual void hold_appends(bool /*holds*/) {}
+  // Delays queued log writes while `should_hold` is true, so that the writes of all groups share a sync.
+  virtual void hold_appends(bool /*should_hold*/) {}
 
   // ---- reading applied data
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   [[nodiscard]] virtual const OrderedMap& cached(GroupId group) const = 0;
   // Runs `work` with the group's applied data, on a thread that may wait for the disk.
-  virtual void read_from_disk(GroupId group, DiskReadKind how,
+  virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;
-  using FreezeCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
+  using ViewCallback = std::function<void(std::shared_ptr<const OrderedMap>)>;
   // Calls `done`, on any thread, with an immutable view of the group's applied data. Passes nullptr
   // if the storage has failed or does not support views. Use and destroy the view on a thread that
   // may wait for the disk. The view must not outlive the storage.
-  virtual void freeze(GroupId /*group*/, const FreezeCallback& done) { done(nullptr); }
+  virtual void open_point_in_time_view(GroupId /*group*/, const ViewCallback& done) {
+    done(nullptr);
+  }
 
   using CompactCallback = std::function<void(Result<void>)>;
   // Frees the disk space of all data deleted so far, and then calls `done` on any thread.

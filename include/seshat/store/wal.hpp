@@ -123,10 +123,10 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
 [[nodiscard]] inline Result<WalCheckResult> check_wal_for_gaps(
     const rocksdb::DBOptions& options, const std::string& path,
     const std::vector<rocksdb::ColumnFamilyDescriptor>& families) {
-  WalGapDetector continuity(WalGapDetector::Mode::kCheckOnly);
+  WalGapDetector gap_detector(WalGapDetector::Mode::kCheckOnly);
   rocksdb::DBOptions check_options = options;
   check_options.create_if_missing = false;
-  check_options.wal_filter = &continuity;
+  check_options.wal_filter = &gap_detector;
   check_options.listeners.clear();
   check_options.sst_file_manager.reset();
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
@@ -140,13 +140,13 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   }
   // No WAL record was replayed, so the latest sequence number is the last one in the table files.
   const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
-  const bool is_contiguous = continuity.first_sequence() <= flushed_sequence + 1;
-  WalCheckResult finding{flushed_sequence, flushed_sequence, continuity.last_good_file()};
-  if (continuity.next_expected_sequence() != 0 && is_contiguous) {
-    finding.last_intact_sequence =
-        std::max(flushed_sequence, continuity.next_expected_sequence() - 1);
+  const bool is_contiguous = gap_detector.first_sequence() <= flushed_sequence + 1;
+  WalCheckResult result{flushed_sequence, flushed_sequence, gap_detector.last_good_file()};
+  if (gap_detector.next_expected_sequence() != 0 && is_contiguous) {
+    result.last_intact_sequence =
+        std::max(flushed_sequence, gap_detector.next_expected_sequence() - 1);
   }
-  return finding;
+  return result;
 }
 
 // ---- Zero-filling the WAL -----------------------------------------------------------------------
@@ -189,14 +189,14 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
       : FSWritableFileOwnerWrapper(std::move(file)), zero_fill_file_(std::move(zero_fill_file)) {}
 
   Status Append(const rocksdb::Slice& bytes, const Options& options, Debug* debug) override {
-    Status room = zero_fill_ahead(bytes.size(), options, debug);
-    if (!room.ok()) return room;
+    Status zero_filled = zero_fill_ahead(bytes.size(), options, debug);
+    if (!zero_filled.ok()) return zero_filled;
     return disable_truncation_if_failed(FSWritableFileOwnerWrapper::Append(bytes, options, debug));
   }
   Status Append(const rocksdb::Slice& bytes, const Options& options,
                 const rocksdb::DataVerificationInfo& verification, Debug* debug) override {
-    Status room = zero_fill_ahead(bytes.size(), options, debug);
-    if (!room.ok()) return room;
+    Status zero_filled = zero_fill_ahead(bytes.size(), options, debug);
+    if (!zero_filled.ok()) return zero_filled;
     return disable_truncation_if_failed(
         FSWritableFileOwnerWrapper::Append(bytes, options, verification, debug));
   }
@@ -210,8 +210,8 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
   // Cuts off the zero-filled space after the written data, and closes the file.
   Status Close(const Options& options, Debug* debug) override {
     if (zero_fill_end_offset_ > appended_bytes_) {
-      Status cut = Truncate(appended_bytes_, options, debug);
-      if (!cut.ok()) return cut;
+      Status truncated = Truncate(appended_bytes_, options, debug);
+      if (!truncated.ok()) return truncated;
     }
     return FSWritableFileOwnerWrapper::Close(options, debug);
   }
@@ -233,11 +233,12 @@ class ZeroFilledWalFile final : public rocksdb::FSWritableFileOwnerWrapper {
       // truncated record header, and report damage.
       static constexpr std::array<char, 64 * 1024> kZeros{};
       const std::uint64_t to = (from / kZeros.size() + 1) * kZeros.size();
-      const Status made = zero_fill_file_->Write(from, {kZeros.data(), to - from}, options, debug);
+      const Status status =
+          zero_fill_file_->Write(from, {kZeros.data(), to - from}, options, debug);
       // A full disk is not an error here, because the record itself may still fit.
-      is_disk_full_ = made.IsNoSpace();
+      is_disk_full_ = status.IsNoSpace();
       if (is_disk_full_) break;
-      if (!made.ok()) return disable_truncation_if_failed(made);
+      if (!status.ok()) return disable_truncation_if_failed(status);
       from = zero_fill_end_offset_ = to;
     }
     return Status::OK();
@@ -267,13 +268,13 @@ class WalZeroFillFileSystem final : public rocksdb::FileSystemWrapper {
   rocksdb::IOStatus NewWritableFile(const std::string& path, const rocksdb::FileOptions& options,
                                     std::unique_ptr<rocksdb::FSWritableFile>* result,
                                     rocksdb::IODebugContext* debug) override {
-    rocksdb::IOStatus made = FileSystemWrapper::NewWritableFile(path, options, result, debug);
-    if (!made.ok() || !std::string_view(path).ends_with(".log")) return made;
+    rocksdb::IOStatus status = FileSystemWrapper::NewWritableFile(path, options, result, debug);
+    if (!status.ok() || !std::string_view(path).ends_with(".log")) return status;
     std::unique_ptr<rocksdb::FSRandomRWFile> zero_fill_file;
     if (FileSystemWrapper::NewRandomRWFile(path, options, &zero_fill_file, debug).ok()) {
       *result = std::make_unique<ZeroFilledWalFile>(std::move(*result), std::move(zero_fill_file));
     }
-    return made;
+    return status;
   }
 };
 
@@ -448,8 +449,8 @@ class SyncedSequenceFile {
     slot.is_valid = read_little_endian(record.substr(20)) == fnv1a(record.substr(0, 20));
     return slot;
   }
-  [[nodiscard]] Error make_io_error(const char* doing, const rocksdb::Status& status) const {
-    return Error{"could not " + std::string(doing) + " " + path_ + ": " + status.ToString()};
+  [[nodiscard]] Error make_io_error(const char* verb, const rocksdb::Status& status) const {
+    return Error{"could not " + std::string(verb) + " " + path_ + ": " + status.ToString()};
   }
 
   std::string path_;

@@ -110,18 +110,19 @@ class WriteBehindBuffer {
   // allocation for each key. The memory is freed instead if no new changes have arrived, or if the
   // batch was much smaller than earlier ones.
   void release_frozen_rows() {
-    RowTable done, spare;  // declared before the lock, so that they are freed after unlocking
+    RowTable flushed_rows,
+        unused_rows;  // declared before the lock, so that they are freed after unlocking
     {
       const std::lock_guard lock(mutex_);
       ++flushed_batch_count_;
-      std::swap(done, frozen_rows_);
+      std::swap(flushed_rows, frozen_rows_);
       frozen_rows_bytes_ = 0;
       is_flushing_frozen_rows_ = false;
-      if (active_rows_.empty()) return std::swap(spare, active_rows_);
+      if (active_rows_.empty()) return std::swap(unused_rows, active_rows_);
     }
-    done.clear(4 * done.size());
+    flushed_rows.clear(4 * flushed_rows.size());
     const std::lock_guard lock(mutex_);
-    if (!is_flushing_frozen_rows_) std::swap(done, frozen_rows_);
+    if (!is_flushing_frozen_rows_) std::swap(flushed_rows, frozen_rows_);
   }
 
  private:

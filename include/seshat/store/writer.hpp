@@ -154,18 +154,18 @@ class WriteBehindFlusher {
   [[nodiscard]] rocksdb::Status flush_on_this_thread(StoreDatabase& database, StoreGroup& group);
 
   // Returns the time left until buffered changes must be written, or a negative time if they are
-  // overdue. `waited` is the age of the oldest change, and `wall` is the wall-clock time. Each node
+  // overdue. `waited` is the age of the oldest change, and `wall_time` is the wall-clock time. Each node
   // writes once per `interval`, at an offset that depends on its id. So while one node is busy
   // writing, the other nodes can still form a majority.
   [[nodiscard]] static std::chrono::nanoseconds time_until_flush(std::chrono::nanoseconds waited,
                                                                  std::chrono::nanoseconds interval,
-                                                                 std::chrono::nanoseconds wall,
+                                                                 std::chrono::nanoseconds wall_time,
                                                                  NodeId node) {
     if (interval.count() == 0) return -waited;
-    const std::chrono::nanoseconds soonest = interval / 2 - waited;
+    const std::chrono::nanoseconds min_delay = interval / 2 - waited;
     const std::chrono::nanoseconds phase =
-        (wall + soonest - interval / 3 * static_cast<int>(node.value % 3)) % interval;
-    return soonest + (interval - phase) % interval;
+        (wall_time + min_delay - interval / 3 * static_cast<int>(node.value % 3)) % interval;
+    return min_delay + (interval - phase) % interval;
   }
 
  private:

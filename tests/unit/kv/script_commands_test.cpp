@@ -128,7 +128,7 @@ TEST_CASE("a script that takes long does not run where others wait", "[scripts]"
   Replica r;
   const std::string body = "local n = 0 for i = 1, 1e6 do n = n + i end return n";
   ApplyOptions urgent;
-  urgent.is_urgent = true;
+  urgent.must_finish_quickly = true;
   CHECK_FALSE(r.try_to_apply({"eval", body, "0"}, urgent));
   CHECK(r.run({"eval", body, "0"}) == ":500000500000\r\n");
 }
@@ -291,7 +291,8 @@ TEST_CASE("os.clock() advances in the same way on every replica", "[scripts]") {
   Replica first, second, old;
   const std::string reply = first.run(eval);
   CHECK(reply.starts_with(':'));
-  CHECK(second.try_to_apply(eval, {.awaited = {}, .is_urgent = true})->at(0).reply == reply);
+  CHECK(second.try_to_apply(eval, {.awaited = {}, .must_finish_quickly = true})->at(0).reply ==
+        reply);
   old.cluster_version = ClusterVersion::k1_0;
   CHECK(old.run(eval).find("nonexistent global variable 'os'") != std::string::npos);
 }

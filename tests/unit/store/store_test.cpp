@@ -711,7 +711,7 @@ TEST_CASE("a frozen map is the state after one entry, although others are being 
     node.append(kData, write(index, next));
     node.apply(kData, next);
     if (index % 20 != 0) continue;
-    node->freeze(kData, [&](const std::shared_ptr<const OrderedMap>& map) {
+    node->open_point_in_time_view(kData, [&](const std::shared_ptr<const OrderedMap>& map) {
       const std::lock_guard lock(mutex);
       frozen.push_back(map);
     });

@@ -103,11 +103,11 @@ class ContinuousImport {
       return to_outcome(empty);
     if (are_all_shards_importing() && !options_.force)
       replication_positions_ = target_.shards().front().progress.positions;
-    if (const auto found = discover_masters(); !found)
-      return make_refusal_outcome(found.error().text);
+    if (const auto masters = discover_masters(); !masters)
+      return make_refusal_outcome(masters.error().text);
     if (!are_all_shards_importing()) return {kInProgress};
-    for (Result<void> taken; !(taken = target_.write_progress_records(std::nullopt));) {
-      if (!target_.take_progress_conflict_flag()) return to_outcome(taken);
+    for (Result<void> taken_over; !(taken_over = target_.write_progress_records(std::nullopt));) {
+      if (!target_.take_progress_conflict_flag()) return to_outcome(taken_over);
       if (const auto read = target_.reload_progress_records(); !read)
         return make_refusal_outcome(read.error().text);
       if (!are_all_shards_importing())
@@ -134,17 +134,17 @@ class ContinuousImport {
     replica_links_.clear();
     if (CommandOutcome ownership = check_import_not_taken_over(); ownership.exit_code != kDone)
       return ownership;
-    Result<std::vector<MasterConnection>> found = discover_masters();
-    if (!found) return {kNotReachable, found.error().text};
+    Result<std::vector<MasterConnection>> masters = discover_masters();
+    if (!masters) return {kNotReachable, masters.error().text};
     std::string slots;
-    for (const MasterConnection& master : *found) slots += master.keyspace_fingerprint;
+    for (const MasterConnection& master : *masters) slots += master.keyspace_fingerprint;
     if (std::exchange(slot_map_fingerprint_, slots) != slots &&
         earliest_full_copy_at_ != Deadline{})
       (void)schedule_delayed_full_copy();
     if (SteadyClock::now() < earliest_full_copy_at_)
       return {kNotReachable, "slots must stay in place for ten seconds"};
     has_skipped_keys_ = false;
-    for (MasterConnection& master : *found) {
+    for (MasterConnection& master : *masters) {
       warn_if_backlog_is_small(master);
       const ReplicationPosition from{master.keyspace_fingerprint};
       replica_links_.push_back(std::make_unique<ReplicaLink>(std::move(master), from));
@@ -196,16 +196,18 @@ class ContinuousImport {
               "repl-backlog-size 256mb");
   }
 
-  // Waits until every master has sent its RDB file. Sets `starts` to the positions at which their
+  // Waits until every master has sent its RDB file. Sets `start_positions` to the positions at which their
   // replication streams begin.
-  [[nodiscard]] CommandOutcome wait_for_rdb_files(std::vector<ReplicationPosition>& starts) {
-    for (; starts.size() < replica_links_.size(); std::this_thread::sleep_for(kPollInterval)) {
-      starts.clear();
+  [[nodiscard]] CommandOutcome wait_for_rdb_files(
+      std::vector<ReplicationPosition>& start_positions) {
+    for (; start_positions.size() < replica_links_.size();
+         std::this_thread::sleep_for(kPollInterval)) {
+      start_positions.clear();
       std::uint64_t size_bytes = 0;
       for (const auto& link : replica_links_) {
         const ReplicaLink::Status status = link->status();
         if (status.end_reason && !status.start_position) return *status.end_reason;
-        if (status.start_position) starts.push_back(*status.start_position);
+        if (status.start_position) start_positions.push_back(*status.start_position);
         size_bytes += status.rdb_bytes;
       }
       report_progress("receiving", size_bytes == 0 ? "the server prepares its dump"
@@ -317,16 +319,16 @@ class ContinuousImport {
 
   // Connects to each source master that has no replication link, and prints the replication lag.
   [[nodiscard]] CommandOutcome reconnect_and_report_lag() {
-    Result<std::vector<MasterConnection>> found = discover_masters();
-    next_master_check_at_ = deadline_after_ms(found ? 500 : 200);
-    if (!found) {
-      report_progress("waiting", found.error().text);
+    Result<std::vector<MasterConnection>> masters = discover_masters();
+    next_master_check_at_ = deadline_after_ms(masters ? 500 : 200);
+    if (!masters) {
+      report_progress("waiting", masters.error().text);
       return {kDone};
     }
-    if (!std::ranges::equal(*found, replication_positions_, {},
+    if (!std::ranges::equal(*masters, replication_positions_, {},
                             &MasterConnection::keyspace_fingerprint,
                             &ReplicationPosition::keyspace_fingerprint))
-      return found->front().info_field("cluster_enabled") == "1"
+      return masters->front().info_field("cluster_enabled") == "1"
                  ? schedule_delayed_full_copy()
                  : CommandOutcome{kInProgress, "the URL names other databases"};
     // The import is in sync if it has reached the offsets that the masters had at the previous call
@@ -337,7 +339,7 @@ class ContinuousImport {
     master_offsets_.resize(replica_links_.size());
     std::uint64_t lag_bytes = 0;
     for (std::size_t i = 0; i < replica_links_.size(); ++i) {
-      MasterConnection& master = (*found)[i];
+      MasterConnection& master = (*masters)[i];
       is_in_sync = std::exchange(master_offsets_[i], master.replication_offset()) <=
                        replication_positions_[i].offset &&
                    is_in_sync;
@@ -358,11 +360,12 @@ class ContinuousImport {
     if (!is_in_sync || lag_bytes >= kMaxInSyncLagBytes) {
       report_progress("catching up", lag, lag_bytes);
     } else if (is_progress_report_due("in sync")) {
-      const std::string danger = source_.unsafe_to_pause_reason(found->front());
-      report_progress("in sync",
-                      lag + (danger.empty() ? "; safe to switch: pause the writes, and run --finish"
-                                            : "; do not switch yet: " + danger),
-                      lag_bytes);
+      const std::string unsafe_reason = source_.unsafe_to_pause_reason(masters->front());
+      report_progress(
+          "in sync",
+          lag + (unsafe_reason.empty() ? "; safe to switch: pause the writes, and run --finish"
+                                       : "; do not switch yet: " + unsafe_reason),
+          lag_bytes);
     }
     return {kDone};
   }
@@ -379,10 +382,11 @@ class ContinuousImport {
       const Result<Args> args = replica_links_[i]->next_command(offset);
       if (!args) return make_refusal_outcome(args.error().text);
       is_drained = args->empty();
-      if (CommandOutcome taken = is_drained ? CommandOutcome{kDone}
-                                            : replay_command(*args, {i, offset, position.database});
-          taken.exit_code != kDone)
-        return taken;
+      if (CommandOutcome replayed = is_drained
+                                        ? CommandOutcome{kDone}
+                                        : replay_command(*args, {i, offset, position.database});
+          replayed.exit_code != kDone)
+        return replayed;
       position.offset = offset;
     }
     if (Result<void> flushed = target_.flush(i, &position); !flushed) return to_outcome(flushed);
@@ -406,17 +410,17 @@ class ContinuousImport {
       const Result<void> flushed = target_.flush(origin.master_index, &position);
       return to_outcome(flushed ? run_function_command(replay.words) : flushed);
     }
-    const AccessScope reach =
+    const AccessScope access_scope =
         replay.kind == Kind::kWrite ? replay.command->access_scope : AccessScope::kKeys;
     if (replica_links_.size() > 1 &&
-        (reach == AccessScope::kDatabase || reach == AccessScope::kEverything))
+        (access_scope == AccessScope::kDatabase || access_scope == AccessScope::kEverything))
       return {kInProgress, "one master has deleted its keys"};
     const bool uses_two_databases =
-        reach == AccessScope::kTwoDatabases ||
-        (reach == AccessScope::kDatabaseOption && key_scope::has_db_option(args));
+        access_scope == AccessScope::kTwoDatabases ||
+        (access_scope == AccessScope::kDatabaseOption && key_scope::has_db_option(args));
     if (uses_two_databases && options_.source.database)
       return {kInProgress, describe_write(args) + " uses another database"};
-    if (!should_import_database(origin.database) && reach != AccessScope::kEverything)
+    if (!should_import_database(origin.database) && access_scope != AccessScope::kEverything)
       return {kDone};
     if (replay.kind == Kind::kWrite) {
       const Result<void> added = target_.queue_command(*replay.command, replay.words, origin);
@@ -519,7 +523,7 @@ inline Result<void> check_masters_paused(const std::vector<MasterConnection>& ma
 // the target has all writes.
 inline std::string missing_writes_reason(const ImportTarget& target,
                                          const std::vector<MasterConnection>& masters) {
-  const auto is_at_end = [](const ReplicationPosition& at, const MasterConnection& master) {
+  const auto is_caught_up = [](const ReplicationPosition& at, const MasterConnection& master) {
     return at.keyspace_fingerprint == master.keyspace_fingerprint &&
            at.offset == master.replication_offset() && at.can_resume_from(master);
   };
@@ -527,7 +531,7 @@ inline std::string missing_writes_reason(const ImportTarget& target,
     // Skip a shard without a progress record. An interrupted --finish may have deleted it.
     if (shard.serialized_progress.empty()) continue;
     if (!shard.progress.is_copy_complete) return "the copy is not complete";
-    if (!std::ranges::equal(shard.progress.positions, masters, is_at_end))
+    if (!std::ranges::equal(shard.progress.positions, masters, is_caught_up))
       return "some writes are missing: --follow must run, and say \"in sync\"";
   }
   return {};
@@ -543,9 +547,10 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
   ImportSource source(options);
   Result<std::vector<MasterConnection>> masters =
       source.connect_to_masters(target.shards().front().progress.positions);
-  if (const std::string danger = masters ? source.unsafe_to_pause_reason(masters->front()) : "";
-      !danger.empty())
-    return refuse(danger);
+  if (const std::string unsafe_reason =
+          masters ? source.unsafe_to_pause_reason(masters->front()) : "";
+      !unsafe_reason.empty())
+    return refuse(unsafe_reason);
   if (const Result<void> paused = masters ? check_masters_paused(*masters) : masters.error();
       !paused)
     return refuse(paused.error().text);
@@ -563,24 +568,26 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
 }
 
 // Runs `seshat import --finish`: waits until the cluster has all writes, then ends the import. With
-// --verify, `check` must succeed before the import is ended. On success, the reply text tells the
+// --verify, `verify` must succeed before the import is ended. On success, the reply text tells the
 // user whether any writes are missing.
 inline CommandOutcome finish_import(const Options& options, std::ostream& err,
-                                    const std::function<CommandOutcome()>& check) {
+                                    const std::function<CommandOutcome()>& verify) {
   ImportTarget target(options, err);
   if (Result<void> opened = target.open(); !opened)
     return make_refusal_outcome(opened.error().text);
   if (target.importing_shard_count() == 0)
     return make_refusal_outcome(
         "no import is under way: it was finished, or --follow has not copied anything yet");
-  const auto await = [&] {
+  const auto wait_unless_forced = [&] {
     return options.force ? Result<void>() : wait_until_caught_up(options, target);
   };
-  if (Result<void> reached = await(); !reached) return make_refusal_outcome(reached.error().text);
+  if (Result<void> caught_up = wait_unless_forced(); !caught_up)
+    return make_refusal_outcome(caught_up.error().text);
   if (options.verify) {
-    if (CommandOutcome checked = check(); checked.exit_code != kDone)
+    if (CommandOutcome checked = verify(); checked.exit_code != kDone)
       return make_refusal_outcome(std::string(kNotFinishedErrorPrefix) + checked.error_message);
-    if (Result<void> reached = await(); !reached) return make_refusal_outcome(reached.error().text);
+    if (Result<void> caught_up = wait_unless_forced(); !caught_up)
+      return make_refusal_outcome(caught_up.error().text);
   }
   std::string text =
       options.force ? "the last writes may be missing" : "the cluster has all writes";
@@ -599,7 +606,8 @@ inline CommandOutcome finish_import(const Options& options, std::ostream& err,
     if (!target.take_progress_conflict_flag() || !target.reload_progress_records())
       return {kInProgress, ended.error().text + "; repeat the command"};
     if (target.importing_shard_count() < target.shards().size()) continue;
-    if (Result<void> reached = await(); !reached) return make_refusal_outcome(reached.error().text);
+    if (Result<void> caught_up = wait_unless_forced(); !caught_up)
+      return make_refusal_outcome(caught_up.error().text);
   }
   if (!is_copy_complete)
     return make_refusal_outcome(

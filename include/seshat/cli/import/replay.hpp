@@ -47,12 +47,14 @@ namespace detail {
 inline void remove_option(Words& words, std::size_t from, std::string_view name,
                           std::size_t value_count, const Words& skipped_options) {
   for (std::size_t i = from; i + value_count < words.size(); ++i) {
-    const auto is = [&](std::string_view option) { return equals_ignoring_case(words[i], option); };
-    if (is(name)) {
+    const auto is_option = [&](std::string_view option) {
+      return equals_ignoring_case(words[i], option);
+    };
+    if (is_option(name)) {
       const auto at = words.begin() + static_cast<std::ptrdiff_t>(i);
       return (void)words.erase(at, at + static_cast<std::ptrdiff_t>(value_count + 1));
     }
-    if (std::ranges::any_of(skipped_options, is)) {
+    if (std::ranges::any_of(skipped_options, is_option)) {
       i += i + 1 < words.size() && words[i + 1] == "=" ? 2 : 1;
     } else if (!words[i].empty() && words[i].front() <= '9') {
       return;  // reached XADD's entry id, after which there are no more options
@@ -85,9 +87,10 @@ inline void normalize_hpexpireat(Words& words) {
   const auto fields = std::find_if(words.begin() + 2, words.end() - 1, [](std::string_view word) {
     return equals_ignoring_case(word, "fields");
   });
-  const std::ptrdiff_t left = words.end() - fields - 2;
-  const std::ptrdiff_t count = left > 0 ? parse_number<std::ptrdiff_t>(fields[1]).value_or(0) : 0;
-  if (count < 1 || count > left) return;
+  const std::ptrdiff_t words_left = words.end() - fields - 2;
+  const std::ptrdiff_t count =
+      words_left > 0 ? parse_number<std::ptrdiff_t>(fields[1]).value_or(0) : 0;
+  if (count < 1 || count > words_left) return;
   const auto end = std::rotate(fields, fields + 2 + count, words.end());
   std::partition(words.begin() + 2, end,
                  [](std::string_view word) { return equals_ignoring_case(word, "xx"); });
@@ -109,12 +112,12 @@ inline void rewrite_as_supported_command(const std::string& name, Words& words) 
       remove_option(words, 3, digest, 1, {"ifeq", "ifne", "pxat", "exat"});
   }
   if (name != "xadd" && name != "xtrim") return;
-  const Words trimming = {"maxlen", "minid", "limit", "idmpauto"};
-  remove_option(words, 2, "idmp", 2, trimming);
-  remove_option(words, 2, "idmpauto", 1, trimming);
+  const Words options_with_value = {"maxlen", "minid", "limit", "idmpauto"};
+  remove_option(words, 2, "idmp", 2, options_with_value);
+  remove_option(words, 2, "idmpauto", 1, options_with_value);
   // Drop LIMIT. It is redundant: before a master replicates an approximate trim, it rewrites the
   // threshold to match exactly what was removed.
-  remove_option(words, 2, "limit", 1, trimming);
+  remove_option(words, 2, "limit", 1, options_with_value);
 }
 
 }  // namespace detail
@@ -135,18 +138,19 @@ inline void rewrite_as_supported_command(const std::string& name, Words& words) 
   if (name == "select" && args.size() == 2) return {Kind::kSelect, words};
   if (name == "function" && args.size() >= 2) {
     if (equals_ignoring_case(args[1], "load")) words = {args[0], args[1], "REPLACE", args.back()};
-    const bool appends =
+    const bool uses_append_policy =
         args.size() == 3 || (args.size() == 4 && equals_ignoring_case(args[3], "append"));
-    if (equals_ignoring_case(args[1], "restore") && appends)
+    if (equals_ignoring_case(args[1], "restore") && uses_append_policy)
       words = {args[0], args[1], args[2], "REPLACE"};
     return {Kind::kFunctionCommand, words};
   }
   detail::rewrite_as_supported_command(name, words);
   const Command* command = kv::find(words);
-  const bool is_known = command != nullptr && command->has_flag(kWrite) &&
-                        !command->has_flag(kScripting) && has_valid_arity(*command, words.size()) &&
-                        kv::check_write(*command, words, limits, database).empty();
-  return {is_known ? Kind::kWrite : Kind::kUnsupported, std::move(words), command};
+  const bool is_supported = command != nullptr && command->has_flag(kWrite) &&
+                            !command->has_flag(kScripting) &&
+                            has_valid_arity(*command, words.size()) &&
+                            kv::check_write(*command, words, limits, database).empty();
+  return {is_supported ? Kind::kWrite : Kind::kUnsupported, std::move(words), command};
 }
 
 }  // namespace seshat::cli

@@ -130,9 +130,9 @@ class ReplicaLink {
       const std::lock_guard lock(mutex_);
       status_.start_position = std::move(from);
     }
-    for (detail::Deadline due; spool_input_to_disk() && receive_more_input();) {
-      if (detail::SteadyClock::now() < due) continue;
-      due = detail::deadline_after_ms(kAckIntervalMs);
+    for (detail::Deadline next_ack_at; spool_input_to_disk() && receive_more_input();) {
+      if (detail::SteadyClock::now() < next_ack_at) continue;
+      next_ack_at = detail::deadline_after_ms(kAckIntervalMs);
       // Send an ACK to keep the link alive, but always report offset 0. With the real offset, Redis
       // would treat the importer as an up-to-date replica: WAIT would count it, and FAILOVER could
       // promote it.
@@ -141,12 +141,12 @@ class ReplicaLink {
     return link_error_;
   }
 
-  // Receives the RDB file into `rdb_file_`. `head` is the line before the file: "$<size>" or
+  // Receives the RDB file into `rdb_file_`. `header_line` is the line before the file: "$<size>" or
   // "$EOF:<delimiter>". In the second form, the same 40-byte delimiter follows the file.
-  [[nodiscard]] bool receive_rdb_file(const std::string& head) {
-    const std::string eof_delimiter = head.starts_with("$EOF:") ? head.substr(5) : "";
+  [[nodiscard]] bool receive_rdb_file(const std::string& header_line) {
+    const std::string eof_delimiter = header_line.starts_with("$EOF:") ? header_line.substr(5) : "";
     const std::uint64_t size =
-        parse_number<std::uint64_t>(std::string_view(head).substr(1)).value_or(0);
+        parse_number<std::uint64_t>(std::string_view(header_line).substr(1)).value_or(0);
     for (;;) {
       const std::size_t count =
           eof_delimiter.empty()
@@ -187,9 +187,9 @@ class ReplicaLink {
     line = receive_buffer_.substr(0, std::min(receive_buffer_.find("\r\n"), kMaxLineBytes));
     receive_buffer_.erase(0, line.size() + 2);
     if (!line.starts_with('-')) return true;
-    const bool is_final = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
+    const bool is_permanent = line.starts_with("-NOPERM") || line.starts_with("-ERR unknown");
     return check_and_record_error(Error{"--follow needs PSYNC and REPLCONF: " + line.substr(1)},
-                                  is_final ? kRefused : kNotReachable);
+                                  is_permanent ? kRefused : kNotReachable);
   }
 
   // Waits briefly for bytes from the master, and appends them to `receive_buffer_`. Returns false

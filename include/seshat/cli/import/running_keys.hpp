@@ -211,9 +211,9 @@ class ServerKeyScanner final : public backup::RecordSource {
   // Ends the scan, and fails if slots have moved since the scan began. A key would be missed if it
   // moved to a master that was already scanned.
   [[nodiscard]] Result<bool> finish_scan() {
-    const Result<std::vector<MasterConnection>> now = source_.connect_to_masters();
-    if (!now) return now.error();
-    if (std::ranges::equal(*now, masters_, {}, &MasterConnection::keyspace_fingerprint,
+    const Result<std::vector<MasterConnection>> current_masters = source_.connect_to_masters();
+    if (!current_masters) return current_masters.error();
+    if (std::ranges::equal(*current_masters, masters_, {}, &MasterConnection::keyspace_fingerprint,
                            &MasterConnection::keyspace_fingerprint))
       return end_of_input_result();
     return Error{"slots of the cluster have moved, so keys may be missing"};
@@ -226,8 +226,8 @@ class ServerKeyScanner final : public backup::RecordSource {
     const Result<resp::Value> reply = current_master().client->call(
         {"FUNCTION", "LIST", "WITHCODE"}, detail::deadline_after_ms(reply_timeout_ms_));
     if (!reply) return make_read_error(reply.error().text);
-    const bool has_functions = !reply->text.starts_with("ERR unknown command");
-    if (reply->kind == resp::Kind::kError && has_functions) function_list_error_ = reply->text;
+    const bool supports_functions = !reply->text.starts_with("ERR unknown command");
+    if (reply->kind == resp::Kind::kError && supports_functions) function_list_error_ = reply->text;
     for (const resp::Value& library : reply->elements) {
       function_libraries_.push_back(detail::field_as_text(library, "library_code"));
     }
@@ -250,18 +250,18 @@ class ServerKeyScanner final : public backup::RecordSource {
   [[nodiscard]] Result<std::vector<std::int64_t>> fetch_expiry_times(
       const std::vector<std::string>& keys) {
     Result<std::vector<resp::Value>> replies = request_for_each_key(keys, "PEXPIRETIME");
-    std::int64_t since_ms = 0;
+    std::int64_t base_time_ms = 0;
     if (replies && !replies->empty() && replies->front().kind == resp::Kind::kError) {
       replies = request_for_each_key(keys, "PTTL");
-      since_ms = static_cast<std::int64_t>(LeaderClock::system_time_ms());
+      base_time_ms = static_cast<std::int64_t>(LeaderClock::system_time_ms());
     }
     if (!replies) return replies.error();
-    std::vector<std::int64_t> times;
+    std::vector<std::int64_t> expiry_times;
     for (const resp::Value& reply : *replies) {
       if (reply.kind == resp::Kind::kError) return make_read_error("PTTL: " + reply.text);
-      times.push_back(reply.integer < 0 ? reply.integer : reply.integer + since_ms);
+      expiry_times.push_back(reply.integer < 0 ? reply.integer : reply.integer + base_time_ms);
     }
-    return times;
+    return expiry_times;
   }
 
   // Returns the number of the source database that is being read.
@@ -297,11 +297,11 @@ class ServerKeyScanner final : public backup::RecordSource {
     if (!sizes) return sizes.error();
     const auto types = request_for_each_key(names, "TYPE");
     if (!types) return types.error();
-    const auto times = fetch_expiry_times(names);
-    if (!times) return times.error();
+    const auto expiry_times = fetch_expiry_times(names);
+    if (!expiry_times) return expiry_times.error();
     for (std::size_t i = 0; i < names.size(); ++i) {
       const resp::Value& size = (*sizes)[i];
-      const std::int64_t expires_at_ms = (*times)[i];
+      const std::int64_t expires_at_ms = (*expiry_times)[i];
       const bool is_string = size.kind != resp::Kind::kError;
       if (!is_string) {
         if (!size.text.starts_with("WRONGTYPE")) return make_read_error("STRLEN: " + size.text);
@@ -395,11 +395,11 @@ class ServerKeyScanner final : public backup::RecordSource {
     const bool has_more = elements.encode_next_batch(elements_buffer_);
     if (!dump_parser_->input.is_valid())
       return make_read_error("DUMP " + current_key_.name + ": it is damaged");
-    const bool has_any = elements.elements_read() != before;
+    const bool has_read_elements = elements.elements_read() != before;
     record = {current_database(), elements.type(), current_key_.name, elements_buffer_,
               current_key_.expires_at_ms};
     if (!has_more) dump_parser_.reset();
-    return has_any;
+    return has_read_elements;
   }
 
   const Options& options_;

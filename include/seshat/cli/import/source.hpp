@@ -104,9 +104,10 @@ struct ReplicationPosition {
   // tells the two cases apart: a restart empties it, but a failover does not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
     const std::uint64_t end = master.info_field_as_number("second_repl_offset");
-    const bool is_older = replication_id == master.info_field("master_replid2") && offset >= end &&
-                          master.info_field_as_number("repl_backlog_first_byte_offset") >= end;
-    return master.has_replication_id(replication_id) && !is_older;
+    const bool has_lost_writes =
+        replication_id == master.info_field("master_replid2") && offset >= end &&
+        master.info_field_as_number("repl_backlog_first_byte_offset") >= end;
+    return master.has_replication_id(replication_id) && !has_lost_writes;
   }
   friend bool operator==(const ReplicationPosition&, const ReplicationPosition&) = default;
 };
@@ -133,12 +134,12 @@ class ImportSource {
     const LoginOptions login{.password = url.password,
                              .user = url.user.empty() ? "default" : url.user,
                              .auth_failure_hint = "set REDISCLI_AUTH in the environment"};
-    const Result<void> reached =
+    const Result<void> connected =
         server.client->connect(address, detail::deadline_after_ms(request_timeout_ms_), login);
-    if (!reached)
-      return detail::CommandOutcome{kNotReachable, "can't reach " + server.address_text() + ": " +
-                                                       reached.error().text +
-                                                       connection_error_hint(reached.error().text)};
+    if (!connected)
+      return detail::CommandOutcome{
+          kNotReachable, "can't reach " + server.address_text() + ": " + connected.error().text +
+                             connection_error_hint(connected.error().text)};
     const Result<resp::Value> info = server.call({"INFO"}, request_timeout_ms_);
     if (!info) return detail::CommandOutcome{kRefused, info.error().text};
     server.info_reply = info->text;
@@ -165,23 +166,23 @@ class ImportSource {
     return server;
   }
 
-  // Connects to all masters of the source, and returns them in the order of their slots. `copied`
+  // Connects to all masters of the source, and returns them in the order of their slots. `applied_positions`
   // holds the replication positions that the import has reached. Fails unless each position belongs
   // to the replication history of one of the masters. This keeps the import from following an
   // unrelated server at the same address.
   [[nodiscard]] Result<std::vector<MasterConnection>> connect_to_masters(
-      const std::vector<ReplicationPosition>& copied = {}) {
+      const std::vector<ReplicationPosition>& applied_positions = {}) {
     std::string problem;
     for (std::size_t i = 0; i < known_addresses_.size(); ++i) {  // the loop may add addresses
       auto server = connect(known_addresses_[i]);
       Result<std::vector<MasterConnection>> found =
           server ? discover_masters_via(*std::move(server)) : Error{server.error().error_message};
-      const auto is_continued = [&](const ReplicationPosition& at) {
+      const auto has_matching_master = [&](const ReplicationPosition& at) {
         return std::ranges::any_of(*found, [&](const MasterConnection& master) {
           return at.is_safe_to_recopy_from(master);
         });
       };
-      if (found && std::ranges::all_of(copied, is_continued)) {
+      if (found && std::ranges::all_of(applied_positions, has_matching_master)) {
         std::swap(known_addresses_.front(), known_addresses_[i]);
         return found;
       }
@@ -199,10 +200,12 @@ class ImportSource {
   // a replica. The import would then miss the writes to that replica.
   [[nodiscard]] std::string unsafe_to_pause_reason(const MasterConnection& master) const {
     if (master.info_field("cluster_enabled") == "1") return {};
-    const auto listeners =
+    const auto subscriber_counts =
         master.call({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, request_timeout_ms_);
-    if (!listeners) return "can't tell whether Sentinel watches it: " + listeners.error().text;
-    if (listeners->elements.size() < 2 || listeners->elements[1].integer == 0) return {};
+    if (!subscriber_counts)
+      return "can't tell whether Sentinel watches it: " + subscriber_counts.error().text;
+    if (subscriber_counts->elements.size() < 2 || subscriber_counts->elements[1].integer == 0)
+      return {};
     const std::string watched = "Sentinel watches " + master.address_text();
     const std::vector<HostPort> replicas = replica_addresses(master);
     if (replicas.empty())
@@ -250,9 +253,9 @@ class ImportSource {
                    " is a replica that has lost its master, so keys may be missing: name the "
                    "master, or run REPLICAOF NO ONE"};
     }
-    std::vector<MasterConnection> one;
-    one.push_back(std::move(server));
-    return one;
+    std::vector<MasterConnection> masters;
+    masters.push_back(std::move(server));
+    return masters;
   }
 
   // Returns the addresses of the server's replicas, from INFO lines such as
@@ -296,10 +299,10 @@ class ImportSource {
       last_slot = range.second;
       auto master = std::ranges::find(masters, address, &MasterConnection::address);
       if (master == masters.end()) {
-        Result<MasterConnection> reached = connect_to_slot_owner(address);
-        if (!reached) return reached.error();
-        reached->first_slot = range.first;
-        master = masters.insert(master, *std::move(reached));
+        Result<MasterConnection> slot_owner = connect_to_slot_owner(address);
+        if (!slot_owner) return slot_owner.error();
+        slot_owner->first_slot = range.first;
+        master = masters.insert(master, *std::move(slot_owner));
       }
       master->keyspace_fingerprint =
           to_padded_hex(fnv1a(master->keyspace_fingerprint + std::to_string(range.first) + "-" +

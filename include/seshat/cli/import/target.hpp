@@ -48,11 +48,11 @@ struct ImportProgress {
   std::vector<ReplicationPosition> positions;  // the replication position for each source master
   bool has_skipped_data = false;  // whether --skip-unsupported has skipped keys or writes
 
-  // Serializes this progress record. `batch` is a unique id that goes into the text, so that every
+  // Serializes this progress record. `batch_id` is a unique id that goes into the text, so that every
   // update stores a different text.
-  [[nodiscard]] std::string serialize(const std::string& batch) const {
+  [[nodiscard]] std::string serialize(const std::string& batch_id) const {
     std::ostringstream out;
-    out << (is_copy_complete ? "following " : "copying ") << batch
+    out << (is_copy_complete ? "following " : "copying ") << batch_id
         << (has_skipped_data ? "+gaps" : "");
     for (const auto& [keyspace_fingerprint, replication_id, offset, database] : positions)
       out << ' ' << keyspace_fingerprint << ' ' << replication_id << ' ' << offset << ' '
@@ -249,15 +249,15 @@ class ImportTarget {
   }
 
   // Sends the queued commands to the shards. Also advances each shard's saved replication position
-  // for the source `master` to `reached`. A position never moves backwards. `reached` is null
+  // for the source `master_index` to `reached_position`. A position never moves backwards. `reached_position` is null
   // during the initial copy of all keys.
-  [[nodiscard]] Result<void> flush(std::size_t master = 0,
-                                   const ReplicationPosition* reached = nullptr) {
+  [[nodiscard]] Result<void> flush(std::size_t master_index = 0,
+                                   const ReplicationPosition* reached_position = nullptr) {
     queued_command_count_ = queued_bytes_ = 0;
     for (;;) {
       std::vector<Batch> batches;
       for (Shard& shard : shards_) {
-        Batch batch = build_next_batch(shard, master, reached);
+        Batch batch = build_next_batch(shard, master_index, reached_position);
         if (batch.command_count != 0 || batch.progress.positions != shard.progress.positions)
           batches.push_back(std::move(batch));
       }
@@ -269,16 +269,16 @@ class ImportTarget {
  private:
   // Flattens the slots and databases in a reply of SESHAT.SHARDS into one list, for comparison.
   [[nodiscard]] static std::vector<std::int64_t> flatten_shard_map(const resp::Value& shards) {
-    std::vector<std::int64_t> numbers;
+    std::vector<std::int64_t> flattened;
     for (const resp::Value& shard : shards.elements) {
       for (const char* name : {"slots", "databases"}) {
-        numbers.push_back(-1);
+        flattened.push_back(-1);
         if (const resp::Value* list = detail::find_field(shard, name)) {
-          for (const resp::Value& each : list->elements) numbers.push_back(each.integer);
+          for (const resp::Value& each : list->elements) flattened.push_back(each.integer);
         }
       }
     }
-    return numbers;
+    return flattened;
   }
 
   static constexpr std::size_t kPreferredBatchBytes = 1 << 20;
@@ -304,26 +304,26 @@ class ImportTarget {
   // belong to several shards.
   [[nodiscard]] Result<void> queue_for_owning_shards(const Command& command, Args args,
                                                      const WriteOrigin& origin) {
-    const bool has_counted_pairs = command.keys.key_step_after_numkeys() == 2;  // true for MSETEX
-    const bool is_divisible = command.access_scope == AccessScope::kEachKey || has_counted_pairs;
+    const bool has_numkeys_pairs = command.keys.key_step_after_numkeys() == 2;  // true for MSETEX
+    const bool is_splittable = command.access_scope == AccessScope::kEachKey || has_numkeys_pairs;
     std::map<std::size_t, Words> parts;
     for_each_key_position(command, args, [&](std::size_t at) {
       Words& part =
           parts.try_emplace(shard_by_last_slot_.lower_bound(slot_of(args[at]))->second, 1, args[0])
               .first->second;
-      if (!is_divisible) return;
+      if (!is_splittable) return;
       for (const std::string_view word :
            args.subspan(at, static_cast<std::size_t>(command.keys.step)))
         part.push_back(word);
     });
     if (parts.size() == 1) return queue_for_shard(parts.begin()->first, args, origin);
-    if (!is_divisible)
+    if (!is_splittable)
       return Error{
           "its keys belong to different shards: give them one hash tag, or use a cluster with one "
           "shard"};
     for (auto& [shard, part] : parts) {
       const std::string count = std::to_string(part.size() / 2);
-      if (has_counted_pairs) {
+      if (has_numkeys_pairs) {
         const Args options = args.subspan(movable_key_positions(command.keys, args).second);
         part.insert(part.begin() + 1, count);
         part.insert(part.end(), options.begin(), options.end());
@@ -361,10 +361,10 @@ class ImportTarget {
   }
 
   // Builds a batch from the front of the shard's queue, with as many commands as fit. If
-  // `reached` is set, the batch also records the shard's new position in the replication stream of
-  // `master`.
-  [[nodiscard]] Batch build_next_batch(Shard& shard, std::size_t master,
-                                       const ReplicationPosition* reached) const {
+  // `reached_position` is set, the batch also records the shard's new position in the replication stream of
+  // `master_index`.
+  [[nodiscard]] Batch build_next_batch(Shard& shard, std::size_t master_index,
+                                       const ReplicationPosition* reached_position) const {
     Batch batch{&shard, shard.progress};
     const std::size_t max_bytes =
         std::min(2 * kPreferredBatchBytes, limits_.max_request_size_bytes / 2);
@@ -374,14 +374,14 @@ class ImportTarget {
       bytes += shard.queue[batch.command_count].encoded_arguments.size();
       if (bytes > max_bytes && batch.command_count != 0) break;
     }
-    if (reached == nullptr) return batch;
-    ReplicationPosition& position = batch.progress.positions[master];
+    if (reached_position == nullptr) return batch;
+    ReplicationPosition& position = batch.progress.positions[master_index];
     if (batch.command_count < shard.queue.size()) {
       const QueuedCommand& last = shard.queue[batch.command_count - 1];
-      position = {reached->keyspace_fingerprint, reached->replication_id, last.replication_offset,
-                  last.database};
-    } else if (position.offset <= reached->offset) {
-      position = *reached;
+      position = {reached_position->keyspace_fingerprint, reached_position->replication_id,
+                  last.replication_offset, last.database};
+    } else if (position.offset <= reached_position->offset) {
+      position = *reached_position;
     }
     return batch;
   }

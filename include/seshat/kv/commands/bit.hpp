@@ -42,8 +42,8 @@ inline bool bit_at(std::string_view data, std::uint64_t bit) {
 
 inline void set_bit(std::string& data, std::uint64_t bit, bool value) {
   const unsigned mask = 1U << (7 - bit % 8);
-  const unsigned others = static_cast<unsigned char>(data[bit / 8]) & ~mask;
-  data[bit / 8] = static_cast<char>(value ? others | mask : others);
+  const unsigned other_bits = static_cast<unsigned char>(data[bit / 8]) & ~mask;
+  data[bit / 8] = static_cast<char>(value ? other_bits | mask : other_bits);
 }
 
 // The half-open range of bit positions [first, end).
@@ -109,13 +109,13 @@ void for_each_bit_chunk(String& text, BitRange range, Visit visit) {
 // error reply and returns nullopt.
 inline std::optional<std::uint64_t> parse_bit_offset(std::string_view text, resp::Writer& reply,
                                                      std::int64_t width = 0) {
-  const bool counts_fields = width > 0 && text.starts_with('#');
-  const auto number = resp::parse_integer(text.substr(counts_fields ? 1 : 0));
+  const bool is_field_index = width > 0 && text.starts_with('#');
+  const auto number = resp::parse_integer(text.substr(is_field_index ? 1 : 0));
   std::int64_t offset = 0;
-  const bool is_too_large =
-      !number || __builtin_mul_overflow(*number, counts_fields ? width : 1, &offset);
+  const bool is_malformed =
+      !number || __builtin_mul_overflow(*number, is_field_index ? width : 1, &offset);
   constexpr auto kMaxStringBytes = static_cast<std::int64_t>(arguments::kRedisMaxValueBytes);
-  if (!is_too_large && offset >= 0 && offset / 8 < kMaxStringBytes) {
+  if (!is_malformed && offset >= 0 && offset / 8 < kMaxStringBytes) {
     return static_cast<std::uint64_t>(offset);
   }
   reply.error("ERR bit offset is not an integer or out of range");
@@ -138,8 +138,9 @@ struct RangeArguments {
     const std::int64_t first = position(start.value_or(0));
     const std::int64_t last = std::min(position(end.value_or(size - 1)), size - 1);
     if (first > last) return {};
-    const std::uint64_t unit = in_bits ? 1 : 8;
-    return {static_cast<std::uint64_t>(first) * unit, static_cast<std::uint64_t>(last + 1) * unit};
+    const std::uint64_t bits_per_unit = in_bits ? 1 : 8;
+    return {static_cast<std::uint64_t>(first) * bits_per_unit,
+            static_cast<std::uint64_t>(last + 1) * bits_per_unit};
   }
 };
 
@@ -185,8 +186,8 @@ struct BitfieldOperation {
 inline bool parse_bitfield_type(std::string_view text, BitfieldOperation& operation,
                                 resp::Writer& reply) {
   operation.is_signed = text.starts_with('i');
-  const bool has_sign = operation.is_signed || text.starts_with('u');
-  const auto width = has_sign ? resp::parse_integer(text.substr(1)) : std::nullopt;
+  const bool has_type_prefix = operation.is_signed || text.starts_with('u');
+  const auto width = has_type_prefix ? resp::parse_integer(text.substr(1)) : std::nullopt;
   if (width && *width >= 1 && *width <= (operation.is_signed ? 64 : 63)) {
     operation.width = static_cast<unsigned>(*width);
     return true;
@@ -210,10 +211,10 @@ inline std::optional<OverflowPolicy> parse_overflow_policy(std::string_view name
 // is unknown or has too few arguments.
 inline std::optional<BitfieldOperation::Kind> parse_bitfield_subcommand(Args args) {
   using Kind = BitfieldOperation::Kind;
-  const std::size_t values = args.size() - 1;
-  if (equals_ignoring_case(args[0], "get") && values >= 2) return Kind::kGet;
-  if (equals_ignoring_case(args[0], "set") && values >= 3) return Kind::kSet;
-  if (equals_ignoring_case(args[0], "incrby") && values >= 3) return Kind::kIncrement;
+  const std::size_t value_count = args.size() - 1;
+  if (equals_ignoring_case(args[0], "get") && value_count >= 2) return Kind::kGet;
+  if (equals_ignoring_case(args[0], "set") && value_count >= 3) return Kind::kSet;
+  if (equals_ignoring_case(args[0], "incrby") && value_count >= 3) return Kind::kIncrement;
   return std::nullopt;
 }
 
@@ -277,41 +278,41 @@ inline void write_bitfield(String& text, const BitfieldOperation& field, Int128 
 // Makes `value` fit in the field by wrapping or saturating it. With OVERFLOW FAIL, returns nullopt
 // if it does not fit.
 inline std::optional<Int128> apply_overflow_policy(const BitfieldOperation& field, Int128 value) {
-  const Int128 count = Int128{1} << field.width;
-  const Int128 min_value = field.is_signed ? -count / 2 : 0;
-  const Int128 max_value = min_value + count - 1;
+  const Int128 value_count = Int128{1} << field.width;
+  const Int128 min_value = field.is_signed ? -value_count / 2 : 0;
+  const Int128 max_value = min_value + value_count - 1;
   if (value >= min_value && value <= max_value) return value;
   if (field.overflow == OverflowPolicy::kFail) return std::nullopt;
   if (field.overflow == OverflowPolicy::kSaturate) return value < min_value ? min_value : max_value;
-  const Int128 wrapped = value & (count - 1);
-  return wrapped > max_value ? wrapped - count : wrapped;
+  const Int128 wrapped = value & (value_count - 1);
+  return wrapped > max_value ? wrapped - value_count : wrapped;
 }
 
 // Executes one BITFIELD operation. Returns the new value for INCRBY, and the old value for GET and
 // SET. Returns nullopt if OVERFLOW FAIL prevented the write.
 inline std::optional<Int128> run_bitfield_operation(const BitfieldOperation& field, String& text) {
-  const Int128 before = read_bitfield(text, field);
-  if (field.kind == BitfieldOperation::Kind::kGet) return before;
+  const Int128 old_value = read_bitfield(text, field);
+  if (field.kind == BitfieldOperation::Kind::kGet) return old_value;
   // As in Redis, SET on an unsigned field casts a negative number to uint64_t.
-  Int128 next =
+  Int128 new_value =
       field.is_signed ? Int128{field.value} : Int128{static_cast<std::uint64_t>(field.value)};
   const bool increments = field.kind == BitfieldOperation::Kind::kIncrement;
-  if (increments) next = before + field.value;
-  const std::optional<Int128> stored = apply_overflow_policy(field, next);
-  if (stored && *stored != before) write_bitfield(text, field, *stored);
-  return increments || !stored ? stored : before;
+  if (increments) new_value = old_value + field.value;
+  const std::optional<Int128> stored = apply_overflow_policy(field, new_value);
+  if (stored && *stored != old_value) write_bitfield(text, field, *stored);
+  return increments || !stored ? stored : old_value;
 }
 
 // Combines `data` into `result`, byte by byte. The shorter string is padded with zeros.
 template <class Combine>
-void combine_bytewise(std::string& result, std::string_view data, Combine with) {
+void combine_bytewise(std::string& result, std::string_view data, Combine combine) {
   const std::size_t size = std::max(result.size(), data.size());
   result.resize(size, '\0');
   char* const bytes = result.data();  // a local pointer lets the compiler vectorize the loops
   for (std::size_t i = 0; i < data.size(); ++i)
-    bytes[i] = static_cast<char>(with(bytes[i], data[i]));
+    bytes[i] = static_cast<char>(combine(bytes[i], data[i]));
   for (std::size_t i = data.size(); i < size; ++i)
-    bytes[i] = static_cast<char>(with(bytes[i], '\0'));
+    bytes[i] = static_cast<char>(combine(bytes[i], '\0'));
 }
 
 // The operations of BITOP. DIFF, DIFF1 and ANDOR combine the first source with the OR of all other
@@ -391,21 +392,24 @@ inline Lookup bitcount(const ReadCall& call, resp::Writer& reply) {
 
 // Answers BITPOS. If no end is given, the string counts as padded with zeros.
 inline Lookup bitpos(const ReadCall& call, resp::Writer& reply) {
-  const auto wanted = arguments::parse_integer_or_reply(reply, call.args[2]);
-  if (wanted && *wanted != 0 && *wanted != 1) reply.error("ERR The bit argument must be 1 or 0.");
-  if (!wanted || *wanted < 0 || *wanted > 1) return Lookup::kFound;
+  const auto wanted_bit = arguments::parse_integer_or_reply(reply, call.args[2]);
+  if (wanted_bit && *wanted_bit != 0 && *wanted_bit != 1)
+    reply.error("ERR The bit argument must be 1 or 0.");
+  if (!wanted_bit || *wanted_bit < 0 || *wanted_bit > 1) return Lookup::kFound;
   const auto range = parse_range_arguments(call.args.subspan(3), reply);
   if (!range) return Lookup::kFound;
   return answer_from_string(call, reply, [&](String* text) {
-    if (text == nullptr) return reply.integer(*wanted == 1 ? -1 : 0);
-    const BitRange all = range->to_bit_range(*text);
-    const bool may_be_after = *wanted == 0 && !range->end && all.first < all.end;
-    std::int64_t position = may_be_after ? static_cast<std::int64_t>(all.end) : -1;
-    for_each_bit_chunk(*text, all, [&](std::string_view data, BitRange bits, std::uint64_t base) {
-      const auto found = find_bit(data, bits, *wanted == 1);
-      if (found) position = static_cast<std::int64_t>(base + *found);
-      return !found;
-    });
+    if (text == nullptr) return reply.integer(*wanted_bit == 1 ? -1 : 0);
+    const BitRange search_range = range->to_bit_range(*text);
+    const bool matches_padding =
+        *wanted_bit == 0 && !range->end && search_range.first < search_range.end;
+    std::int64_t position = matches_padding ? static_cast<std::int64_t>(search_range.end) : -1;
+    for_each_bit_chunk(*text, search_range,
+                       [&](std::string_view data, BitRange bits, std::uint64_t base) {
+                         const auto found = find_bit(data, bits, *wanted_bit == 1);
+                         if (found) position = static_cast<std::int64_t>(base + *found);
+                         return !found;
+                       });
     reply.integer(position);
   });
 }
@@ -431,8 +435,8 @@ inline Lookup bitfield_ro(const ReadCall& call, resp::Writer& reply) {
 inline void setbit(WriteCall& call) {
   const auto bit = parse_bit_offset(call.args[2], call.reply);
   if (!bit) return;
-  const bool is_set = call.args[3] == "1";
-  if (!is_set && call.args[3] != "0") {
+  const bool new_bit = call.args[3] == "1";
+  if (!new_bit && call.args[3] != "0") {
     return call.reply.error("ERR bit is not an integer or out of range");
   }
   if (call.is_validation_only()) return;
@@ -440,14 +444,14 @@ inline void setbit(WriteCall& call) {
   if (text.failed_to_open()) return;
   const BitfieldOperation field{.width = 1, .offset = *bit};
   const std::uint64_t size_bytes = *bit / 8 + 1;
-  const bool before = read_bitfield(*text, field) != 0;
-  if (text->size() < size_bytes || before != is_set) {
+  const bool old_bit = read_bitfield(*text, field) != 0;
+  if (text->size() < size_bytes || old_bit != new_bit) {
     if (!check_value_size_or_reply(call, size_bytes)) return;
     text->zero_pad_to(size_bytes);
-    write_bitfield(*text, field, is_set ? 1 : 0);
+    write_bitfield(*text, field, new_bit ? 1 : 0);
     text.save();
   }
-  call.reply.integer(before ? 1 : 0);
+  call.reply.integer(old_bit ? 1 : 0);
 }
 
 // Executes BITFIELD. SET and INCRBY extend the string to cover their fields, even if OVERFLOW FAIL

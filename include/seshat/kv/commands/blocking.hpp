@@ -68,14 +68,14 @@ inline void pop_from_first_nonempty_list(WriteCall& call, list_commands::ListEnd
 }
 
 // Implements BZPOPMIN and BZPOPMAX.
-inline void pop_from_first_nonempty_zset(WriteCall& call, bool is_lowest) {
+inline void pop_from_first_nonempty_zset(WriteCall& call, bool pops_lowest) {
   if (!check_timeout_or_reply(call, call.args.back()) || call.is_validation_only()) return;
   for (const std::string_view key : call.args.subspan(1, call.args.size() - 2)) {
     if (call.should_skip_wrong_type(key, ValueType::kSortedSet)) continue;
     sorted_set_commands::WritableSortedSet set(call, key);
     if (set.failed_to_open()) return;
     if (!set.key_existed()) continue;
-    const auto popped = sorted_set_commands::pop_members(call, *set, is_lowest, 1);
+    const auto popped = sorted_set_commands::pop_members(call, *set, pops_lowest, 1);
     set.save();
     call.reply.array(3);
     call.reply.bulk(key);

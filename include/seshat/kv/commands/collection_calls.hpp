@@ -195,9 +195,10 @@ class CollectionReader {
                                      : std::max(times.applied_time_ms, value.written_at_ms);
     auto hash = std::make_shared<Hash>(call_.map, value.data, now_ms);
     if (call_.cluster_version >= ClusterVersion::k1_1) hash->allow_jumping_to_live_fields();
-    const bool may_be_due = !times.is_applied_time_fresh &&
-                            field_expiry_times(value).first_expiry_ms <= times.leader_time_ms;
-    if (may_be_due && hash->has_field_expiring_by(times.leader_time_ms))
+    const bool may_have_expired_fields =
+        !times.is_applied_time_fresh &&
+        field_expiry_times(value).first_expiry_ms <= times.leader_time_ms;
+    if (may_have_expired_fields && hash->has_field_expiring_by(times.leader_time_ms))
       read_status_ = Lookup::kExpiryPending;
     opened_keys_.push_back({std::string(key), value.mod_index, hash, hash->expiry_collection()});
     return hash;
@@ -209,8 +210,8 @@ class CollectionReader {
       StoredValue value;
       const Lookup lookup = call_.get(opened.key, value);
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      const Index now = lookup == Lookup::kFound ? value.mod_index : Index{};
-      if (now != opened.mod_index) return Lookup::kAbsent;
+      const Index current_mod_index = lookup == Lookup::kFound ? value.mod_index : Index{};
+      if (current_mod_index != opened.mod_index) return Lookup::kAbsent;
     }
     return Lookup::kFound;
   }
@@ -356,8 +357,8 @@ class RandomGenerator {
  public:
   explicit RandomGenerator(std::uint64_t seed) : state_(seed) {}
   explicit RandomGenerator(const ReadCall& call) : state_(call.random_seed) {
-    thread_local std::mt19937_64 any{std::random_device{}()};
-    if (state_ == 0) state_ = any();
+    thread_local std::mt19937_64 seed_generator{std::random_device{}()};
+    if (state_ == 0) state_ = seed_generator();
   }
   // Returns a random number in [0, end).
   [[nodiscard]] std::uint64_t next_below(std::uint64_t end) { return splitmix64(state_) % end; }
@@ -396,8 +397,9 @@ struct RandomElementsRequest {
 
 // Answers HSCAN, SSCAN or ZSCAN. Calls next(contents, scan, found), which appends to `found` and
 // returns the next cursor.
-template <ValueType kType, class Next>
-[[nodiscard]] Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, Next next);
+template <ValueType kType, class ScanStep>
+[[nodiscard]] Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply,
+                                           ScanStep scan_step);
 
 // =================================================================================================
 // Bodies
@@ -493,13 +495,13 @@ template <class Read>
 bool read_collections_during_write(WriteCall& call, Read read) {
   ReadScratch scratch;
   const ExpiryCheckTimes times{call.keys->expiry_cutoff_ms(), call.keys->expiry_cutoff_ms()};
-  ReadCall reading{call.keys->read_only_rows(), call.args, 0, scratch, times};
-  reading.first_key_position = kNoKeyPosition;
-  reading.cluster_version = call.keys->cluster_version();
-  reading.database = call.keys->selected_database();
-  reading.database_storage_number = call.keys->database_storage_number();
-  reading.budget = call.keys->rows().budget();
-  CollectionReader in(reading, call.reply);
+  ReadCall read_call{call.keys->read_only_rows(), call.args, 0, scratch, times};
+  read_call.first_key_position = kNoKeyPosition;
+  read_call.cluster_version = call.keys->cluster_version();
+  read_call.database = call.keys->selected_database();
+  read_call.database_storage_number = call.keys->database_storage_number();
+  read_call.budget = call.keys->rows().budget();
+  CollectionReader in(read_call, call.reply);
   const std::size_t begin = call.reply.size();
   read(in);
   const Lookup lookup = in.finish_and_validate();
@@ -556,7 +558,7 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
   if (contents == nullptr || contents->empty()) return count ? reply.array(0) : reply.null();
   RandomGenerator random(call);
   const std::uint64_t size = contents->size();
-  const auto show = [&](std::uint64_t first, std::uint64_t elements = 1) {
+  const auto reply_range = [&](std::uint64_t first, std::uint64_t elements = 1) {
     return contents->visit(first, elements, Direction::kForward, [&](const Element& element) {
       if (with_values && reply.protocol() == resp::Protocol::kResp3) reply.array(2);
       visit(element);
@@ -564,31 +566,32 @@ void RandomElementsRequest::reply_with_elements(const ReadCall& call, resp::Writ
     }) && in.is_within_memory_limit();
   };
   if (!count) {
-    (void)show(random.next_below(size));
+    (void)reply_range(random.next_below(size));
     return;
   }
-  const bool repeats = *count < 0;
-  const auto wanted = static_cast<std::uint64_t>(repeats ? -*count : *count);
-  const std::uint64_t reply_count = repeats ? wanted : std::min(wanted, size);
-  const bool returns_all = !repeats && reply_count == size;
-  if (!repeats && !returns_all && !in.charge_buffered_element(reply_count * kElementOverheadBytes))
+  const bool allows_duplicates = *count < 0;
+  const auto wanted = static_cast<std::uint64_t>(allows_duplicates ? -*count : *count);
+  const std::uint64_t reply_count = allows_duplicates ? wanted : std::min(wanted, size);
+  const bool returns_all = !allows_duplicates && reply_count == size;
+  if (!allows_duplicates && !returns_all &&
+      !in.charge_buffered_element(reply_count * kElementOverheadBytes))
     return;
   const bool is_flat = with_values && reply.protocol() == resp::Protocol::kResp2;
   reply.array(static_cast<std::size_t>(is_flat ? 2 * reply_count : reply_count));
-  if (repeats) {
-    for (std::uint64_t i = 0; i < reply_count && show(random.next_below(size)); ++i) {
+  if (allows_duplicates) {
+    for (std::uint64_t i = 0; i < reply_count && reply_range(random.next_below(size)); ++i) {
     }
     return;
   }
-  if (returns_all) return (void)show(0, size);
+  if (returns_all) return (void)reply_range(0, size);
   for (const std::uint64_t rank : random.sample_distinct(reply_count, size)) {
-    if (!show(rank)) return;
+    if (!reply_range(rank)) return;
   }
 }
 
 // Answers HSCAN, SSCAN or ZSCAN. As in Redis, invalid options are ignored if the key is absent.
-template <ValueType kType, class Next>
-Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, Next next) {
+template <ValueType kType, class ScanStep>
+Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, ScanStep scan_step) {
   const auto cursor = arguments::parse_scan_cursor(reply, call.args[2]);
   if (!cursor) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
@@ -602,7 +605,7 @@ Lookup reply_to_element_scan(const ReadCall& call, resp::Writer& reply, Next nex
         return;
       scan.glob = GlobMatcher((call.budget.must_finish_quickly ? 1 : 64) *
                               GlobMatcher::kMaxStepsOnEventLoop);
-      next_cursor = next(*contents, scan, found);
+      next_cursor = scan_step(*contents, scan, found);
       if (!in.charge_read_bytes(2 * scan.glob.steps_used())) return;
       if (scan.glob.is_over_step_limit()) {
         if (in.try_begin_long_work()) reply.error(kPatternTooSlowError);

@@ -76,7 +76,7 @@ namespace collections {
   constexpr std::uint64_t kMaxListpackMembers = 128;
   constexpr std::size_t kMaxListpackElementBytes = 64;
   constexpr std::size_t kMaxListpackBytes = 8192;
-  const auto all = [&](std::uint64_t max_count, auto fits) {
+  const auto all_elements_fit = [&](std::uint64_t max_count, auto fits) {
     bool all_fit = collection.size() <= max_count;
     if (!all_fit) return false;
     collection.visit(0, collection.size(), Direction::kForward,
@@ -96,23 +96,23 @@ namespace collections {
   };
   switch (type) {
     case ValueType::kHash:
-      if (!all(kMaxListpackHashFields, is_short)) return "hashtable";
+      if (!all_elements_fit(kMaxListpackHashFields, is_short)) return "hashtable";
       return collection.metadata().empty() ? "listpack" : "listpackex";
     case ValueType::kSet:
-      if (all(kMaxIntsetMembers, is_integer)) return "intset";
-      return all(kMaxListpackMembers, is_short) ? "listpack" : "hashtable";
+      if (all_elements_fit(kMaxIntsetMembers, is_integer)) return "intset";
+      return all_elements_fit(kMaxListpackMembers, is_short) ? "listpack" : "hashtable";
     case ValueType::kSortedSet:
-      return all(kMaxListpackMembers,
-                 [](const Element& element) {
-                   return collections::SortedSet::member_of(element).size() <=
-                          kMaxListpackElementBytes;
-                 })
+      return all_elements_fit(kMaxListpackMembers,
+                              [](const Element& element) {
+                                return collections::SortedSet::member_of(element).size() <=
+                                       kMaxListpackElementBytes;
+                              })
                  ? "listpack"
                  : "skiplist";
     case ValueType::kStream:
       return "stream";
     default:
-      return all(kMaxListpackBytes / 2, fits_list) ? "listpack" : "quicklist";
+      return all_elements_fit(kMaxListpackBytes / 2, fits_list) ? "listpack" : "quicklist";
   }
 }
 

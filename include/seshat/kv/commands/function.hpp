@@ -151,26 +151,26 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
 // cluster, adding identical code again is not an error, because Redis Cluster clients send each
 // library to every master.
 inline bool try_add_and_save_libraries(WriteCall& call, FunctionStore& store,
-                                       std::vector<CompiledLibrary> added, bool replaces,
+                                       std::vector<CompiledLibrary> libraries, bool allows_replace,
                                        std::string_view quote) {
-  for (const CompiledLibrary& next : added) {
-    const std::string& name = next.library.name;
-    const bool is_repeated = call.entry->scope.kind != KeyScope::Kind::kAll &&
-                             store.has_library_with_sha1(next.library.sha1);
-    if (store.erase_library(name) && !replaces && !is_repeated) {
+  for (const CompiledLibrary& compiled : libraries) {
+    const std::string& name = compiled.library.name;
+    const bool is_identical_reload = call.entry->scope.kind != KeyScope::Kind::kAll &&
+                                     store.has_library_with_sha1(compiled.library.sha1);
+    if (store.erase_library(name) && !allows_replace && !is_identical_reload) {
       const std::string quoted = std::string(quote) + name + std::string(quote);
       call.reply.error("ERR Library " + quoted + " already exists");
       return false;
     }
   }
   HashSet<std::string> names = store.function_names();
-  for (CompiledLibrary& next : added) {
-    for (const script::LibraryFunction& function : next.library.functions) {
+  for (CompiledLibrary& compiled : libraries) {
+    for (const script::LibraryFunction& function : compiled.library.functions) {
       if (names.insert(to_upper(function.name)).second) continue;
       call.reply.error("ERR Function " + function.name + " already exists");
       return false;
     }
-    store.add_library(std::move(next.library), next.code);
+    store.add_library(std::move(compiled.library), compiled.code);
   }
   if (store.save()) return true;
   call.reply.error("ERR too many functions: delete libraries that you do not need");
@@ -211,12 +211,12 @@ inline void load(WriteCall& call) {
     if (equals_ignoring_case(option, "replace")) continue;
     return call.reply.error("ERR Unknown option given: " + std::string(option));
   }
-  auto added = compile_library(call, call.args.back());
-  if (!added) return;
-  const std::string name = added->library.name;
+  auto compiled = compile_library(call, call.args.back());
+  if (!compiled) return;
+  const std::string name = compiled->library.name;
   FunctionStore store(call.keys->rows());
   if (store.failed()) return call.keys->mark_read_failed();
-  if (try_add_and_save_libraries(call, store, {*std::move(added)}, !options.empty(), "'")) {
+  if (try_add_and_save_libraries(call, store, {*std::move(compiled)}, !options.empty(), "'")) {
     call.reply.bulk(name);
   }
 }
@@ -248,28 +248,30 @@ inline void flush(WriteCall& call) {
 inline void restore(WriteCall& call) {
   const std::string_view policy = call.args.size() > 3 ? call.args[3] : "append";
   const bool flushes = equals_ignoring_case(policy, "flush");
-  const bool replaces = equals_ignoring_case(policy, "replace");
-  if (call.args.size() > 4 || (!flushes && !replaces && !equals_ignoring_case(policy, "append"))) {
+  const bool allows_replace = equals_ignoring_case(policy, "replace");
+  if (call.args.size() > 4 ||
+      (!flushes && !allows_replace && !equals_ignoring_case(policy, "append"))) {
     return call.reply.error(
         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
   }
   const auto codes = parse_restore_payload(call);
   if (!codes) return;
-  std::vector<CompiledLibrary> added;
+  std::vector<CompiledLibrary> libraries;
   for (const std::string& code : *codes) {
-    auto next = compile_library(call, code);
-    if (!next) return;
-    const std::string& name = next->library.name;
-    if (std::ranges::any_of(added, [&](const auto& other) { return other.library.name == name; })) {
+    auto compiled = compile_library(call, code);
+    if (!compiled) return;
+    const std::string& name = compiled->library.name;
+    if (std::ranges::any_of(libraries,
+                            [&](const auto& other) { return other.library.name == name; })) {
       return call.reply.error("ERR Library '" + name + "' already exists");
     }
-    added.push_back(*std::move(next));
+    libraries.push_back(*std::move(compiled));
   }
   if (call.is_validation_only()) return;
   FunctionStore store(call.keys->rows());
   if (store.failed()) return call.keys->mark_read_failed();
   if (flushes) store.erase_all();
-  if (try_add_and_save_libraries(call, store, std::move(added), replaces, "")) {
+  if (try_add_and_save_libraries(call, store, std::move(libraries), allows_replace, "")) {
     call.reply.simple_string("OK");
   }
 }
@@ -491,9 +493,9 @@ inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   std::string code;
   // Read the library's code. If it is missing, the library was replaced after the lookup above.
   // Returning kNotInMemory then makes the command run again.
-  if (const Lookup read = read_library_code(call.map, function.sha1, code);
-      read != Lookup::kFound) {
-    return read == Lookup::kAbsent ? Lookup::kNotInMemory : read;
+  if (const Lookup code_lookup = read_library_code(call.map, function.sha1, code);
+      code_lookup != Lookup::kFound) {
+    return code_lookup == Lookup::kAbsent ? Lookup::kNotInMemory : code_lookup;
   }
   return script_commands::run_script_as_read(
       call, map, make_fcall_script(call.args, function, code), function.is_read_only(), reply);

@@ -77,17 +77,17 @@ inline std::optional<GeoPoint> parse_geo_point(Args texts, resp::Writer& reply) 
     reply.error(arguments::kNotAFloatError);
     return std::nullopt;
   }
-  const GeoPoint place{*longitude, *latitude};
-  if (place.is_valid()) return place;
+  const GeoPoint point{*longitude, *latitude};
+  if (point.is_valid()) return point;
   // Formats a number with 6 decimals. std::to_string() would be too slow for huge numbers.
-  const auto text = [](double number) {
+  const auto format_number = [](double number) {
     std::array<char, 320> digits{};
     return std::string(digits.data(), std::to_chars(digits.data(), digits.data() + digits.size(),
                                                     number, std::chars_format::fixed, 6)
                                           .ptr);
   };
-  reply.error("ERR invalid longitude,latitude pair " + text(place.longitude) + "," +
-              text(place.latitude));
+  reply.error("ERR invalid longitude,latitude pair " + format_number(point.longitude) + "," +
+              format_number(point.latitude));
   return std::nullopt;
 }
 
@@ -150,24 +150,24 @@ struct SeenSearchOptions {
 inline std::size_t parse_area_option(Args options, SeenSearchOptions& seen_options, GeoQuery& query,
                                      resp::Writer& reply) {
   const std::string_view name = options[0];
-  const std::size_t values = options.size() - 1;
-  if (equals_ignoring_case(name, "frommember") && values >= 1 &&
+  const std::size_t value_count = options.size() - 1;
+  if (equals_ignoring_case(name, "frommember") && value_count >= 1 &&
       (!seen_options.has_center || query.center_member)) {
     query.center_member = options[1];
     seen_options.has_center = true;
     return 2;
   }
-  if (equals_ignoring_case(name, "fromlonlat") && values >= 2 && !query.center_member) {
-    const auto place = parse_geo_point(options.subspan(1), reply);
-    query.area.center = place.value_or(GeoPoint{});
+  if (equals_ignoring_case(name, "fromlonlat") && value_count >= 2 && !query.center_member) {
+    const auto point = parse_geo_point(options.subspan(1), reply);
+    query.area.center = point.value_or(GeoPoint{});
     seen_options.has_center = true;
-    return place ? 3 : 0;
+    return point ? 3 : 0;
   }
-  if (equals_ignoring_case(name, "byradius") && values >= 2 && !seen_options.has_box) {
+  if (equals_ignoring_case(name, "byradius") && value_count >= 2 && !seen_options.has_box) {
     seen_options.has_radius = true;
     return parse_radius(options.subspan(1), query, reply) ? 3 : 0;
   }
-  if (equals_ignoring_case(name, "bybox") && values >= 3 && !seen_options.has_radius) {
+  if (equals_ignoring_case(name, "bybox") && value_count >= 3 && !seen_options.has_radius) {
     seen_options.has_box = true;
     return parse_box_dimensions(options.subspan(1), query, reply) ? 4 : 0;
   }
@@ -182,20 +182,20 @@ inline std::size_t parse_result_option(Args options, SearchVariant variant, GeoQ
   const auto is_option = [&](std::string_view name) {
     return equals_ignoring_case(options[0], name);
   };
-  const auto set = [](bool& option) -> std::size_t {
+  const auto set_flag = [](bool& option) -> std::size_t {
     option = true;
     return 1;
   };
-  if (is_option("withdist")) return set(query.with_distance);
-  if (is_option("withhash")) return set(query.with_hash);
-  if (is_option("withcoord")) return set(query.with_coordinates);
-  if (is_option("any")) return set(query.accepts_any);
+  if (is_option("withdist")) return set_flag(query.with_distance);
+  if (is_option("withhash")) return set_flag(query.with_hash);
+  if (is_option("withcoord")) return set_flag(query.with_coordinates);
+  if (is_option("any")) return set_flag(query.accepts_any);
   if (is_option("asc") || is_option("desc")) {
     query.order = is_option("asc") ? DistanceOrder::kNearestFirst : DistanceOrder::kFarthestFirst;
     return 1;
   }
   if (is_option("storedist") && variant == SearchVariant::kSearchStore)
-    return set(query.stores_distance);
+    return set_flag(query.stores_distance);
   if (options.size() < 2) return 0;
   if (is_option("count")) {
     const auto count = arguments::parse_integer_or_reply(reply, options[1]);
@@ -222,12 +222,12 @@ inline std::string option_combination_error(const GeoQuery& query, SearchVariant
     return std::string("ERR ") + (is_search ? "GEOSEARCHSTORE" : "STORE option in GEORADIUS") +
            " is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
   }
-  const std::string end = " can be specified for " + std::string(command);
+  const std::string message_suffix = " can be specified for " + std::string(command);
   if (is_search && !seen_options.has_center) {
-    return "ERR exactly one of FROMMEMBER or FROMLONLAT" + end;
+    return "ERR exactly one of FROMMEMBER or FROMLONLAT" + message_suffix;
   }
   if (is_search && !seen_options.has_box && !seen_options.has_radius) {
-    return "ERR exactly one of BYRADIUS and BYBOX" + end;
+    return "ERR exactly one of BYRADIUS and BYBOX" + message_suffix;
   }
   return query.accepts_any && query.count == 0 ? "ERR the ANY argument requires COUNT argument"
                                                : "";
@@ -241,15 +241,15 @@ inline bool parse_search_options(Args options, SearchVariant variant, std::strin
   const std::size_t begin = reply.size();
   SeenSearchOptions seen_options;
   while (!options.empty()) {
-    std::size_t used = parse_result_option(options, variant, query, reply);
-    if (used == 0 && is_search && reply.size() == begin) {
-      used = parse_area_option(options, seen_options, query, reply);
+    std::size_t consumed_args = parse_result_option(options, variant, query, reply);
+    if (consumed_args == 0 && is_search && reply.size() == begin) {
+      consumed_args = parse_area_option(options, seen_options, query, reply);
     }
-    if (used == 0) {
+    if (consumed_args == 0) {
       if (reply.size() == begin) reply.error(arguments::kSyntaxError);
       return false;
     }
-    options = options.subspan(used);
+    options = options.subspan(consumed_args);
   }
   const std::string problem = option_combination_error(query, variant, seen_options, command);
   if (!problem.empty()) reply.error(problem);
@@ -263,9 +263,9 @@ inline bool parse_search_options(Args options, SearchVariant variant, std::strin
 // Parses `GEORADIUS key longitude latitude radius unit ...`.
 inline bool parse_georadius(Args args, SearchVariant variant, GeoQuery& query,
                             resp::Writer& reply) {
-  const auto place = parse_geo_point(args.subspan(2), reply);
-  if (!place) return false;
-  query.area.center = *place;
+  const auto point = parse_geo_point(args.subspan(2), reply);
+  if (!point) return false;
+  query.area.center = *point;
   return parse_radius(args.subspan(4), query, reply) &&
          parse_search_options(args.subspan(6), variant, args[0], query, reply);
 }
@@ -284,7 +284,7 @@ inline bool parse_georadiusbymember(Args args, SearchVariant variant, GeoQuery& 
 struct GeoMatch {
   std::string member;
   double score = 0;
-  GeoPoint place;
+  GeoPoint point;
   double distance_m = 0;
 };
 
@@ -324,10 +324,10 @@ inline std::vector<GeoMatch> find_members_in_area(CollectionReader& in, SortedSe
     if (!in.charge_read_bytes((end - first) * kWorkPerCandidate)) break;
     if (candidates > kMaxCandidatesOnEventLoop && !in.try_begin_long_work()) break;
     set.visit(first, end - first, Direction::kForward, [&](std::string_view member, double score) {
-      const GeoPoint place = geohash::score_to_point(score);
-      const std::optional<double> distance_m = query.area.distance_if_inside(place);
+      const GeoPoint point = geohash::score_to_point(score);
+      const std::optional<double> distance_m = query.area.distance_if_inside(point);
       if (!distance_m) return true;
-      found.push_back({std::string(member), score, place, *distance_m});
+      found.push_back({std::string(member), score, point, *distance_m});
       if (query.count > 0 && found.size() / 2 > query.count + kMaxSurplusMatches)
         sort_and_limit_matches(found, query);
       const bool is_new_peak = found.size() > peak_matches;
@@ -368,10 +368,10 @@ inline void reply_coordinate(resp::Writer& reply, double degrees) {
 }
 
 // Writes a location as an array of longitude and latitude.
-inline void reply_geo_point(resp::Writer& reply, const GeoPoint& place) {
+inline void reply_geo_point(resp::Writer& reply, const GeoPoint& point) {
   reply.array(2);
-  reply_coordinate(reply, place.longitude);
-  reply_coordinate(reply, place.latitude);
+  reply_coordinate(reply, point.longitude);
+  reply_coordinate(reply, point.latitude);
 }
 
 inline void reply_distance(resp::Writer& reply, double distance) {
@@ -379,14 +379,15 @@ inline void reply_distance(resp::Writer& reply, double distance) {
 }
 
 inline void reply_geo_match(resp::Writer& reply, const GeoMatch& match, const GeoQuery& query) {
-  const std::size_t details = (query.with_distance ? 1U : 0U) + (query.with_hash ? 1U : 0U) +
-                              (query.with_coordinates ? 1U : 0U);
-  if (details > 0) reply.array(1 + details);
+  const std::size_t extra_field_count = (query.with_distance ? 1U : 0U) +
+                                        (query.with_hash ? 1U : 0U) +
+                                        (query.with_coordinates ? 1U : 0U);
+  if (extra_field_count > 0) reply.array(1 + extra_field_count);
   reply.bulk(match.member);
   if (query.with_distance) reply_distance(reply, match.distance_m / query.meters_per_unit);
   if (query.with_hash)
     reply.integer(static_cast<std::int64_t>(geohash::score_to_geohash_bits(match.score)));
-  if (query.with_coordinates) reply_geo_point(reply, match.place);
+  if (query.with_coordinates) reply_geo_point(reply, match.point);
 }
 
 using QueryParser = bool (*)(Args args, SearchVariant variant, GeoQuery& query,
@@ -397,13 +398,13 @@ using QueryParser = bool (*)(Args args, SearchVariant variant, GeoQuery& query,
 inline Lookup run_search_as_read(const ReadCall& call, resp::Writer& reply, SearchVariant variant,
                                  QueryParser parse) {
   GeoQuery query;
-  std::string problem;
-  resp::Writer error_writer(problem, reply.protocol());
+  std::string error_reply;
+  resp::Writer error_writer(error_reply, reply.protocol());
   (void)parse(call.args, variant, query, error_writer);
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    if (!problem.empty()) {
+    if (!error_reply.empty()) {
       (void)in.open<ValueType::kSortedSet>(call.args[1]);
-      return reply.raw(problem);
+      return reply.raw(error_reply);
     }
     const auto found = run_query(in, call.args[1], query, reply);
     if (!found) return;
@@ -448,7 +449,7 @@ inline bool parse_geosearch(Args args, SearchVariant variant, GeoQuery& query,
 }
 
 // Replies with an array that has one element for each requested member. visit(place) writes the
-// element; `place` is null if the member does not exist.
+// element; `point` is null if the member does not exist.
 template <class Visit>
 Lookup reply_member_positions(const ReadCall& call, resp::Writer& reply, Visit visit) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
@@ -456,8 +457,8 @@ Lookup reply_member_positions(const ReadCall& call, resp::Writer& reply, Visit v
     reply.array(call.args.size() - 2);
     for (const std::string_view member : call.args.subspan(2)) {
       const auto score = set != nullptr ? set->score(member) : std::nullopt;
-      const GeoPoint place = geohash::score_to_point(score.value_or(0));
-      visit(score ? &place : nullptr);
+      const GeoPoint point = geohash::score_to_point(score.value_or(0));
+      visit(score ? &point : nullptr);
     }
   });
 }
@@ -484,14 +485,14 @@ inline Lookup geodist(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup geohash(const ReadCall& call, resp::Writer& reply) {
-  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* place) {
-    place != nullptr ? reply.bulk(geohash::geohash_string(*place)) : reply.null();
+  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* point) {
+    point != nullptr ? reply.bulk(geohash::geohash_string(*point)) : reply.null();
   });
 }
 
 inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
-  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* place) {
-    place != nullptr ? reply_geo_point(reply, *place) : reply.null_array();
+  return reply_member_positions(call, reply, [&](const geohash::GeoPoint* point) {
+    point != nullptr ? reply_geo_point(reply, *point) : reply.null_array();
   });
 }
 
@@ -499,20 +500,20 @@ inline Lookup geopos(const ReadCall& call, resp::Writer& reply) {
 
 inline void geoadd(WriteCall& call) {
   sorted_set_commands::ZaddOptions options;
-  const Args places =
+  const Args location_args =
       call.args.subspan(sorted_set_commands::parse_zadd_options(call.args, options, true));
-  if (places.empty() || places.size() % 3 != 0 || (options.nx && options.xx)) {
+  if (location_args.empty() || location_args.size() % 3 != 0 || (options.nx && options.xx)) {
     return call.reply.error(arguments::kSyntaxError);
   }
   std::vector<double> scores;
   // add_members_and_reply() expects ZADD's arguments: score, member, score, member... It takes the
   // scores from `scores`, so the score positions here hold only placeholders.
   std::vector<std::string_view> pairs;
-  for (std::size_t i = 0; i < places.size(); i += 3) {
-    const auto place = parse_geo_point(places.subspan(i), call.reply);
-    if (!place) return;
-    scores.push_back(geohash::point_to_score(*place));
-    pairs.insert(pairs.end(), {places[i], places[i + 2]});
+  for (std::size_t i = 0; i < location_args.size(); i += 3) {
+    const auto point = parse_geo_point(location_args.subspan(i), call.reply);
+    if (!point) return;
+    scores.push_back(geohash::point_to_score(*point));
+    pairs.insert(pairs.end(), {location_args[i], location_args[i + 2]});
   }
   if (!call.is_validation_only())
     sorted_set_commands::add_members_and_reply(call, pairs, scores, options);

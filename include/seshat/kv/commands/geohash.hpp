@@ -53,9 +53,9 @@ struct SearchArea {
   double width_m = 0;
   double height_m = 0;
 
-  // Returns the distance from the center to `place` in meters.
-  // Returns nullopt if `place` is outside the area.
-  [[nodiscard]] std::optional<double> distance_if_inside(const GeoPoint& place) const;
+  // Returns the distance from the center to `point` in meters.
+  // Returns nullopt if `point` is outside the area.
+  [[nodiscard]] std::optional<double> distance_if_inside(const GeoPoint& point) const;
 };
 
 // The half-open range of scores [first, end).
@@ -106,10 +106,10 @@ struct Cell {
   // Returns the cell at an offset from this one: `east` counts columns, and `north` counts rows.
   // The grid wraps around at its edges.
   [[nodiscard]] Cell neighbor(int east, int north) const {
-    const std::uint32_t last = (1U << precision) - 1;
+    const std::uint32_t index_mask = (1U << precision) - 1;
     Cell next = *this;
-    if (east != 0) next.column = (column + static_cast<std::uint32_t>(east)) & last;
-    if (north != 0) next.row = (row + static_cast<std::uint32_t>(north)) & last;
+    if (east != 0) next.column = (column + static_cast<std::uint32_t>(east)) & index_mask;
+    if (north != 0) next.row = (row + static_cast<std::uint32_t>(north)) & index_mask;
     return next;
   }
   [[nodiscard]] DegreeRange longitude_range() const { return degree_range(column, kMaxLongitude); }
@@ -121,22 +121,23 @@ struct Cell {
   // -max_degrees to max_degrees.
   [[nodiscard]] DegreeRange degree_range(std::uint32_t number, double max_degrees) const {
     const auto cells = static_cast<double>(1U << precision);
-    const auto at = [&](double edge) {
+    const auto degrees_at = [&](double edge) {
       return -max_degrees + edge / cells * (max_degrees + max_degrees);
     };
-    return {at(number), at(number + 1.0)};
+    return {degrees_at(number), degrees_at(number + 1.0)};
   }
 };
 
-// Returns the geohash grid cell that contains `place`, with `precision` bits per coordinate.
-inline Cell cell_containing(const GeoPoint& place, int precision,
+// Returns the geohash grid cell that contains `point`, with `precision` bits per coordinate.
+inline Cell cell_containing(const GeoPoint& point, int precision,
                             double max_latitude = kMaxLatitude) {
   const auto cells = static_cast<double>(1U << precision);
-  const auto number = [&](double degrees, double max_degrees) {
+  const auto cell_index = [&](double degrees, double max_degrees) {
     return static_cast<std::uint32_t>((degrees + max_degrees) / (max_degrees + max_degrees) *
                                       cells);
   };
-  return {number(place.longitude, kMaxLongitude), number(place.latitude, max_latitude), precision};
+  return {cell_index(point.longitude, kMaxLongitude), cell_index(point.latitude, max_latitude),
+          precision};
 }
 
 // Converts a sorted-set score to its geohash bits. ZADD can store scores that do not fit in a
@@ -178,13 +179,15 @@ inline BoundingBox bounding_box_of(const SearchArea& area) {
   const double height_m = area.radius_m.value_or(area.height_m / 2);
   const double width_m = area.radius_m.value_or(area.width_m / 2);
   const GeoPoint& center = area.center;
-  const double north = height_m / kEarthRadiusMeters / kRadiansPerDegree;
+  const double latitude_delta = height_m / kEarthRadiusMeters / kRadiansPerDegree;
   // The area spans the most degrees of longitude at the edge that is nearer to the pole.
-  const double edge = center.latitude < 0 ? center.latitude - north : center.latitude + north;
-  const double east = width_m / kEarthRadiusMeters /
-                      script::elementary::cos(edge * kRadiansPerDegree) / kRadiansPerDegree;
-  return {{center.longitude - east, center.longitude + east},
-          {center.latitude - north, center.latitude + north}};
+  const double edge =
+      center.latitude < 0 ? center.latitude - latitude_delta : center.latitude + latitude_delta;
+  const double longitude_delta = width_m / kEarthRadiusMeters /
+                                 script::elementary::cos(edge * kRadiansPerDegree) /
+                                 kRadiansPerDegree;
+  return {{center.longitude - longitude_delta, center.longitude + longitude_delta},
+          {center.latitude - latitude_delta, center.latitude + latitude_delta}};
 }
 
 inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds) {
@@ -194,9 +197,9 @@ inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds
          cell.neighbor(-1, 0).longitude_range().min <= bounds.longitudes.min;
 }
 
-// Encodes `place`, which must be valid, as a sorted-set score.
-[[nodiscard]] inline double point_to_score(const GeoPoint& place) {
-  return static_cast<double>(cell_containing(place, kMaxBitsPerCoordinate).geohash_bits());
+// Encodes `point`, which must be valid, as a sorted-set score.
+[[nodiscard]] inline double point_to_score(const GeoPoint& point) {
+  return static_cast<double>(cell_containing(point, kMaxBitsPerCoordinate).geohash_bits());
 }
 
 // Decodes a score: returns the center of its cell in the finest grid.
@@ -209,13 +212,13 @@ inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds
           std::clamp((latitudes.min + latitudes.max) / 2, -kMaxLatitude, kMaxLatitude)};
 }
 
-// Returns the standard 11-character geohash string of `place`. Each character encodes 5 bits. Only
+// Returns the standard 11-character geohash string of `point`. Each character encodes 5 bits. Only
 // 52 bits are available, so the last character is always 0.
-[[nodiscard]] inline std::string geohash_string(const GeoPoint& place) {
+[[nodiscard]] inline std::string geohash_string(const GeoPoint& point) {
   constexpr std::string_view kBase32Digits = "0123456789bcdefghjkmnpqrstuvwxyz";
   constexpr double kPoleLatitude = 90;
   const std::uint64_t bits =
-      cell_containing(place, kMaxBitsPerCoordinate, kPoleLatitude).geohash_bits();
+      cell_containing(point, kMaxBitsPerCoordinate, kPoleLatitude).geohash_bits();
   std::string text;
   for (int shift = 47; shift > 0; shift -= 5) text += kBase32Digits[bits >> shift & 31];
   return text + '0';
@@ -226,29 +229,31 @@ inline bool cell_and_neighbors_cover(const Cell& cell, const BoundingBox& bounds
   using script::elementary::asin;
   using script::elementary::cos;
   using script::elementary::sin;
-  const double east =
+  const double sin_half_longitude =
       sin((to.longitude * kRadiansPerDegree - from.longitude * kRadiansPerDegree) / 2);
-  if (east == 0) return latitude_distance_m(from.latitude, to.latitude);
+  if (sin_half_longitude == 0) return latitude_distance_m(from.latitude, to.latitude);
   const double from_latitude = from.latitude * kRadiansPerDegree;
   const double to_latitude = to.latitude * kRadiansPerDegree;
-  const double north = sin((to_latitude - from_latitude) / 2);
-  const double square = north * north + cos(from_latitude) * cos(to_latitude) * east * east;
-  return 2.0 * kEarthRadiusMeters * asin(std::sqrt(square));
+  const double sin_half_latitude = sin((to_latitude - from_latitude) / 2);
+  const double haversine =
+      sin_half_latitude * sin_half_latitude +
+      cos(from_latitude) * cos(to_latitude) * sin_half_longitude * sin_half_longitude;
+  return 2.0 * kEarthRadiusMeters * asin(std::sqrt(haversine));
 }
 
-inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& place) const {
+inline std::optional<double> SearchArea::distance_if_inside(const GeoPoint& point) const {
   if (!radius_m) {
-    if (latitude_distance_m(place.latitude, center.latitude) > height_m / 2 ||
-        distance_m(place, {center.longitude, place.latitude}) > width_m / 2) {
+    if (latitude_distance_m(point.latitude, center.latitude) > height_m / 2 ||
+        distance_m(point, {center.longitude, point.latitude}) > width_m / 2) {
       return std::nullopt;
     }
-    return distance_m(center, place);
+    return distance_m(center, point);
   }
   // Reject distant points early: the north-south distance is a cheap lower bound.
-  const double min_distance_m = latitude_distance_m(center.latitude, place.latitude);
+  const double min_distance_m = latitude_distance_m(center.latitude, point.latitude);
   constexpr double kRoundingMargin = 1.000001;
   if (min_distance_m > *radius_m * kRoundingMargin) return std::nullopt;
-  const double distance = distance_m(center, place);
+  const double distance = distance_m(center, point);
   return distance <= *radius_m ? std::optional(distance) : std::nullopt;
 }
 

@@ -28,15 +28,15 @@ enum class RequestedHashParts : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.
 inline Lookup reply_hash_contents(const ReadCall& call, resp::Writer& reply,
-                                  RequestedHashParts content) {
+                                  RequestedHashParts parts) {
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
     const auto size = static_cast<std::size_t>(hash != nullptr ? hash->size() : 0);
-    content == RequestedHashParts::kBoth ? reply.map(size) : reply.array(size);
+    parts == RequestedHashParts::kBoth ? reply.map(size) : reply.array(size);
     if (hash == nullptr) return;
     hash->visit(0, hash->size(), Direction::kForward, [&](const Element& element) {
-      if (content != RequestedHashParts::kValues) reply.bulk(element.key);
-      if (content != RequestedHashParts::kFields) reply.bulk(element.value);
+      if (parts != RequestedHashParts::kValues) reply.bulk(element.key);
+      if (parts != RequestedHashParts::kFields) reply.bulk(element.value);
       return in.is_within_memory_limit();
     });
   });
@@ -97,13 +97,13 @@ inline Lookup hmget(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup hrandfield(const ReadCall& call, resp::Writer& reply) {
-  RandomElementsRequest choice;
-  if (!choice.parse(call, reply, "withvalues")) return Lookup::kFound;
+  RandomElementsRequest request;
+  if (!request.parse(call, reply, "withvalues")) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Hash* hash = in.open<ValueType::kHash>(call.args[1]);
-    choice.reply_with_elements(call, reply, in, hash, [&](const Element& element) {
+    request.reply_with_elements(call, reply, in, hash, [&](const Element& element) {
       reply.bulk(element.key);
-      if (choice.with_values) reply.bulk(element.value);
+      if (request.with_values) reply.bulk(element.value);
     });
   });
 }
@@ -145,10 +145,10 @@ inline void hincrby(WriteCall& call) {
   if (!increment || call.is_validation_only()) return;
   WritableHash hash(call, call.args[1]);
   if (hash.failed_to_open()) return;
-  const auto before = resp::parse_integer(field_value_or(*hash, call.args[2], "0"));
-  if (!before) return call.reply.error("ERR hash value is not an integer");
+  const auto old_value = resp::parse_integer(field_value_or(*hash, call.args[2], "0"));
+  if (!old_value) return call.reply.error("ERR hash value is not an integer");
   std::int64_t total = 0;
-  if (__builtin_add_overflow(*before, *increment, &total)) {
+  if (__builtin_add_overflow(*old_value, *increment, &total)) {
     return call.reply.error("ERR increment or decrement would overflow");
   }
   hash->put(call.args[2], std::to_string(total));
@@ -166,12 +166,12 @@ inline void hincrbyfloat(WriteCall& call) {
   if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
                                           Decimal::kWorkPerDigit * stored.size()))
     return;
-  const auto before = Decimal::parse(stored);
-  if (!before) return call.reply.error("ERR hash value is not a float");
+  const auto old_value = Decimal::parse(stored);
+  if (!old_value) return call.reply.error("ERR hash value is not a float");
   if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
-      (before->has_exponent_overflow() || increment->has_exponent_overflow()))
+      (old_value->has_exponent_overflow() || increment->has_exponent_overflow()))
     return call.reply.error(arguments::kNotAFloatError);
-  const std::optional<Decimal> total = checked_sum(*before, *increment);
+  const std::optional<Decimal> total = checked_sum(*old_value, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
   const std::string text = total->to_string();
   hash->put(call.args[2], text);

@@ -92,10 +92,10 @@ inline std::optional<FieldExpiryOptions> parse_field_expiry_options(const WriteC
       const auto count = arguments::parse_integer_at_least(call.reply, call.args[++i], 1,
                                                            "ERR invalid number of fields");
       if (!count) return std::nullopt;
-      const std::size_t words = static_cast<std::size_t>(*count) * args_per_field;
-      if (words >= call.args.size() - i) return refuse("ERR wrong number of arguments");
-      options.fields = call.args.subspan(i + 1, words);
-      i += words;
+      const std::size_t field_arg_count = static_cast<std::size_t>(*count) * args_per_field;
+      if (field_arg_count >= call.args.size() - i) return refuse("ERR wrong number of arguments");
+      options.fields = call.args.subspan(i + 1, field_arg_count);
+      i += field_arg_count;
     } else if (kind || name == keyword) {
       if (options.expires_at_ms || options.has_persist_or_keepttl)
         return refuse("ERR Only one of EX, PX, EXAT, PXAT or " + keyword +
@@ -204,15 +204,15 @@ inline void hexpire(WriteCall& call, ExpireTimeArgument::Kind kind) {
   const auto expires_at_ms = parse_field_expiry_ms(call, {kind, call.args[2]});
   if (!expires_at_ms) return;
   Args remaining = call.args.subspan(3);
-  const auto take = [&](std::string_view name) {
+  const auto consume_option = [&](std::string_view name) {
     const bool is_next = remaining.size() > 2 && equals_ignoring_case(remaining[0], name);
     if (is_next) remaining = remaining.subspan(1);
     return is_next;
   };
-  key_commands::ExpireFlags flags{take("nx")};
+  key_commands::ExpireFlags flags{consume_option("nx")};
   // As in Valkey, XX may be combined with GT or LT.
-  if (!flags.nx) flags = {false, take("xx"), take("gt")};
-  flags.lt = !flags.nx && !flags.gt && take("lt");
+  if (!flags.nx) flags = {false, consume_option("xx"), consume_option("gt")};
+  flags.lt = !flags.nx && !flags.gt && consume_option("lt");
   update_expiries_and_reply(
       call, hash,
       parse_fields_clause(remaining, call.reply,

@@ -89,10 +89,10 @@ class HyperLogLog {
   [[nodiscard]] UpdateResult add(std::string_view element) { return add_all({&element, 1}); }
   // Adds all `elements`. The resulting bytes are the same as after one add() for each element.
   [[nodiscard]] UpdateResult add_all(std::span<const std::string_view> elements);
-  // Raises each register to at least its value in `registers`. If `dense` is set, converts to the
+  // Raises each register to at least its value in `registers`. If `convert_to_dense` is set, converts to the
   // dense encoding first. Returns false if this HyperLogLog is damaged.
-  [[nodiscard]] bool merge_registers(const Registers& registers, bool dense) {
-    if (dense && !make_dense()) return false;
+  [[nodiscard]] bool merge_registers(const Registers& registers, bool convert_to_dense) {
+    if (convert_to_dense && !make_dense()) return false;
     SparseRunCursor start;
     for (std::size_t i = 0; i < kRegisterCount; ++i) {
       if (registers[i] != 0 && raise_register(i, registers[i], start) == UpdateResult::kDamaged)
@@ -314,13 +314,13 @@ inline bool HyperLogLogView::merge_into(Registers& maxima) const {
 inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std::string& out) {
   constexpr std::size_t kMaxOneByteZeroRun = 64;
   if (length == 0) return;
-  const std::size_t number = length - 1;
+  const std::size_t stored_length = length - 1;
   if (value > 0) {
-    out += static_cast<char>(0x80U | (value - 1U) << 2 | number);
+    out += static_cast<char>(0x80U | (value - 1U) << 2 | stored_length);
   } else if (length <= kMaxOneByteZeroRun) {
-    out += static_cast<char>(number);
+    out += static_cast<char>(stored_length);
   } else {
-    append_big_endian(out, 0x4000U | number, 2);
+    append_big_endian(out, 0x4000U | stored_length, 2);
   }
 }
 
@@ -330,14 +330,15 @@ inline void HyperLogLog::append_run(std::uint8_t value, std::size_t length, std:
 inline HyperLogLog::UpdateResult HyperLogLog::add_all(std::span<const std::string_view> elements) {
   // With at least this many elements, it is faster to decode all registers into an array first.
   constexpr std::size_t kMinElementsForRegisterCopy = 100;
-  const bool has_copy = elements.size() >= kMinElementsForRegisterCopy;
-  const auto registers = has_copy ? std::make_unique<Registers>() : nullptr;
-  if (has_copy && !HyperLogLogView(bytes_).merge_into(*registers)) return UpdateResult::kDamaged;
+  const bool uses_register_copy = elements.size() >= kMinElementsForRegisterCopy;
+  const auto registers = uses_register_copy ? std::make_unique<Registers>() : nullptr;
+  if (uses_register_copy && !HyperLogLogView(bytes_).merge_into(*registers))
+    return UpdateResult::kDamaged;
   UpdateResult overall_change = UpdateResult::kUnchanged;
   for (const std::string_view element : elements) {
     const auto [index, value] = hyperloglog_detail::register_update_for(element);
-    if (has_copy && (*registers)[index] >= value) continue;
-    if (has_copy) (*registers)[index] = value;
+    if (uses_register_copy && (*registers)[index] >= value) continue;
+    if (uses_register_copy) (*registers)[index] = value;
     SparseRunCursor start;
     const UpdateResult change = raise_register(index, value, start);
     if (change == UpdateResult::kDamaged) return change;
@@ -369,12 +370,12 @@ inline HyperLogLog::UpdateResult HyperLogLog::raise_dense_register(std::size_t i
   const std::size_t at = kHeaderBytes + bit / 8;
   const unsigned mask = 63U << bit % 8;
   const unsigned bits = unsigned{value} << bit % 8;
-  const auto set = [&](char& byte, unsigned shift) {
-    const unsigned others = static_cast<unsigned char>(byte) & ~(mask >> shift);
-    byte = static_cast<char>(others | (bits >> shift & 255U));
+  const auto write_bits = [&](char& byte, unsigned shift) {
+    const unsigned other_bits = static_cast<unsigned char>(byte) & ~(mask >> shift);
+    byte = static_cast<char>(other_bits | (bits >> shift & 255U));
   };
-  set(bytes_[at], 0);
-  if (mask > 255) set(bytes_[at + 1], 8);
+  write_bits(bytes_[at], 0);
+  if (mask > 255) write_bits(bytes_[at + 1], 8);
   return UpdateResult::kChanged;
 }
 
@@ -419,9 +420,9 @@ inline void HyperLogLog::merge_adjacent_runs(std::size_t at) {
     if (!run) return;
     const std::size_t next_at = at + run->encoded_bytes;
     const auto next = next_at < bytes_.size() ? decode_run_at(bytes_, next_at) : std::nullopt;
-    const bool are_equal = run->value != 0 && next && next->value == run->value &&
+    const bool can_merge = run->value != 0 && next && next->value == run->value &&
                            run->length + next->length <= kMaxNonzeroRunLength;
-    if (!are_equal) {
+    if (!can_merge) {
       at = next_at;
       continue;
     }
@@ -445,17 +446,17 @@ inline bool reply_error_if_not_hll(const StoredValue& value, resp::Writer& reply
   return true;
 }
 
-inline void store_hll(const WriteCall& call, std::string_view key, const HyperLogLog& counter,
+inline void store_hll(const WriteCall& call, std::string_view key, const HyperLogLog& hll,
                       std::optional<std::uint64_t> expires_at_ms) {
-  call.keys->put(key, counter.bytes(), expires_at_ms);
+  call.keys->put(key, hll.bytes(), expires_at_ms);
 }
 
 // Replies to PFDEBUG DECODE with the sparse runs as text, such as "Z:10000 v:3,1 z:20". If the
 // value is damaged, the text ends before the damage.
-inline void reply_sparse_runs(resp::Writer& reply, HyperLogLogView counter) {
+inline void reply_sparse_runs(resp::Writer& reply, HyperLogLogView hll) {
   constexpr std::size_t kMaxOneByteZeroRun = 64;
   std::string text;
-  (void)counter.for_each_sparse_run([&](std::uint8_t value, std::size_t length) {
+  (void)hll.for_each_sparse_run([&](std::uint8_t value, std::size_t length) {
     if (!text.empty()) text += ' ';
     const std::string count = std::to_string(length);
     text += value > 0                      ? "v:" + std::to_string(value) + "," + count
@@ -474,9 +475,9 @@ inline Lookup pfcount(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = visit_string_values(call, keys, [&](const StoredValue* value) {
     if (value == nullptr) return true;
     if (reply_error_if_not_hll(*value, reply)) return false;
-    const HyperLogLogView counter(value->data);
-    if (call.args.size() == 2) count = counter.cached_count();
-    const bool is_intact = count || counter.merge_into(*registers);
+    const HyperLogLogView hll(value->data);
+    if (call.args.size() == 2) count = hll.cached_count();
+    const bool is_intact = count || hll.merge_into(*registers);
     if (!is_intact) reply.error(kCorruptHllError);
     return is_intact;
   });
@@ -492,15 +493,15 @@ inline void pfadd(WriteCall& call) {
   if (call.is_validation_only()) return;
   const StoredValue* value = call.keys->get_string(call.args[1]);
   if (value != nullptr && reply_error_if_not_hll(*value, call.reply)) return;
-  HyperLogLog counter = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
+  HyperLogLog hll = value != nullptr ? HyperLogLog(value->data) : HyperLogLog();
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   bool is_changed = value == nullptr;
-  if (is_changed) counter.invalidate_cached_count();
-  const HyperLogLog::UpdateResult change = counter.add_all(call.args.subspan(2));
+  if (is_changed) hll.invalidate_cached_count();
+  const HyperLogLog::UpdateResult change = hll.add_all(call.args.subspan(2));
   if (change == HyperLogLog::UpdateResult::kDamaged) return call.reply.error(kCorruptHllError);
   is_changed = is_changed || change == HyperLogLog::UpdateResult::kChanged;
-  if (!arguments::check_value_size_or_reply(call, counter.bytes().size())) return;
-  if (is_changed) store_hll(call, call.args[1], counter, expires_at_ms);
+  if (!arguments::check_value_size_or_reply(call, hll.bytes().size())) return;
+  if (is_changed) store_hll(call, call.args[1], hll, expires_at_ms);
   call.reply.integer(is_changed ? 1 : 0);
 }
 
@@ -516,9 +517,9 @@ inline void pfmerge(WriteCall& call) {
     if (value == nullptr) continue;
     if (reply_error_if_not_hll(*value, call.reply)) return;
     if (!call.keys->rows().try_charge_work(kWorkPerLookup + value->data.size())) return;
-    const HyperLogLogView counter(value->data);
-    is_dense = is_dense || !counter.is_sparse();
-    if (!counter.merge_into(*registers)) return call.reply.error(kCorruptHllError);
+    const HyperLogLogView hll(value->data);
+    is_dense = is_dense || !hll.is_sparse();
+    if (!hll.merge_into(*registers)) return call.reply.error(kCorruptHllError);
     if (key != call.args[1]) continue;
     merged = HyperLogLog(value->data);
     expires_at_ms = value->expires_at_ms;
@@ -549,14 +550,14 @@ inline void pfdebug(WriteCall& call) {
   if (!wants_registers && !equals_ignoring_case(name, "todense")) {
     return call.reply.error("ERR Unknown PFDEBUG subcommand '" + std::string(name) + "'");
   }
-  HyperLogLog counter(value->data);
+  HyperLogLog hll(value->data);
   const auto expires_at_ms = value->expires_at_ms;
-  if (!counter.make_dense()) return call.reply.error(kCorruptHllError);
-  if (!arguments::check_value_size_or_reply(call, counter.bytes().size())) return;
-  if (is_sparse) store_hll(call, call.args[2], counter, expires_at_ms);
+  if (!hll.make_dense()) return call.reply.error(kCorruptHllError);
+  if (!arguments::check_value_size_or_reply(call, hll.bytes().size())) return;
+  if (is_sparse) store_hll(call, call.args[2], hll, expires_at_ms);
   if (!wants_registers) return call.reply.integer(is_sparse ? 1 : 0);
   HyperLogLog::Registers registers{};
-  (void)HyperLogLogView(counter.bytes()).merge_into(registers);
+  (void)HyperLogLogView(hll.bytes()).merge_into(registers);
   call.reply.array(registers.size());
   for (const std::uint8_t register_value : registers) call.reply.integer(register_value);
 }

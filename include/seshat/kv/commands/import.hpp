@@ -87,9 +87,10 @@ inline void apply_import_batch(WriteCall& call, std::optional<std::uint32_t> onl
       call.reply.error("ERR " + problem);
     return;
   }
-  if (const auto other = call.keys->database_being_imported(); other && other != only_database) {
-    return call.reply.error("OTHERIMPORT an import into database " + std::to_string(*other) +
-                            " is not finished yet");
+  if (const auto importing_database = call.keys->database_being_imported();
+      importing_database && importing_database != only_database) {
+    return call.reply.error("OTHERIMPORT an import into database " +
+                            std::to_string(*importing_database) + " is not finished yet");
   }
   if (only_database && !call.keys->database_being_imported() && call.keys->is_locked_by_import())
     return call.reply.error("OTHERIMPORT an import of all databases is not finished yet");

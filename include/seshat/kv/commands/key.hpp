@@ -115,16 +115,16 @@ inline void set_time_to_live(WriteCall& call, ExpireTimeArgument::Kind kind) {
   call.keys->set_expiry(call.args[1], static_cast<std::uint64_t>(*at_ms));
 }
 
-// Copies the value and expiry time of key `from` to key `to`. If `target` is set, the copy goes to
+// Copies the value and expiry time of key `from` to key `to`. If `target_database` is set, the copy goes to
 // that database, which stays selected afterwards. Returns false if `from` does not exist.
 inline bool copy_key_if_exists(Keyspace& keys, std::string_view from, std::string_view to,
-                               std::optional<std::uint32_t> target = {}) {
+                               std::optional<std::uint32_t> target_database = {}) {
   const StoredValue* value = keys.get(from);
   if (value == nullptr) return false;
   const ValueType type = value->type;
   std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;
-  if (target) keys.select(*target);
+  if (target_database) keys.select(*target_database);
   auto header = type != ValueType::kString ? collections::decode_tree_header(data) : std::nullopt;
   if (type == ValueType::kPagedString) {
     collections::String text(keys.rows(), data, true);
@@ -198,9 +198,9 @@ inline Lookup classify_read_failure(const Collection& collection, const ReadCall
                                     std::string_view key, Index mod_index) {
   if (collection.read_status() != Lookup::kFailed) return collection.read_status();
   StoredValue current_value;
-  const bool is_same =
+  const bool is_unchanged =
       call.get(key, current_value) == Lookup::kFound && current_value.mod_index == mod_index;
-  return is_same ? Lookup::kFailed : Lookup::kNotInMemory;
+  return is_unchanged ? Lookup::kFailed : Lookup::kNotInMemory;
 }
 
 // Implements OBJECT ENCODING: replies with the encoding that Redis would choose for the value's
@@ -301,10 +301,10 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
   const Lookup lookup = call.get(call.args[2], value);
   if (lookup == Lookup::kAbsent) reply.null();
   if (lookup == Lookup::kFound) {
-    const std::size_t map_key_bytes = call.scratch.row_key.size();
-    const std::size_t index_bytes =
-        has_expiry(value) ? map_key_bytes + kExpiryRowKeyHeaderBytes - kValueRowKeyHeaderBytes : 0;
-    std::uint64_t bytes = map_key_bytes + call.scratch.encoded_row.size() + index_bytes;
+    const std::size_t row_key_bytes = call.scratch.row_key.size();
+    const std::size_t expiry_index_bytes =
+        has_expiry(value) ? row_key_bytes + kExpiryRowKeyHeaderBytes - kValueRowKeyHeaderBytes : 0;
+    std::uint64_t bytes = row_key_bytes + call.scratch.encoded_row.size() + expiry_index_bytes;
     if (value.type == ValueType::kPagedString) {
       bytes += collections::decode_element_count(value.data);
     } else if (value.type != ValueType::kString && collections::decode_tree_header(value.data)) {
@@ -336,7 +336,7 @@ inline Lookup watch(const ReadCall& call, resp::Writer& reply) {
     reply.integer(static_cast<std::int64_t>(token.mod_index.value));
     reply.integer(token.is_present ? 1 : 0);
     reply.integer(static_cast<std::int64_t>(token.watch_index.value));
-    reply.integer(token.database_number);
+    reply.integer(token.storage_number);
   }
   return Lookup::kFound;
 }
@@ -404,17 +404,18 @@ inline bool parse_copy_options(const WriteCall& call, CopyOptions& options) {
 inline void copy(WriteCall& call) {
   CopyOptions options;
   if (!parse_copy_options(call, options)) return;
-  const std::uint32_t target = options.database.value_or(call.database);
-  if (call.args[1] == call.args[2] && target == call.database) {
+  const std::uint32_t target_database = options.database.value_or(call.database);
+  if (call.args[1] == call.args[2] && target_database == call.database) {
     return call.reply.error(kSourceIsDestinationError);
   }
   if (call.is_validation_only()) return;
   Keyspace& keys = *call.keys;
   if (keys.get(call.args[1]) == nullptr) return call.reply.integer(0);
-  keys.select(target);
-  const bool is_free = options.replace || keys.get(call.args[2]) == nullptr;
+  keys.select(target_database);
+  const bool can_write_target = options.replace || keys.get(call.args[2]) == nullptr;
   keys.select(call.database);
-  const bool copied = is_free && copy_key_if_exists(keys, call.args[1], call.args[2], target);
+  const bool copied =
+      can_write_target && copy_key_if_exists(keys, call.args[1], call.args[2], target_database);
   keys.select(call.database);
   call.reply.integer(copied ? 1 : 0);
 }
@@ -429,14 +430,15 @@ inline void move(WriteCall& call) {
   if (!database_exists(call, *database)) {
     return call.reply.error("ERR DB index is out of range");
   }
-  const auto target = static_cast<std::uint32_t>(*database);
-  if (target == call.database) return call.reply.error(kSourceIsDestinationError);
+  const auto target_database = static_cast<std::uint32_t>(*database);
+  if (target_database == call.database) return call.reply.error(kSourceIsDestinationError);
   if (call.is_validation_only()) return;
   Keyspace& keys = *call.keys;
-  keys.select(target);
-  const bool is_free = keys.get(call.args[1]) == nullptr;
+  keys.select(target_database);
+  const bool can_write_target = keys.get(call.args[1]) == nullptr;
   keys.select(call.database);
-  const bool moved = is_free && copy_key_if_exists(keys, call.args[1], call.args[1], target);
+  const bool moved =
+      can_write_target && copy_key_if_exists(keys, call.args[1], call.args[1], target_database);
   keys.select(call.database);
   if (moved) (void)keys.erase(call.args[1]);
   call.reply.integer(moved ? 1 : 0);
@@ -459,9 +461,10 @@ inline void swapdb(WriteCall& call) {
 // Checks the arguments of FLUSHDB or FLUSHALL, and writes an error reply if they are invalid.
 // Returns true if they are valid and the call is a real execution, not just a validation.
 inline bool check_flush_can_run(const WriteCall& call) {
-  const bool is_option = call.args.size() == 2 && (equals_ignoring_case(call.args[1], "async") ||
-                                                   equals_ignoring_case(call.args[1], "sync"));
-  if (call.args.size() > 1 && !is_option) {
+  const bool has_valid_option =
+      call.args.size() == 2 &&
+      (equals_ignoring_case(call.args[1], "async") || equals_ignoring_case(call.args[1], "sync"));
+  if (call.args.size() > 1 && !has_valid_option) {
     call.reply.error(kSyntaxError);
     return false;
   }

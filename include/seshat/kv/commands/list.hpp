@@ -97,19 +97,19 @@ inline void move_element_between_lists(WriteCall& call, ListEnd from_end, ListEn
   WritableList from(call, call.args[1]);
   if (from.failed_to_open()) return;
   if (!from.key_existed()) return call.reply.null();
-  const bool rotates = call.args[1] == call.args[2];
+  const bool is_same_list = call.args[1] == call.args[2];
   std::string moved;
-  const auto take = [&] {
+  const auto pop_from_source = [&] {
     const auto popped = pop_elements(call, *from, from_end, 1);
     if (!popped.empty()) moved = popped.front();
   };
-  if (rotates) {
-    take();
+  if (is_same_list) {
+    pop_from_source();
     push_element(*from, to_end, moved);
   } else {
     WritableList to(call, call.args[2]);
     if (to.failed_to_open()) return;
-    take();
+    pop_from_source();
     push_element(*to, to_end, moved);
     to.save();
   }
@@ -179,7 +179,7 @@ inline std::vector<std::uint64_t> find_matching_positions(Collection& list, std:
                                                           const LposOptions& search) {
   std::vector<std::uint64_t> found;
   const bool forward = search.rank > 0;
-  const std::int64_t wanted = search.count.value_or(1);
+  const std::int64_t max_matches = search.count.value_or(1);
   std::int64_t to_skip = (forward ? search.rank : -search.rank) - 1;
   std::int64_t comparison_count = 0;
   list.visit(0, list.size(), forward ? Direction::kForward : Direction::kBackward,
@@ -189,7 +189,7 @@ inline std::vector<std::uint64_t> find_matching_positions(Collection& list, std:
                  found.push_back(forward ? at : list.size() - 1 - at);
                }
                const bool is_enough =
-                   wanted != 0 && found.size() >= static_cast<std::uint64_t>(wanted);
+                   max_matches != 0 && found.size() >= static_cast<std::uint64_t>(max_matches);
                return !is_enough && comparison_count != search.max_comparisons;
              });
   return found;

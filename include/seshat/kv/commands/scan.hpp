@@ -91,8 +91,9 @@ inline std::uint64_t cursor_at_slot(Slot slot) {
 inline DecodedCursor decode_cursor(std::uint64_t cursor) {
   const bool has_magic = (cursor & ((1ULL << kCursorMagicBits) - 1)) == kCursorMagic;
   if (cursor < kCursorUpperBound && has_magic) {
-    const std::uint64_t place = cursor >> kCursorMagicBits;
-    return {(place >> kBucketPartBits) * kPositionsPerBucket, place % kPartsPerBucket};
+    const std::uint64_t bucket_and_part = cursor >> kCursorMagicBits;
+    return {(bucket_and_part >> kBucketPartBits) * kPositionsPerBucket,
+            bucket_and_part % kPartsPerBucket};
   }
   return {cursor, 0};
 }
@@ -129,17 +130,17 @@ class DatabaseRowFilter {
     const std::optional<ValueRowKeyParts> found = parse_value_row_key(row);
     if (!found) return RowKind::kDamaged;
     key_parts = *found;
-    const bool is_numbered = *database_storage_number_ != 0;
-    if (row.starts_with(kDatabaseValueRowPrefix) != is_numbered) return RowKind::kEnd;
+    const bool uses_database_prefix = *database_storage_number_ != 0;
+    if (row.starts_with(kDatabaseValueRowPrefix) != uses_database_prefix) return RowKind::kEnd;
     if (key_parts.slot_copy == 0 && key_parts.storage_number == *database_storage_number_) {
       return key_parts.slot_and_hash < end_position_ ? RowKind::kInRange : RowKind::kEnd;
     }
     // This row does not belong to the scanned database. Seek to the next position where the scanned
     // database can have keys. Within a slot, rows are sorted by storage number.
     const std::uint64_t slot = key_parts.slot_and_hash >> 48;
-    const bool comes_later =
+    const bool is_database_later_in_slot =
         key_parts.slot_copy == 0 && key_parts.storage_number < *database_storage_number_;
-    const std::uint64_t next = comes_later ? slot << 48 : (slot + 1) << 48;
+    const std::uint64_t next = is_database_later_in_slot ? slot << 48 : (slot + 1) << 48;
     if (next >= end_position_) return RowKind::kEnd;
     skip_to = value_row_key_lower_bound(*database_storage_number_, std::max(next, first_position_));
     return RowKind::kSkip;
@@ -211,10 +212,10 @@ class ScanWorkMeter {
   // Returns false if the limit is exceeded.
   [[nodiscard]] bool charge_work_and_passed_slots(std::uint64_t position,
                                                   std::uint64_t work_units) {
-    const std::uint64_t before =
+    const std::uint64_t previous_slot =
         std::exchange(current_slot_, std::max(current_slot_, position >> kKeyHashBits));
     return !call_.is_in_transaction_or_script ||
-           call_.map.try_charge_work(work_units + kWorkPerSlot * (current_slot_ - before));
+           call_.map.try_charge_work(work_units + kWorkPerSlot * (current_slot_ - previous_slot));
   }
 
   const ReadCall& call_;
@@ -233,17 +234,19 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint
   bool damaged = false;
   const std::uint64_t now_ms = call.times().latest_time_ms();
   const ExpiryCheckTimes times{now_ms, now_ms};
-  DatabaseRowFilter rows(call.database, from, to);
+  DatabaseRowFilter row_filter(call.database, from, to);
   ValueRowKeyParts key_parts;
   ScanWorkMeter work(call, from);
   bool continues = true;
-  const std::string first = call.is_in_transaction_or_script
-                                ? rows.begin_scan_with_storage_number(call.database_storage_number)
-                                : std::string(kMachineStateRowKey);
+  const std::string first =
+      call.is_in_transaction_or_script
+          ? row_filter.begin_scan_with_storage_number(call.database_storage_number)
+          : std::string(kMachineStateRowKey);
   const Lookup lookup = call.map.scan_with_tombstone_limit(
       first, std::string(1, kDatabaseValueRowPrefix + 1),
       [&](std::string_view row, std::string_view record, std::string& skip_to) {
-        const DatabaseRowFilter::RowKind kind = rows.classify_row(row, record, key_parts, skip_to);
+        const DatabaseRowFilter::RowKind kind =
+            row_filter.classify_row(row, record, key_parts, skip_to);
         damaged = kind == DatabaseRowFilter::RowKind::kDamaged;
         if (kind != DatabaseRowFilter::RowKind::kInRange)
           return kind == DatabaseRowFilter::RowKind::kSkip;
@@ -265,7 +268,7 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t from, std::uint
         return continues;
       },
       [&](std::string_view row) {
-        const std::optional<std::uint64_t> position = rows.min_remaining_scan_position(row);
+        const std::optional<std::uint64_t> position = row_filter.min_remaining_scan_position(row);
         return !position || (*position < to && visit(*position, std::string_view(), false));
       });
   if (damaged) return Lookup::kFailed;
@@ -351,10 +354,10 @@ struct ScanPage {
 
 // Collects the keys for one SCAN reply in `page`, until COUNT keys were examined or the reply is
 // full. Keys that share a slot and a hash prefix form a bucket, and are returned together. If the
-// first bucket is too large for that, sets `needs_parts` and adds no keys. The caller must then use
+// first bucket is too large for that, sets `must_split_bucket` and adds no keys. The caller must then use
 // scan_bucket_part().
 inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, ScanPage& page,
-                                 bool& needs_parts) {
+                                 bool& must_split_bucket) {
   std::uint64_t bucket = kScanBucketCount;  // the current bucket; kScanBucketCount: none yet
   std::uint64_t rows = 0;                   // number of keys examined in the current bucket
   std::uint64_t rows_before_bucket = 0;
@@ -374,7 +377,7 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
             (rows == 1 && size_bytes > kMaxScanReplyBytes)) {
           page.keys.resize(keys_before_bucket);
           page.cursor = encode_cursor(bucket, 0);
-          needs_parts = is_oversized && rows_before_bucket == 0;
+          must_split_bucket = is_oversized && rows_before_bucket == 0;
           return false;
         }
         if (key_exists && options.matches_key(key))
@@ -387,14 +390,16 @@ inline Lookup scan_whole_buckets(const ReadCall& call, ScanOptions& options, Sca
 // Fills `page` with one part of a bucket that is too large for one SCAN reply. Each call reads the
 // whole bucket and keeps only the keys of the cursor's part.
 inline Lookup scan_bucket_part(const ReadCall& call, ScanOptions& options, ScanPage& page) {
-  const DecodedCursor place = decode_cursor(page.cursor);
-  const std::uint64_t bucket = place.bucket_index();
-  const bool is_last = place.part + 1 == kPartsPerBucket;
-  page.cursor = is_last ? encode_cursor(bucket + 1, 0) : encode_cursor(bucket, place.part + 1);
+  const DecodedCursor decoded_cursor = decode_cursor(page.cursor);
+  const std::uint64_t bucket = decoded_cursor.bucket_index();
+  const bool is_last = decoded_cursor.part + 1 == kPartsPerBucket;
+  page.cursor =
+      is_last ? encode_cursor(bucket + 1, 0) : encode_cursor(bucket, decoded_cursor.part + 1);
   return for_each_key_in_range(
       call, bucket * kPositionsPerBucket, (bucket + 1) * kPositionsPerBucket,
       [&](std::uint64_t, std::string_view key, bool key_exists) {
-        if (key_exists && bucket_part_of_key(key) == place.part && options.matches_key(key)) {
+        if (key_exists && bucket_part_of_key(key) == decoded_cursor.part &&
+            options.matches_key(key)) {
           page.keys.emplace_back(key);
         }
         return true;
@@ -415,13 +420,13 @@ inline Lookup keys(const ReadCall& call, resp::Writer& reply) {
   std::vector<std::string> found;
   std::size_t found_bytes = 0;
   KeyPatternFilter filter(call.args[1]);
-  const auto take = [&](std::uint64_t, std::string_view key, bool key_exists) {
+  const auto collect_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
     if (!key_exists || !filter.matches(key)) return !filter.has_exceeded_work_limit();
     found.emplace_back(key);
     found_bytes += key.size() + sizeof(std::string);
     return found_bytes <= call.budget.max_memory_bytes;
   };
-  const Lookup lookup = for_each_key_in_range(call, 0, kEndScanPosition, take);
+  const Lookup lookup = for_each_key_in_range(call, 0, kEndScanPosition, collect_key);
   if (lookup != Lookup::kFound) return lookup;
   if (filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
@@ -439,10 +444,10 @@ inline Lookup scan(const ReadCall& call, resp::Writer& reply) {
   ScanOptions options;
   if (!parse_scan_arguments(call, reply, options)) return Lookup::kFound;
   ScanPage page{options.cursor, {}};
-  bool needs_parts = decode_cursor(options.cursor).part > 0;
+  bool must_split_bucket = decode_cursor(options.cursor).part > 0;
   Lookup lookup = Lookup::kFound;
-  if (!needs_parts) lookup = scan_whole_buckets(call, options, page, needs_parts);
-  if (needs_parts && lookup == Lookup::kFound) lookup = scan_bucket_part(call, options, page);
+  if (!must_split_bucket) lookup = scan_whole_buckets(call, options, page, must_split_bucket);
+  if (must_split_bucket && lookup == Lookup::kFound) lookup = scan_bucket_part(call, options, page);
   if (lookup != Lookup::kFound) return lookup;
   if (options.filter.has_exceeded_work_limit()) {
     reply.error(kPatternTooSlowError);
@@ -461,13 +466,13 @@ inline Lookup randomkey(const ReadCall& call, resp::Writer& reply) {
   const std::uint64_t start_position = (call.random_seed != 0 ? call.random_seed : random()) %
                                        (std::uint64_t{kSlotCount} << kKeyHashBits);
   std::optional<std::string> found;
-  const auto take = [&](std::uint64_t, std::string_view key, bool key_exists) {
+  const auto collect_key = [&](std::uint64_t, std::string_view key, bool key_exists) {
     if (key_exists) found = std::string(key);
     return !key_exists;
   };
-  Lookup lookup = for_each_key_in_range(call, start_position, kEndScanPosition, take);
+  Lookup lookup = for_each_key_in_range(call, start_position, kEndScanPosition, collect_key);
   if (lookup == Lookup::kFound && !found) {
-    lookup = for_each_key_in_range(call, 0, start_position, take);
+    lookup = for_each_key_in_range(call, 0, start_position, collect_key);
   }
   if (lookup != Lookup::kFound) return lookup;
   if (found) {

@@ -94,8 +94,8 @@ inline bool find_script(WriteCall& call, std::string& sha1, std::string& body) {
   }
   ScriptStore scripts(call.keys->rows());
   sha1 = to_lower(call.args[1]);
-  const std::optional<std::string> bytes = sha1_from_hex(sha1);
-  if (bytes && scripts.find(*bytes, body) == Lookup::kFound) return true;
+  const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
+  if (raw_sha1 && scripts.find(*raw_sha1, body) == Lookup::kFound) return true;
   scripts.failed() ? call.keys->mark_read_failed() : call.reply.error(kUnknownScriptError);
   return false;
 }
@@ -142,16 +142,16 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
 // Tries to run a script as a read, without a Raft log entry. Returns kAbsent if the script must go
 // through the log. Examples are a script that writes, and a new script that EVAL has to store.
 inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
-  const bool only_reads = is_read_only_variant(call.args[0]);
+  const bool is_read_only = is_read_only_variant(call.args[0]);
   const bool has_sha1 = is_evalsha(call.args[0]);
   if (call.args[1].size() > kMaxScriptBytes) return reply_with_error(reply, kScriptTooLargeError);
   std::string body;
   std::string sha1 = has_sha1 ? to_lower(call.args[1]) : sha1_hex(call.args[1]);
-  const std::optional<std::string> bytes = sha1_from_hex(sha1);
-  const Lookup stored = bytes ? read_script(call.map, *bytes, body) : Lookup::kAbsent;
-  if (stored != Lookup::kFound && stored != Lookup::kAbsent) return stored;
-  if (stored == Lookup::kAbsent) {
-    if (!only_reads) return stored;
+  const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
+  const Lookup stored_lookup = raw_sha1 ? read_script(call.map, *raw_sha1, body) : Lookup::kAbsent;
+  if (stored_lookup != Lookup::kFound && stored_lookup != Lookup::kAbsent) return stored_lookup;
+  if (stored_lookup == Lookup::kAbsent) {
+    if (!is_read_only) return stored_lookup;
     if (!has_sha1) {
       body = call.args[1];
     } else if (!read_only_script_cache().find(sha1, body)) {
@@ -164,8 +164,8 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   if (!count_error.empty()) return reply_with_error(reply, count_error);
   const Lookup lookup =
       run_script_as_read(call, RepeatableReadMap(call), make_script(call.args, sha1, header.source),
-                         (header.flags & script::kNoWritesFlag) != 0 || only_reads, reply);
-  const bool is_new = stored == Lookup::kAbsent && !has_sha1;
+                         (header.flags & script::kNoWritesFlag) != 0 || is_read_only, reply);
+  const bool is_new = stored_lookup == Lookup::kAbsent && !has_sha1;
   if (is_new && thread_local_interpreter().is_script_cached(sha1))
     read_only_script_cache().add(sha1, body);
   return lookup;
@@ -234,8 +234,8 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   reply.array(call.args.size() - 2);
   std::string body;
   for (const std::string_view sha1 : call.args.subspan(2)) {
-    const std::optional<std::string> bytes = sha1_from_hex(sha1);
-    const Lookup lookup = bytes ? read_script(call.map, *bytes, body) : Lookup::kAbsent;
+    const std::optional<std::string> raw_sha1 = sha1_from_hex(sha1);
+    const Lookup lookup = raw_sha1 ? read_script(call.map, *raw_sha1, body) : Lookup::kAbsent;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
       reply.cut_back(begin);
       return lookup;

@@ -137,12 +137,12 @@ inline Members pop_random_members(const WriteCall& call, Collection& set, std::u
   // One lookup by rank costs about as much as iterating over this many members.
   constexpr std::uint64_t kRankLookupToScanCostRatio = 32;
   Members popped;
-  const auto take = [&](const Element& element) {
+  const auto collect_member = [&](const Element& element) {
     popped.emplace_back(element.key);
     return call.keys->rows().charge_memory(element.key.size() + 2 * kElementOverheadBytes);
   };
   if (count == set.size()) {
-    set.visit(0, count, Direction::kForward, take);
+    set.visit(0, count, Direction::kForward, collect_member);
     set.erase_range(0, count);
     return popped;
   }
@@ -154,11 +154,11 @@ inline Members pop_random_members(const WriteCall& call, Collection& set, std::u
     std::uint64_t rank = 0;
     set.visit(0, set.size(), Direction::kForward, [&](const Element& element) {
       if (rank++ != *next) return true;
-      return take(element) && ++next != ranks.end();
+      return collect_member(element) && ++next != ranks.end();
     });
   } else {
     for (const std::uint64_t rank : ranks) {
-      if (!set.visit(rank, 1, Direction::kForward, take)) break;
+      if (!set.visit(rank, 1, Direction::kForward, collect_member)) break;
     }
   }
   set.erase_all(std::vector<std::string_view>(popped.begin(), popped.end()));
@@ -190,16 +190,16 @@ inline Lookup smembers(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup srandmember(const ReadCall& call, resp::Writer& reply) {
-  RandomElementsRequest choice;
+  RandomElementsRequest request;
   if (call.args.size() > 3) {
     reply.error(arguments::kSyntaxError);
     return Lookup::kFound;
   }
-  if (!choice.parse(call, reply, {})) return Lookup::kFound;
+  if (!request.parse(call, reply, {})) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     Collection* set = in.open<ValueType::kSet>(call.args[1]);
-    choice.reply_with_elements(call, reply, in, set,
-                               [&](const Element& element) { reply.bulk(element.key); });
+    request.reply_with_elements(call, reply, in, set,
+                                [&](const Element& element) { reply.bulk(element.key); });
   });
 }
 

@@ -71,12 +71,12 @@ inline std::optional<double> parse_lenient_double(std::string_view text) {
   if (negative || text.front() == '+') text.remove_prefix(1);
   double number = 0;
   const char* const end = text.data() + text.size();
-  const auto [stopped, error] = read_double(text, number);
-  if (error != std::errc::result_out_of_range || stopped != end) return std::nullopt;
+  const auto [parsed_end, error] = read_double(text, number);
+  if (error != std::errc::result_out_of_range || parsed_end != end) return std::nullopt;
   const std::size_t exponent = text.find_first_of("eE");
-  const bool is_tiny =
+  const bool is_underflow =
       exponent != std::string_view::npos && text.substr(exponent + 1).starts_with('-');
-  number = is_tiny ? 0 : std::numeric_limits<double>::infinity();
+  number = is_underflow ? 0 : std::numeric_limits<double>::infinity();
   return negative ? -number : number;
 }
 
@@ -178,14 +178,16 @@ inline std::optional<RangeQuery> parse_range_query(Args args, const ImpliedRange
 }
 
 // Converts a score bound to a rank. For a lower bound, returns the rank of the first member in the
-// range. For an upper bound (`is_end`), returns the rank just past the last member in the range.
-inline std::uint64_t rank_of_score_bound(SortedSet& set, const RangeBound& bound, bool is_end) {
-  return bound.is_exclusive == is_end ? set.count_scores_below(bound.score)
-                                      : set.count_scores_at_most(bound.score);
+// range. For an upper bound (`is_upper_bound`), returns the rank just past the last member in the range.
+inline std::uint64_t rank_of_score_bound(SortedSet& set, const RangeBound& bound,
+                                         bool is_upper_bound) {
+  return bound.is_exclusive == is_upper_bound ? set.count_scores_below(bound.score)
+                                              : set.count_scores_at_most(bound.score);
 }
 
 // Like rank_of_score_bound(), but for a BYLEX bound. Assumes that all members have the same score.
-inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, bool is_end) {
+inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound,
+                                       bool is_upper_bound) {
   if (bound.infinity_sign != 0) return bound.infinity_sign < 0 ? 0 : set.size();
   double score = 0;
   set.visit(0, 1, Direction::kForward, [&](std::string_view, double first_score) {
@@ -195,7 +197,7 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound, 
   std::string member(bound.member);
   // count_scores_below() counts only the members that sort before `member`. To count the bound
   // itself too, append a zero byte, which gives the next possible string.
-  if (bound.is_exclusive != is_end) member += '\0';
+  if (bound.is_exclusive != is_upper_bound) member += '\0';
   return set.count_scores_below(score, member);
 }
 
@@ -346,14 +348,14 @@ inline std::size_t parse_zadd_options(Args args, ZaddOptions& options, bool is_g
 }
 
 // Returns the error message for incompatible ZADD options, or "" if they are compatible.
-inline std::string_view zadd_options_error(const ZaddOptions& options, std::size_t pairs) {
+inline std::string_view zadd_options_error(const ZaddOptions& options, std::size_t pair_count) {
   if (options.nx && options.xx) {
     return "ERR XX and NX options at the same time are not compatible";
   }
   if ((options.gt && options.nx) || (options.lt && options.nx) || (options.gt && options.lt)) {
     return "ERR GT, LT, and/or NX options at the same time are not compatible";
   }
-  if (options.increments_score && pairs > 1) {
+  if (options.increments_score && pair_count > 1) {
     return "ERR INCR option supports a single increment-element pair";
   }
   return {};
@@ -428,14 +430,14 @@ inline void add_members_and_reply(WriteCall& call, Args pairs, const std::vector
 
 // ---- ZPOPMIN and others
 
-// Removes and returns up to `count` members. Takes the lowest scores if `is_min` is true, and the
+// Removes and returns up to `count` members. Takes the lowest scores if `pops_lowest` is true, and the
 // highest otherwise.
-inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& set, bool is_min,
-                                             std::uint64_t count) {
+inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& set,
+                                             bool pops_lowest, std::uint64_t count) {
   std::vector<ScoredMember> popped;
   count = std::min(count, set.size());
-  const std::uint64_t first = is_min ? 0 : set.size() - count;
-  set.visit(first, count, direction_of(!is_min), [&](std::string_view member, double score) {
+  const std::uint64_t first = pops_lowest ? 0 : set.size() - count;
+  set.visit(first, count, direction_of(!pops_lowest), [&](std::string_view member, double score) {
     popped.push_back({std::string(member), score});
     return call.keys->rows().charge_memory(member.size() + 2 * kElementOverheadBytes);
   });
@@ -444,7 +446,7 @@ inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& s
 }
 
 // Implements ZPOPMIN and ZPOPMAX.
-inline void pop_members_and_reply(WriteCall& call, bool is_min) {
+inline void pop_members_and_reply(WriteCall& call, bool pops_lowest) {
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   const bool has_count = call.args.size() == 3;
   std::optional<std::int64_t> count = 1;
@@ -454,7 +456,7 @@ inline void pop_members_and_reply(WriteCall& call, bool is_min) {
   if (!count || call.is_validation_only()) return;
   WritableSortedSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
-  const auto popped = pop_members(call, *set, is_min, static_cast<std::uint64_t>(*count));
+  const auto popped = pop_members(call, *set, pops_lowest, static_cast<std::uint64_t>(*count));
   if (!popped.empty()) set.save();
   // Without a count argument, the reply is a flat [member, score] array, even in RESP3.
   if (has_count) {
@@ -535,16 +537,16 @@ inline Lookup zrange(const ReadCall& call, resp::Writer& reply) {
 }
 
 inline Lookup zrandmember(const ReadCall& call, resp::Writer& reply) {
-  RandomElementsRequest choice;
-  if (!choice.parse(call, reply, "withscores")) return Lookup::kFound;
+  RandomElementsRequest request;
+  if (!request.parse(call, reply, "withscores")) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     SortedSet* set = in.open<ValueType::kSortedSet>(call.args[1]);
-    choice.reply_with_elements(call, reply, in, set != nullptr ? &set->collection() : nullptr,
-                               [&](const Element& element) {
-                                 reply.bulk(SortedSet::member_of(element));
-                                 if (choice.with_values)
-                                   reply.double_number(SortedSet::score_of(element));
-                               });
+    request.reply_with_elements(call, reply, in, set != nullptr ? &set->collection() : nullptr,
+                                [&](const Element& element) {
+                                  reply.bulk(SortedSet::member_of(element));
+                                  if (request.with_values)
+                                    reply.double_number(SortedSet::score_of(element));
+                                });
   });
 }
 

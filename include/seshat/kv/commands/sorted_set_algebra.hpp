@@ -69,23 +69,23 @@ inline bool parse_set_operation_options(Args options, bool stores_result, SetOpe
   const bool is_weighted = query.operation != SetOperation::kDifference;
   const std::size_t keys = query.keys.size();
   while (!options.empty()) {
-    std::size_t used = 0;
+    std::size_t consumed_args = 0;
     if (is_weighted && options.size() > keys && equals_ignoring_case(options[0], "weights")) {
       if (!parse_weights(options.subspan(1, keys), query, reply)) return false;
-      used = 1 + keys;
+      consumed_args = 1 + keys;
     } else if (is_weighted && options.size() > 1 && equals_ignoring_case(options[0], "aggregate")) {
       const auto aggregate = parse_aggregate(options[1]);
       query.aggregate = aggregate.value_or(AggregateFunction::kSum);
-      used = aggregate ? 2 : 0;
+      consumed_args = aggregate ? 2 : 0;
     } else if (!stores_result && equals_ignoring_case(options[0], "withscores")) {
       query.with_scores = true;
-      used = 1;
+      consumed_args = 1;
     }
-    if (used == 0) {
+    if (consumed_args == 0) {
       reply.error(arguments::kSyntaxError);
       return false;
     }
-    options = options.subspan(used);
+    options = options.subspan(consumed_args);
   }
   return true;
 }
@@ -158,8 +158,8 @@ inline std::vector<InputSet> open_input_sets(CollectionReader& in, const SetOper
   const bool sums_scores = !is_difference && query.aggregate == AggregateFunction::kSum;
   std::set<std::pair<std::string_view, double>> seen;
   for (std::size_t i = 0; i < query.keys.size(); ++i) {
-    const bool is_minuend = is_difference && i == 0;
-    const bool is_new = is_minuend || seen.emplace(query.keys[i], query.weights[i]).second;
+    const bool is_base_set = is_difference && i == 0;
+    const bool is_new = is_base_set || seen.emplace(query.keys[i], query.weights[i]).second;
     if (!is_new && !sums_scores) continue;
     InputSet source;
     source.weight = query.weights[i];
@@ -187,12 +187,12 @@ inline std::vector<ScoredMember> union_of(CollectionReader& in,
     if (!in.is_within_memory_limit()) break;
     source.visit_members([&](std::string_view member, double score) {
       const double value = source.weighted_score(score);
-      const auto [place, is_new] = member_indexes.try_emplace(std::string(member), members.size());
+      const auto [it, is_new] = member_indexes.try_emplace(std::string(member), members.size());
       if (is_new) {
-        members.push_back({place->first, value});
+        members.push_back({it->first, value});
         return in.charge_buffered_element(2 * member.size() + kElementOverheadBytes);
       }
-      double& total = members[place->second].score;
+      double& total = members[it->second].score;
       total = aggregate_scores(operation, total, value);
       return in.charge_lookup_work();
     });
@@ -221,10 +221,10 @@ inline std::vector<ScoredMember> difference_of(CollectionReader& in,
                                                const std::vector<InputSet>& sources) {
   std::vector<ScoredMember> members;
   sources.front().visit_members([&](std::string_view member, double score) {
-    const bool is_elsewhere =
+    const bool is_in_other_set =
         std::any_of(sources.begin() + 1, sources.end(),
                     [&](const InputSet& source) { return source.score(member).has_value(); });
-    if (is_elsewhere) return true;
+    if (is_in_other_set) return true;
     members.push_back({std::string(member), score});
     return in.charge_buffered_element(member.size());
   });
@@ -253,12 +253,12 @@ inline Lookup reply_set_operation_result(const ReadCall& call, resp::Writer& rep
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply))
     return Lookup::kFound;
   // As in Redis, WRONGTYPE takes precedence over an invalid option.
-  std::string problem;
-  resp::Writer error_writer(problem, reply.protocol());
+  std::string error_reply;
+  resp::Writer error_writer(error_reply, reply.protocol());
   (void)parse_set_operation_options(options, false, query, error_writer);
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
     const std::vector<ScoredMember> members = combine_sets(in, query);
-    if (!problem.empty()) return reply.raw(problem);
+    if (!error_reply.empty()) return reply.raw(error_reply);
     begin_members_reply(reply, members.size(), query.with_scores);
     for (const ScoredMember& item : members) {
       if (!in.is_within_memory_limit()) return;
@@ -291,13 +291,13 @@ inline Lookup zintercard(const ReadCall& call, resp::Writer& reply) {
   if (!parse_input_keys(call.args.subspan(1), call.args[0], query, options, reply)) {
     return Lookup::kFound;
   }
-  std::string problem;
-  resp::Writer error_writer(problem, reply.protocol());
+  std::string error_reply;
+  resp::Writer error_writer(error_reply, reply.protocol());
   query.max_members = parse_cardinality_limit(options, error_writer).value_or(1);
   return answer_from_collections(call, reply, [&](CollectionReader& in) {
-    if (!problem.empty()) {
+    if (!error_reply.empty()) {
       (void)open_input_sets(in, query);
-      return reply.raw(problem);
+      return reply.raw(error_reply);
     }
     reply.integer(static_cast<std::int64_t>(combine_sets(in, query).size()));
   });

@@ -98,9 +98,9 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
   const auto time_ms = parse_id_part(text.substr(0, dash));
   if (!time_ms) return std::nullopt;
   if (dash == std::string_view::npos) return StreamId{*time_ms, sequence};
-  const auto given = parse_id_part(text.substr(dash + 1));
-  if (!given) return std::nullopt;
-  return StreamId{*time_ms, *given};
+  const auto parsed_sequence = parse_id_part(text.substr(dash + 1));
+  if (!parsed_sequence) return std::nullopt;
+  return StreamId{*time_ms, *parsed_sequence};
 }
 
 // Parses a stream id. On failure, writes an error reply and returns nullopt.
@@ -127,16 +127,16 @@ inline std::optional<std::uint64_t> parse_id_part(std::string_view text) {
 // writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<StreamId> parse_range_bound(resp::Writer& reply,
                                                                std::string_view text,
-                                                               RangeSide end) {
-  const bool is_first = end == RangeSide::kFirst;
+                                                               RangeSide side) {
+  const bool is_first = side == RangeSide::kFirst;
   const std::uint64_t sequence = is_first ? 0 : collections::kMaxStreamId.sequence;
   if (text == "-") return StreamId{};
   if (text == "+") return collections::kMaxStreamId;
-  const bool excludes = text.size() > 1 && text.starts_with('(');
-  std::optional<StreamId> id = parse_id(text.substr(excludes ? 1 : 0), sequence);
+  const bool is_exclusive = text.size() > 1 && text.starts_with('(');
+  std::optional<StreamId> id = parse_id(text.substr(is_exclusive ? 1 : 0), sequence);
   if (!id) {
     reply.error(kInvalidIdError);
-  } else if (excludes) {
+  } else if (is_exclusive) {
     id = is_first ? next_stream_id(*id) : previous_stream_id(*id);
     if (!id) {
       reply.error(is_first ? "ERR invalid start ID for the interval"
@@ -187,12 +187,12 @@ inline std::uint64_t TrimOptions::apply(collections::Stream& stream) const {
                  return ids.size() < count;
                });
   // Save max_deleted_id and restore it below. erase() updates it, but trimming must not.
-  const StreamId deleted_id = stream.metadata().max_deleted_id;
+  const StreamId saved_max_deleted_id = stream.metadata().max_deleted_id;
   for (std::size_t i = 0; i < ids.size() && !stream.failed(); ++i) {
     for (collections::ConsumerGroup& group : groups) group.acknowledge(ids[i]);
     stream.erase(ids[i]);
   }
-  stream.metadata().max_deleted_id = deleted_id;
+  stream.metadata().max_deleted_id = saved_max_deleted_id;
   return ids.size();
 }
 
@@ -300,10 +300,10 @@ class TrimOptionsParser {
       const std::string_view id = args[at];
       // Version 1.0 accepts a malformed id such as `5-3-*`. All replicas must behave alike, so
       // reject such ids only after the whole cluster has been upgraded to 1.1.
-      const bool is_strict =
+      const bool rejects_malformed_id =
           !call.is_validation_only() && call.keys->cluster_version() >= ClusterVersion::k1_1;
       xadd_arguments.has_explicit_sequence =
-          !id.ends_with("-*") || (is_strict && std::ranges::count(id, '-') > 1);
+          !id.ends_with("-*") || (rejects_malformed_id && std::ranges::count(id, '-') > 1);
       xadd_arguments.id = stream_arguments::parse_id_or_reply(
           call.reply, xadd_arguments.has_explicit_sequence ? id : id.substr(0, id.size() - 2));
       if (!xadd_arguments.id) return std::nullopt;
@@ -538,9 +538,10 @@ inline std::optional<StreamId> resolve_start_id(std::string_view text, Stream* s
 // `ids`. Otherwise the retry would resolve "$" again, and miss the entries that were added while
 // the client waited.
 inline std::vector<std::string> xread_retry_args(Args args, const std::vector<StreamId>& ids) {
-  std::vector<std::string> next(args.begin(), args.end() - static_cast<std::ptrdiff_t>(ids.size()));
-  for (const StreamId& id : ids) next.push_back(format_stream_id(id));
-  return next;
+  std::vector<std::string> retry_args(args.begin(),
+                                      args.end() - static_cast<std::ptrdiff_t>(ids.size()));
+  for (const StreamId& id : ids) retry_args.push_back(format_stream_id(id));
+  return retry_args;
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -566,8 +567,8 @@ inline Lookup xread(const ReadCall& call, resp::Writer& reply) {
     for (std::size_t i = 0; i < xread_arguments->keys.size(); ++i) {
       const std::string_view key = xread_arguments->keys[i];
       // As in Redis, a blocked client keeps waiting if its key now holds a value of another type.
-      const bool is_gone = call.has_waited && in.type_of(key) != ValueType::kStream;
-      Stream* stream = is_gone ? nullptr : in.open<ValueType::kStream>(key);
+      const bool is_no_longer_stream = call.has_waited && in.type_of(key) != ValueType::kStream;
+      Stream* stream = is_no_longer_stream ? nullptr : in.open<ValueType::kStream>(key);
       if (in.found_wrong_type_key()) return;
       const auto from = resolve_start_id(xread_arguments->ids[i], stream, reply);
       if (!from) return;
@@ -622,9 +623,9 @@ inline void xadd(WriteCall& call) {
   const auto id = new_entry_id(*xadd_arguments, last_id, call.keys->now_ms());
   if (!id) return call.reply.error(kIdTooSmallError);
   stream->append(*id, call.args.subspan(xadd_arguments->first_field_index));
-  const std::uint64_t excess_entries = xadd_arguments->trim.apply(*stream);
+  const std::uint64_t trimmed_count = xadd_arguments->trim.apply(*stream);
   stream.save();
-  if (excess_entries > 0) call.keys->add_key_event(kStreamEvents, "xtrim", call.args[1]);
+  if (trimmed_count > 0) call.keys->add_key_event(kStreamEvents, "xtrim", call.args[1]);
   reply_id(call.reply, *id);
 }
 
@@ -647,9 +648,9 @@ inline void xtrim(WriteCall& call) {
   if (!xtrim_options || call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
-  const std::uint64_t excess_entries = xtrim_options->apply(*stream);
-  if (excess_entries > 0) stream.save();
-  call.reply.integer(static_cast<std::int64_t>(excess_entries));
+  const std::uint64_t trimmed_count = xtrim_options->apply(*stream);
+  if (trimmed_count > 0) stream.save();
+  call.reply.integer(static_cast<std::int64_t>(trimmed_count));
 }
 
 struct XsetidArguments {
@@ -695,8 +696,8 @@ inline void xsetid(WriteCall& call) {
   WritableStream stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
   if (!stream.key_existed()) return call.reply.error("ERR no such key");
-  Stream::Metadata& head = stream->metadata();
-  if (parsed->last_id < head.max_deleted_id) {
+  Stream::Metadata& metadata = stream->metadata();
+  if (parsed->last_id < metadata.max_deleted_id) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
   }
@@ -704,13 +705,13 @@ inline void xsetid(WriteCall& call) {
     return call.reply.error(
         "ERR The ID specified in XSETID is smaller than the target stream top item");
   }
-  if (parsed->entries_added && *parsed->entries_added < head.length) {
+  if (parsed->entries_added && *parsed->entries_added < metadata.length) {
     return call.reply.error(
         "ERR The entries_added specified in XSETID is smaller than the target stream length");
   }
-  head.last_id = parsed->last_id;
-  if (parsed->entries_added) head.entries_added = *parsed->entries_added;
-  if (parsed->max_deleted_id != StreamId{}) head.max_deleted_id = parsed->max_deleted_id;
+  metadata.last_id = parsed->last_id;
+  if (parsed->entries_added) metadata.entries_added = *parsed->entries_added;
+  if (parsed->max_deleted_id != StreamId{}) metadata.max_deleted_id = parsed->max_deleted_id;
   stream.save();
   call.reply.simple_string("OK");
 }

@@ -82,7 +82,7 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
     });
   }
   const std::uint64_t length = stream->length();
-  const std::uint64_t elements = stream->collection().size();
+  const std::uint64_t old_element_count = stream->collection().size();
   const auto delete_one = [&](const StreamId& id) {
     if (stream->failed() ||
         (acking_group && !(acking_group->exists() && acking_group->acknowledge(id))))
@@ -97,7 +97,7 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
   call.reply.array(deletion->ids.size());
   for (const StreamId& id : deletion->ids) call.reply.integer(delete_one(id));
   if (stream->length() != length) call.keys->set_write_event_names("xdel");
-  if (stream->collection().size() != elements) stream.save();
+  if (stream->collection().size() != old_element_count) stream.save();
 }
 
 // clang-format off

@@ -254,12 +254,12 @@ inline std::optional<ConsumerGroup> open_group_for_read(
   }
   const std::string_view id = xread_arguments.ids[i];
   if (id == "$" || id == "+") {
-    const std::string name = "The " + std::string(id) + " ID ";
+    const std::string message_subject = "The " + std::string(id) + " ID ";
     call.reply.error(
-        "ERR " + name +
+        "ERR " + message_subject +
         "is meaningless in the context of XREADGROUP: you want to read the history of this "
         "consumer by specifying a proper ID, or use the > ID to get new messages. " +
-        name + "would just return an empty result set.");
+        message_subject + "would just return an empty result set.");
     return std::nullopt;
   }
   if (id != ">" && !stream_arguments::parse_id_or_reply(call.reply, id)) return std::nullopt;
@@ -277,11 +277,11 @@ inline std::optional<StreamId> redelivery_start_id(std::string_view text) {
 // Counts the delivery of entry `id` in a consumer group's entries-read counter.
 // As in Redis, the counter may become unknown (nullopt) after XDEL.
 inline void update_entries_read(Stream& stream, const StreamId& id,
-                                ConsumerGroup::EntriesRead& read) {
-  if (read && !stream.has_deletions_at_or_after(id)) {
-    ++*read;
+                                ConsumerGroup::EntriesRead& entries_read) {
+  if (entries_read && !stream.has_deletions_at_or_after(id)) {
+    ++*entries_read;
   } else if (stream.metadata().entries_added > 0) {
-    read = stream.entries_added_up_to(id);
+    entries_read = stream.entries_added_up_to(id);
   }
 }
 
@@ -319,19 +319,19 @@ inline void redeliver_pending_entries(WriteCall& call,
   // A next id always exists, because the caller never passes the highest possible id.
   const std::optional<StreamId> first = next_stream_id(after_id);
   std::vector<std::pair<StreamId, PendingEntry>> delivered;
-  const auto reply = [&](const StreamId& id, const PendingEntry& entry) {
-    resp::Writer& next = entries.begin_element();
+  const auto append_entry = [&](const StreamId& id, const PendingEntry& entry) {
+    resp::Writer& element = entries.begin_element();
     if (const auto fields = stream.find_encoded_fields(id)) {
-      reply_entry(next, id, *fields);
+      reply_entry(element, id, *fields);
       delivered.emplace_back(id, entry);
     } else {
-      next.array(2);
-      reply_id(next, id);
-      next.null_array();
+      element.array(2);
+      reply_id(element, id);
+      element.null_array();
     }
     return entries.count() != xread_arguments.count && !entries.is_full();
   };
-  if (first) group.visit_pending_entries(*first, kMaxStreamId, consumer, reply);
+  if (first) group.visit_pending_entries(*first, kMaxStreamId, consumer, append_entry);
   for (const auto& [id, entry] : delivered) {
     group.put_pending_entry(id, {consumer, now_ms, entry.delivery_count + 1}, entry);
   }
@@ -501,10 +501,10 @@ inline bool parse_xclaim_option(const WriteCall& call, std::size_t& at, XclaimAr
   }
   const auto number = resp::parse_integer(call.args[at++]);
   if (!number) {
-    const std::string_view shown = is_option("idle")   ? "IDLE"
-                                   : is_option("time") ? "TIME"
-                                                       : "RETRYCOUNT";
-    call.reply.error("ERR Invalid " + std::string(shown) + " option argument for XCLAIM");
+    const std::string_view option_name = is_option("idle")   ? "IDLE"
+                                         : is_option("time") ? "TIME"
+                                                             : "RETRYCOUNT";
+    call.reply.error("ERR Invalid " + std::string(option_name) + " option argument for XCLAIM");
     return false;
   }
   const auto now_ms = static_cast<std::int64_t>(call.keys->now_ms());
@@ -615,15 +615,16 @@ inline void xautoclaim(WriteCall& call) {
   add_or_touch_consumer(call, call.args[1], *group, call.args[3]);
   PendingEntryClaimer claimer(call, *stream, *group, parsed->options);
   std::vector<StreamId> deleted_ids;
-  std::uint64_t attempts = kMaxEntriesScannedPerClaim * parsed->count;
+  std::uint64_t remaining_attempts = kMaxEntriesScannedPerClaim * parsed->count;
   std::optional<StreamId> start_id = parsed->start_id;
   const auto may_continue = [&] {
-    return attempts > 0 && claimer.claimed_entries().count() + deleted_ids.size() < parsed->count &&
+    return remaining_attempts > 0 &&
+           claimer.claimed_entries().count() + deleted_ids.size() < parsed->count &&
            !claimer.claimed_entries().is_full();
   };
   while (start_id && may_continue()) {
     const auto pending =
-        read_pending_entries_from(*group, *start_id, std::min(attempts, kBatchSize));
+        read_pending_entries_from(*group, *start_id, std::min(remaining_attempts, kBatchSize));
     start_id.reset();
     for (const auto& [id, entry] : pending) {
       // `pending` may end with one extra entry, which marks where the next batch starts.
@@ -632,7 +633,7 @@ inline void xautoclaim(WriteCall& call) {
         start_id = id;
         break;
       }
-      --attempts;
+      --remaining_attempts;
       if (claimer.try_claim(id, entry) == PendingEntryClaimer::Result::kDeleted)
         deleted_ids.push_back(id);
     }

@@ -89,14 +89,14 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   reply.array(4);
   reply_count(reply, group.pending_count());
   const std::size_t begin = reply.size();
-  for (const Direction end : {Direction::kForward, Direction::kBackward}) {
+  for (const Direction direction : {Direction::kForward, Direction::kBackward}) {
     group.visit_pending_entries(
         {}, kMaxStreamId, {},
         [&](const StreamId& id, const PendingEntry&) {
           reply_id(reply, id);
           return false;
         },
-        end);
+        direction);
   }
   if (reply.size() == begin) {
     reply.null();
@@ -107,10 +107,10 @@ inline void reply_pending_summary(ConsumerGroup& group, resp::Writer& reply) {
   group.visit_consumers([&](std::string_view name, const collections::Consumer& consumer) {
     const std::uint64_t count = group.pending_count(consumer.number);
     if (count == 0) return true;
-    resp::Writer& next = consumers.begin_element();
-    next.array(2);
-    next.bulk(name);
-    next.bulk(std::to_string(count));
+    resp::Writer& element = consumers.begin_element();
+    element.array(2);
+    element.bulk(name);
+    element.bulk(std::to_string(count));
     return true;
   });
   consumers.write_to(reply);
@@ -127,18 +127,19 @@ inline void reply_pending_entries(const ReadCall& call, ConsumerGroup& group,
   const std::uint64_t now_ms = call.times().latest_time_ms();
   ConsumerNameCache names(group);
   ArrayReplyBuffer entries(reply);
-  const auto show = [&](const StreamId& id, const PendingEntry& entry) {
+  const auto append_entry = [&](const StreamId& id, const PendingEntry& entry) {
     const std::uint64_t idle_ms = elapsed_ms(entry.delivered_at_ms, now_ms);
     if (idle_ms < query.min_idle_ms) return true;
-    resp::Writer& next = entries.begin_element();
-    next.array(4);
-    reply_id(next, id);
-    next.bulk(names.name_of(entry.consumer));
-    reply_count(next, idle_ms);
-    reply_count(next, entry.delivery_count);
+    resp::Writer& element = entries.begin_element();
+    element.array(4);
+    reply_id(element, id);
+    element.bulk(names.name_of(entry.consumer));
+    reply_count(element, idle_ms);
+    reply_count(element, entry.delivery_count);
     return entries.count() < query.count && entries.size_bytes() <= call.budget.max_memory_bytes;
   };
-  if (query.count > 0) group.visit_pending_entries(query.first_id, query.last_id, consumer, show);
+  if (query.count > 0)
+    group.visit_pending_entries(query.first_id, query.last_id, consumer, append_entry);
   entries.write_to(reply);
 }
 
@@ -170,27 +171,27 @@ inline void reply_count_or_null(resp::Writer& reply, const std::optional<std::ui
 inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
   const std::uint64_t added = stream.metadata().entries_added;
   if (added == 0) return reply.integer(0);
-  ConsumerGroup::EntriesRead read = group.entries_read();
-  if (!read || stream.has_deletions_at_or_after(group.last_delivered_id()))
-    read = stream.entries_added_up_to(group.last_delivered_id());
-  if (!read) return reply.null();
-  reply.integer(static_cast<std::int64_t>(added - *read));
+  ConsumerGroup::EntriesRead entries_read = group.entries_read();
+  if (!entries_read || stream.has_deletions_at_or_after(group.last_delivered_id()))
+    entries_read = stream.entries_added_up_to(group.last_delivered_id());
+  if (!entries_read) return reply.null();
+  reply.integer(static_cast<std::int64_t>(added - *entries_read));
 }
 
 // Writes the fields that XINFO STREAM and XINFO STREAM FULL have in common. The radix-tree fields
 // only estimate what Redis would report, because Seshat has no radix tree.
 inline void describe_stream_metadata(Stream& stream, resp::Writer& reply) {
-  const Stream::Metadata& head = stream.metadata();
+  const Stream::Metadata& metadata = stream.metadata();
   const std::uint64_t nodes =
-      (head.length + Stream::kEntriesPerTrimBlock - 1) / Stream::kEntriesPerTrimBlock;
-  reply.field("length", head.length);
+      (metadata.length + Stream::kEntriesPerTrimBlock - 1) / Stream::kEntriesPerTrimBlock;
+  reply.field("length", metadata.length);
   reply.field("radix-tree-keys", nodes);
   reply.field("radix-tree-nodes", nodes + 1);
   reply.bulk("last-generated-id");
-  reply_id(reply, head.last_id);
+  reply_id(reply, metadata.last_id);
   reply.bulk("max-deleted-entry-id");
-  reply_id(reply, head.max_deleted_id);
-  reply.field("entries-added", head.entries_added);
+  reply_id(reply, metadata.max_deleted_id);
+  reply.field("entries-added", metadata.entries_added);
   reply.bulk("recorded-first-entry-id");
   reply_id(reply, stream.first_entry_id());
 }
@@ -224,12 +225,12 @@ inline void describe_pending_entries(CollectionReader& in, ConsumerGroup& group,
   ArrayReplyBuffer entries(reply);
   group.visit_pending_entries({}, kMaxStreamId, consumer,
                               [&](const StreamId& id, const PendingEntry& entry) {
-                                resp::Writer& next = entries.begin_element();
-                                next.array(consumer ? 3 : 4);
-                                reply_id(next, id);
-                                if (!consumer) next.bulk(names.name_of(entry.consumer));
-                                reply_count(next, entry.delivered_at_ms);
-                                reply_count(next, entry.delivery_count);
+                                resp::Writer& element = entries.begin_element();
+                                element.array(consumer ? 3 : 4);
+                                reply_id(element, id);
+                                if (!consumer) element.bulk(names.name_of(entry.consumer));
+                                reply_count(element, entry.delivered_at_ms);
+                                reply_count(element, entry.delivery_count);
                                 return entries.count() != count && in.charge_buffered_element(0);
                               });
   entries.write_to(reply);
@@ -256,14 +257,14 @@ inline void describe_group(CollectionReader& in, Stream& stream, std::string_vie
   ArrayReplyBuffer consumers(reply);
   group.visit_consumers(
       [&](std::string_view consumer, const collections::Consumer& consumer_state) {
-        resp::Writer& next = consumers.begin_element();
-        next.map(5);
-        next.field("name", consumer);
-        next.field("seen-time", consumer_state.seen_at_ms);
-        next.field("active-time", consumer_state.active_at_ms == 0
-                                      ? -1
-                                      : static_cast<std::int64_t>(consumer_state.active_at_ms));
-        describe_pending_entries(in, group, consumer_state.number, count, next);
+        resp::Writer& element = consumers.begin_element();
+        element.map(5);
+        element.field("name", consumer);
+        element.field("seen-time", consumer_state.seen_at_ms);
+        element.field("active-time", consumer_state.active_at_ms == 0
+                                         ? -1
+                                         : static_cast<std::int64_t>(consumer_state.active_at_ms));
+        describe_pending_entries(in, group, consumer_state.number, count, element);
         return in.is_within_memory_limit();
       });
   consumers.write_to(reply);
@@ -274,8 +275,9 @@ inline void describe_stream_full(CollectionReader& in, Stream& stream, std::uint
   reply.map(9);
   describe_stream_metadata(stream, reply);
   reply.bulk("entries");
-  const std::uint64_t shown = count == 0 ? stream.length() : std::min(stream.length(), count);
-  stream_commands::reply_entries(reply, stream, {0, shown}, Direction::kForward, in);
+  const std::uint64_t reply_length =
+      count == 0 ? stream.length() : std::min(stream.length(), count);
+  stream_commands::reply_entries(reply, stream, {0, reply_length}, Direction::kForward, in);
   reply.bulk("groups");
   reply.array(static_cast<std::size_t>(consumer_group_count(stream)));
   visit_consumer_group_names(stream, [&](std::string_view name) {

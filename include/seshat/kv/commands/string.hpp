@@ -78,14 +78,14 @@ class LongestCommonSubsequence {
     }
     std::vector<Word> row(words_per_row_, ~Word{0});
     for (std::size_t i = 0; i < first.size(); ++i) {
-      const std::vector<Word>& equal = position_masks[static_cast<unsigned char>(first[i])];
+      const std::vector<Word>& match_mask = position_masks[static_cast<unsigned char>(first[i])];
       Word carry = 0;
       for (std::size_t k = 0; k < words_per_row_; ++k) {
-        const Word common = row[k] & equal[k];
+        const Word common = row[k] & match_mask[k];
         const Word sum = row[k] + common;
         const Word total = sum + carry;
         carry = sum < common || total < sum ? 1 : 0;
-        row[k] = total | (row[k] & ~equal[k]);
+        row[k] = total | (row[k] & ~match_mask[k]);
       }
       std::ranges::copy(row, lcs_table_.begin() + static_cast<std::ptrdiff_t>(i * words_per_row_));
     }
@@ -300,11 +300,11 @@ inline Lookup getrange(const ReadCall& call, resp::Writer& reply) {
     const auto size = text != nullptr ? static_cast<std::int64_t>(text->size()) : 0;
     std::int64_t begin = *first;
     std::int64_t end = *last;
-    const bool backwards = begin < 0 && end < 0 && begin > end;
+    const bool is_reversed_range = begin < 0 && end < 0 && begin > end;
     if (begin < 0) begin = std::max<std::int64_t>(0, begin + size);
     if (end < 0) end = std::max<std::int64_t>(0, end + size);
     end = std::min(end, size - 1);
-    if (backwards || begin > end || size == 0) return reply.bulk("");
+    if (is_reversed_range || begin > end || size == 0) return reply.bulk("");
     reply.bulk(
         text->read(static_cast<std::uint64_t>(begin), static_cast<std::uint64_t>(end - begin + 1)));
   });
@@ -331,16 +331,16 @@ inline void set(WriteCall& call) {
   }
   if (call.is_validation_only()) return;
   const bool reads_value = options.returns_old_value || options.if_equal || options.if_not_equal;
-  const StoredValue* before =
+  const StoredValue* old_value =
       reads_value ? call.keys->get_string(call.args[1], old_value_bytes_needed(options))
                   : call.keys->get(call.args[1]);
-  if (reads_value && reply_error_if_not_string(before, call.reply)) return;
-  if (options.returns_old_value) reply_value_or_null(call.reply, before);
-  if (!is_set_condition_met(options, before)) {
+  if (reads_value && reply_error_if_not_string(old_value, call.reply)) return;
+  if (options.returns_old_value) reply_value_or_null(call.reply, old_value);
+  if (!is_set_condition_met(options, old_value)) {
     if (!options.returns_old_value) call.reply.null();
     return;
   }
-  if (options.keep_ttl && before != nullptr) expires_at_ms = before->expires_at_ms;
+  if (options.keep_ttl && old_value != nullptr) expires_at_ms = old_value->expires_at_ms;
   call.keys->put(call.args[1], call.args[2], expires_at_ms);
   if (!options.returns_old_value) call.reply.simple_string("OK");
 }
@@ -354,9 +354,9 @@ inline void setnx(WriteCall& call) {
 
 inline void getset(WriteCall& call) {
   if (call.is_validation_only()) return;
-  const StoredValue* before = call.keys->get_string(call.args[1]);
-  if (reply_error_if_not_string(before, call.reply)) return;
-  reply_value_or_null(call.reply, before);
+  const StoredValue* old_value = call.keys->get_string(call.args[1]);
+  if (reply_error_if_not_string(old_value, call.reply)) return;
+  reply_value_or_null(call.reply, old_value);
   call.keys->put(call.args[1], call.args[2], std::nullopt);
 }
 
@@ -421,22 +421,24 @@ inline void msetex(WriteCall& call) {
   const auto count =
       arguments::parse_integer_at_least(call.reply, call.args[1], 1, "ERR invalid numkeys value");
   if (!count) return;
-  const std::size_t words = 2 * static_cast<std::size_t>(*count);
-  if (words > call.args.size() - 2) return call.reply.error("ERR wrong number of key-value pairs");
-  const Args pairs = call.args.subspan(2, words);
+  const std::size_t pair_arg_count = 2 * static_cast<std::size_t>(*count);
+  if (pair_arg_count > call.args.size() - 2)
+    return call.reply.error("ERR wrong number of key-value pairs");
+  const Args pairs = call.args.subspan(2, pair_arg_count);
   SetOptions options;
-  if (!parse_set_options(call.args, 2 + words, SetOrGetex::kSet, options) ||
+  if (!parse_set_options(call.args, 2 + pair_arg_count, SetOrGetex::kSet, options) ||
       options.returns_old_value || options.if_equal || options.if_not_equal) {
     return call.reply.error(kSyntaxError);
   }
   const auto expires_at_ms = options.expire ? parse_expiry_ms(call, *options.expire) : std::nullopt;
   if ((options.expire && !expires_at_ms) || call.is_validation_only()) return;
-  for (std::size_t i = 0; (options.nx || options.xx) && i < words; i += 2) {
+  for (std::size_t i = 0; (options.nx || options.xx) && i < pair_arg_count; i += 2) {
     if (!is_set_condition_met(options, call.keys->get(pairs[i]))) return call.reply.integer(0);
   }
-  for (std::size_t i = 0; i < words; i += 2) {
-    const StoredValue* kept = options.keep_ttl ? call.keys->get(pairs[i]) : nullptr;
-    call.keys->put(pairs[i], pairs[i + 1], kept != nullptr ? kept->expires_at_ms : expires_at_ms);
+  for (std::size_t i = 0; i < pair_arg_count; i += 2) {
+    const StoredValue* old_value = options.keep_ttl ? call.keys->get(pairs[i]) : nullptr;
+    call.keys->put(pairs[i], pairs[i + 1],
+                   old_value != nullptr ? old_value->expires_at_ms : expires_at_ms);
   }
   call.reply.integer(1);
 }
@@ -516,12 +518,12 @@ inline void incrbyfloat(WriteCall& call) {
   if (!call.try_charge_work_since_version(ClusterVersion::k1_1,
                                           Decimal::kWorkPerDigit * stored.size()))
     return;
-  const std::optional<Decimal> before = Decimal::parse(stored);
-  if (!before) return call.reply.error(kNotAFloatError);
+  const std::optional<Decimal> old_value = Decimal::parse(stored);
+  if (!old_value) return call.reply.error(kNotAFloatError);
   if (call.keys->cluster_version() >= ClusterVersion::k1_1 &&
-      (before->has_exponent_overflow() || increment->has_exponent_overflow()))
+      (old_value->has_exponent_overflow() || increment->has_exponent_overflow()))
     return call.reply.error(kNotAFloatError);
-  const std::optional<Decimal> total = checked_sum(*before, *increment);
+  const std::optional<Decimal> total = checked_sum(*old_value, *increment);
   if (!total) return call.reply.error("ERR increment would produce NaN or Infinity");
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   const std::string text = total->to_string();
@@ -561,9 +563,9 @@ inline bool parse_lcs_options(Args options, LcsOptions& parsed, resp::Writer& re
   return false;
 }
 
-inline void reply_lcs_matches(const LongestCommonSubsequence& common, const LcsOptions& options,
-                              resp::Writer& reply) {
-  std::vector<LongestCommonSubsequence::Match> matches = common.matches();
+inline void reply_lcs_matches(const LongestCommonSubsequence& subsequence,
+                              const LcsOptions& options, resp::Writer& reply) {
+  std::vector<LongestCommonSubsequence::Match> matches = subsequence.matches();
   std::erase_if(matches, [&](const LongestCommonSubsequence::Match& match) {
     return static_cast<std::int64_t>(match.size) < options.min_match_length;
   });
@@ -582,7 +584,7 @@ inline void reply_lcs_matches(const LongestCommonSubsequence& common, const LcsO
     if (options.with_match_lengths) reply.integer(static_cast<std::int64_t>(match.size));
   }
   reply.bulk("len");
-  reply.integer(static_cast<std::int64_t>(common.size()));
+  reply.integer(static_cast<std::int64_t>(subsequence.size()));
 }
 
 // Implements LCS. A missing key counts as an empty string.
@@ -611,15 +613,15 @@ inline Lookup lcs(const ReadCall& call, resp::Writer& reply) {
   } else if (!call.map.try_charge_work(LongestCommonSubsequence::table_bytes(texts[0], texts[1]))) {
     return Lookup::kNotInMemory;
   } else {
-    const LongestCommonSubsequence common(texts[0], texts[1]);
+    const LongestCommonSubsequence subsequence(texts[0], texts[1]);
     // Count the LCS table towards the read limit of the enclosing transaction or script. Computing
     // the table takes about as long as reading that many bytes.
     call.scratch.read_bytes += LongestCommonSubsequence::table_bytes(texts[0], texts[1]);
     if (options.with_match_positions) {
-      reply_lcs_matches(common, options, reply);
+      reply_lcs_matches(subsequence, options, reply);
     } else {
-      options.returns_only_length ? reply.integer(static_cast<std::int64_t>(common.size()))
-                                  : reply.bulk(common.text());
+      options.returns_only_length ? reply.integer(static_cast<std::int64_t>(subsequence.size()))
+                                  : reply.bulk(subsequence.text());
     }
   }
   return lookup;

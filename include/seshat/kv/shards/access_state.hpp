@@ -4,7 +4,7 @@
 //   a log entry or a read ──> its ReadWriteSet ──> ShardAccessState
 //                                                    ├─> kAllowed: the request runs
 //                                                    ├─> kWait:    a lock or a move blocks a key
-//                                                    └─> kMoved:   the request must be routed again
+//                                                    └─> kReroute: the request must be routed again
 //
 // A request that was routed by a stale shard map is detected here and retried. The check is
 // reliable because each change of ownership is an entry in the shard's own log. Every replica thus
@@ -100,7 +100,7 @@ struct OpenTransaction {
 // A shard's record of which keys it owns and which of them are locked by transactions.
 struct ShardAccessState {
   // Whether a request may run now, must wait for its keys, or must be routed again.
-  enum class AccessDecision : std::uint8_t { kAllowed, kWait, kMoved };
+  enum class AccessDecision : std::uint8_t { kAllowed, kWait, kReroute };
   using Transactions = std::vector<std::shared_ptr<const OpenTransaction>>;
   // The number of buckets into which `last_refused_index` groups the client connections.
   static constexpr std::uint32_t kConnectionBucketCount = 64;
@@ -128,34 +128,37 @@ struct ShardAccessState {
             ownership->role != Ownership::Role::kReceiving &&
             routing_epoch >= std::max(ownership->changed_in, ownership->rules_since));
   }
-  // Checks whether this shard serves the keys in `used`. Returns kMoved if the request must be
+  // Checks whether this shard serves the keys in `used`. Returns kReroute if the request must be
   // routed again, kWait if a move blocks the keys, and otherwise kAllowed.
   [[nodiscard]] AccessDecision check_ownership(const ReadWriteSet& used,
                                                std::uint64_t routing_epoch) const {
-    const Ownership& own = *ownership;
+    const Ownership& owned = *ownership;
     if (used.empty()) return AccessDecision::kAllowed;
-    if (routing_epoch < own.rules_since || (used.uses_all_keys && routing_epoch < own.changed_in))
-      return AccessDecision::kMoved;
-    if (used.uses_all_keys && own.is_closed) return AccessDecision::kWait;
+    if (routing_epoch < owned.rules_since ||
+        (used.uses_all_keys && routing_epoch < owned.changed_in))
+      return AccessDecision::kReroute;
+    if (used.uses_all_keys && owned.is_closed) return AccessDecision::kWait;
     for (const ReadWriteSet::LockId key : used.keys) {
-      if (own.is_closed && own.keys.contains(key.unit)) return AccessDecision::kWait;
-      if (own.absent.contains(key.unit)) return AccessDecision::kMoved;
+      if (owned.is_closed && owned.keys.contains(key.unit)) return AccessDecision::kWait;
+      if (owned.absent.contains(key.unit)) return AccessDecision::kReroute;
     }
     return AccessDecision::kAllowed;
   }
-  // Returns whether `used` conflicts with a transaction prepared at or before the index `last`.
-  [[nodiscard]] bool is_locked(const ReadWriteSet& used, Index last = kMaxLogIndex) const {
+  // Returns whether `used` conflicts with a transaction prepared at or before the index `last_lock_index`.
+  [[nodiscard]] bool is_locked(const ReadWriteSet& used,
+                               Index last_lock_index = kMaxLogIndex) const {
     return std::ranges::any_of(prepared, [&](const auto& each) {
-      return each->index <= last && each->locks.conflicts_with(used);
+      return each->index <= last_lock_index && each->locks.conflicts_with(used);
     });
   }
   // Returns whether a request may use the keys in `used` now: this shard must own them, and they
-  // must not be locked. Ignores locks that were taken after the log index `last`.
+  // must not be locked. Ignores locks that were taken after the log index `last_lock_index`.
   [[nodiscard]] AccessDecision check_access(const ReadWriteSet& used, std::uint64_t routing_epoch,
-                                            Index last = kMaxLogIndex) const {
+                                            Index last_lock_index = kMaxLogIndex) const {
     const AccessDecision verdict = check_ownership(used, routing_epoch);
-    return verdict == AccessDecision::kAllowed && is_locked(used, last) ? AccessDecision::kWait
-                                                                        : verdict;
+    return verdict == AccessDecision::kAllowed && is_locked(used, last_lock_index)
+               ? AccessDecision::kWait
+               : verdict;
   }
   // Returns the log index of the newest prepared transaction, or 0 if there is none.
   [[nodiscard]] Index last_prepare_log_index() const {
@@ -182,20 +185,20 @@ class PublishedAccessState {
     if (published_version_ != event_loop_state_->version) refresh_event_loop_state();
     return event_loop_state_;
   }
-  // Returns whether any keys were locked or moved since current() returned `guard`.
-  [[nodiscard]] bool has_changed_since(const ShardAccessState& guard) const {
-    return last_change_version_ > guard.version;
+  // Returns whether any keys were locked or moved since current() returned `seen_state`.
+  [[nodiscard]] bool has_changed_since(const ShardAccessState& seen_state) const {
+    return last_change_version_ > seen_state.version;
   }
-  // Returns whether key ownership may have changed since current() returned `guard`.
-  [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& guard) const {
-    return last_ownership_change_version_ > guard.version;
+  // Returns whether key ownership may have changed since current() returned `seen_state`.
+  [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& seen_state) const {
+    return last_ownership_change_version_ > seen_state.version;
   }
-  // Returns whether a key in `used` may have been locked since current() returned `guard`.
-  [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& guard,
+  // Returns whether a key in `used` may have been locked since current() returned `seen_state`.
+  [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& seen_state,
                                               const ReadWriteSet& used) const {
     return std::ranges::any_of(used.keys, [&](ReadWriteSet::LockId key) {
       return last_lock_version_by_bucket_[key.unit % last_lock_version_by_bucket_.size()] >
-             guard.version;
+             seen_state.version;
     });
   }
 
@@ -211,11 +214,11 @@ class PublishedAccessState {
     last_change_version_ = version;
   }
   // Makes a new state visible to other threads.
-  void publish(const std::shared_ptr<const ShardAccessState>& guard) {
-    if (published_version_ == guard->version) return;
+  void publish(const std::shared_ptr<const ShardAccessState>& state) {
+    if (published_version_ == state->version) return;
     const std::lock_guard lock(mutex_);
-    published_state_ = guard;
-    published_version_ = guard->version;
+    published_state_ = state;
+    published_version_ = state->version;
   }
 
  private:

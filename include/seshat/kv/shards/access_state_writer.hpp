@@ -24,18 +24,18 @@ class AccessStateWriter {
 
   // Loads the shard's key ownership, locks and open transactions from its stored rows.
   [[nodiscard]] Result<void> load_from_rows(const OrderedMap& map) {
-    ShardAccessState guard;
+    ShardAccessState state;
     Ownership ownership;
-    if (!read_ownership(map, ownership) || !read_abort_and_refusal_row(map, guard) ||
-        !read_transactions(map, guard))
+    if (!read_ownership(map, ownership) || !read_abort_and_refusal_row(map, state) ||
+        !read_transactions(map, state))
       return Error{"the locks and the ownership of a shard can't be read"};
-    const bool is_unused = ownership.move == 0 && guard.prepared.empty() &&
-                           guard.committed.empty() && guard.max_aborted_stamp == 0 &&
-                           guard.last_refused_index == ShardAccessState{}.last_refused_index;
+    const bool is_unused = ownership.move == 0 && state.prepared.empty() &&
+                           state.committed.empty() && state.max_aborted_stamp == 0 &&
+                           state.last_refused_index == ShardAccessState{}.last_refused_index;
     if (is_unused && last_state_version_ == 0) return {};
-    guard.ownership = std::make_shared<const Ownership>(std::move(ownership));
-    guard.version = ++last_state_version_;
-    state_ = std::make_shared<const ShardAccessState>(std::move(guard));
+    state.ownership = std::make_shared<const Ownership>(std::move(ownership));
+    state.version = ++last_state_version_;
+    state_ = std::make_shared<const ShardAccessState>(std::move(state));
     published_state_.announce_ownership_change(last_state_version_);
     return {};
   }
@@ -87,12 +87,12 @@ class AccessStateWriter {
   }
   // Deletes the records of these transactions and releases their key locks.
   void erase_open_transactions(std::span<const TransactionId> ids, Batch& rows) {
-    const auto is_closed = [&](const auto& each) {
+    const auto is_listed = [&](const auto& each) {
       return std::ranges::find(ids, each->step.id) != ids.end();
     };
-    ShardAccessState& guard = mutable_state();
-    std::erase_if(guard.prepared, is_closed);
-    std::erase_if(guard.committed, is_closed);
+    ShardAccessState& state = mutable_state();
+    std::erase_if(state.prepared, is_listed);
+    std::erase_if(state.committed, is_listed);
     for (const TransactionId id : ids) rows.erase(transaction_row_key(id));
   }
   // Records that transactions with a TransactionId::stamp up to `stamp` can no longer commit.
@@ -114,11 +114,11 @@ class AccessStateWriter {
     unpublished_state_->version = ++last_state_version_;
     return *unpublished_state_;
   }
-  static const OpenTransaction& add_transaction_to_state(ShardAccessState& guard,
+  static const OpenTransaction& add_transaction_to_state(ShardAccessState& state,
                                                          const CommitStep& step,
                                                          const Operation& operation, Index index) {
     ShardAccessState::Transactions& list =
-        step.kind == CommitStep::Kind::kPrepare ? guard.prepared : guard.committed;
+        step.kind == CommitStep::Kind::kPrepare ? state.prepared : state.committed;
     return *list.emplace_back(std::make_shared<const OpenTransaction>(
         OpenTransaction{step, index, read_write_set_of(operation)}));
   }
@@ -130,20 +130,20 @@ class AccessStateWriter {
     for (const Index index : state_->last_refused_index) append_big_endian(row, index.value, 8);
     rows.put(kAbortAndRefusalRowKey, row);
   }
-  // Loads the record of aborted transactions and refused log entries into `guard`. Returns false if
+  // Loads the record of aborted transactions and refused log entries into `state`. Returns false if
   // the row is unreadable or damaged.
   [[nodiscard]] static bool read_abort_and_refusal_row(const OrderedMap& map,
-                                                       ShardAccessState& guard) {
+                                                       ShardAccessState& state) {
     std::string row;
     const Lookup lookup = map.get(kAbortAndRefusalRowKey, row);
     if (lookup != Lookup::kFound) return lookup == Lookup::kAbsent;
-    if (row.size() != 8 * (1 + guard.last_refused_index.size())) return false;
-    guard.max_aborted_stamp = read_big_endian(row.substr(0, 8));
+    if (row.size() != 8 * (1 + state.last_refused_index.size())) return false;
+    state.max_aborted_stamp = read_big_endian(row.substr(0, 8));
     for (std::size_t i = 0; i < ShardAccessState::kConnectionBucketCount; ++i)
-      guard.last_refused_index[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
+      state.last_refused_index[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
     return true;
   }
-  [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& guard) {
+  [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& state) {
     bool ok = true;
     const Lookup lookup = map.scan(
         std::string(1, kTransactionPrefix), kAbortAndRefusalRowKey,
@@ -154,7 +154,7 @@ class AccessStateWriter {
                codec::decode_operation_into(operation, row.operation) &&
                decode_commit_step(operation);
           if (ok)
-            add_transaction_to_state(guard, *decode_commit_step(operation), operation, row.index);
+            add_transaction_to_state(state, *decode_commit_step(operation), operation, row.index);
           return ok;
         });
     return ok && lookup != Lookup::kFailed;

@@ -136,7 +136,7 @@ struct CommitStepApplier {
   [[nodiscard]] Operation with_inlined_scripts(const Operation& operation,
                                                const DecodedTransaction& part, Scripts& scripts) {
     Operation inlined = operation;
-    ScriptStore stored(keys.rows());
+    ScriptStore script_store(keys.rows());
     std::uint64_t size_bytes = 0;
     for (const auto& [database, args] : part.commands) {
       const std::string name = args.size() > 1 ? to_lower(args[0]) : "";
@@ -144,7 +144,7 @@ struct CommitStepApplier {
       if (!name.starts_with("evalsha")) continue;
       std::string body;
       if (const auto sha1 = sha1_from_hex(args[1]);
-          sha1 && stored.find(*sha1, body) == Lookup::kFound)
+          sha1 && script_store.find(*sha1, body) == Lookup::kFound)
         scripts.try_emplace(to_lower(args[1]), std::move(body));
       const auto found = scripts.find(to_lower(args[1]));
       const auto words = inlined.arguments.begin() + (args.data() - operation.arguments.data());
@@ -154,7 +154,7 @@ struct CommitStepApplier {
       if (size_bytes > operation.max_transaction_size_bytes) keys.rows().mark_over_budget();
       if (keys.is_over_budget()) break;
     }
-    if (stored.failed()) keys.mark_read_failed();
+    if (script_store.failed()) keys.mark_read_failed();
     return inlined;
   }
 
@@ -169,14 +169,14 @@ struct CommitStepApplier {
                       !access_state_writer->is_locked(read_write_set_of(operation)),
                   "a transaction is prepared on locked keys");
     DryRunBatch rows(keys.unbudgeted_rows());
-    MachineState trial_state = state;
+    MachineState dry_run_state = state;
     Keyspace::ScratchBuffers scratch;
-    Keyspace trial(rows, trial_state, keys.entry_index(), scratch, keys.rows().budget());
-    trial.set_collection_id_prefix(access_state_writer->ownership->id_tag);
-    Result<Outcome> outcome = run_commands(operation, part, trial);
-    (void)keys.rows().try_charge_work(trial.rows().used_work_units());
-    if (trial.is_over_budget()) keys.rows().mark_over_budget();
-    if (trial.failed()) keys.mark_read_failed();
+    Keyspace dry_run(rows, dry_run_state, keys.entry_index(), scratch, keys.rows().budget());
+    dry_run.set_collection_id_prefix(access_state_writer->ownership->id_tag);
+    Result<Outcome> outcome = run_commands(operation, part, dry_run);
+    (void)keys.rows().try_charge_work(dry_run.rows().used_work_units());
+    if (dry_run.is_over_budget()) keys.rows().mark_over_budget();
+    if (dry_run.failed()) keys.mark_read_failed();
     if (have_commands_succeeded(outcome))
       access_state_writer.store_open_transaction(step, operation, keys.entry_index(), state.time_ms,
                                                  keys.unbudgeted_rows());

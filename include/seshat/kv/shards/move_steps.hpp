@@ -34,12 +34,12 @@ namespace seshat {
 // Applies one log entry of a move of keys between shards.
 class MoveStepApplier {
  public:
-  MoveStepApplier(Keyspace& keys, MachineState& state, AccessStateWriter& guard)
+  MoveStepApplier(Keyspace& keys, MachineState& state, AccessStateWriter& access_state_writer)
       : keyspace_(keys),
         rows_(keys.unbudgeted_rows()),
         machine_state_(state),
-        access_state_writer_(guard),
-        ownership_(*guard->ownership) {}
+        access_state_writer_(access_state_writer),
+        ownership_(*access_state_writer->ownership) {}
 
   [[nodiscard]] Result<Outcome> apply(const Operation& operation) {
     const std::optional<MoveStep> step = decode_move_step(operation);
@@ -68,13 +68,13 @@ class MoveStepApplier {
   static constexpr Outcome::Kind kStepRefused = Outcome::Kind::kNone;
 
   [[nodiscard]] Outcome::Kind apply_non_finish_step(const MoveStep& step) {
-    const bool begins = step.kind == Kind::kSend || step.kind == Kind::kReceive;
-    if (begins && step.move > ownership_.move) return begin_move(step);
+    const bool is_first_step = step.kind == Kind::kSend || step.kind == Kind::kReceive;
+    if (is_first_step && step.move > ownership_.move) return begin_move(step);
     if (step.move != ownership_.move) return kStepRefused;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge_listed_rows(step);
     if (step.kind == Kind::kRelease) return start_deleting_retained_rows();
-    const bool is_open = ownership_.has_undecided_move();
-    if (!is_open || step.token != ownership_.token ||
+    const bool is_undecided = ownership_.has_undecided_move();
+    if (!is_undecided || step.token != ownership_.token ||
         hash_moving_database_numbers() != ownership_.numbers)
       return kStepRefused;
     if (step.sequence <= ownership_.sequence) return kStepDone;
@@ -120,8 +120,9 @@ class MoveStepApplier {
   // FLUSHDB and FLUSHALL assign new numbers, and so change the hash.
   [[nodiscard]] std::uint64_t hash_moving_database_numbers() const {
     std::uint64_t hash = 0;
-    for (const auto& [number, database] : databases_containing(ownership_.keys, machine_state_))
-      hash = hash * kSplitmix64Step + number;
+    for (const auto& [storage_number, database] :
+         databases_containing(ownership_.keys, machine_state_))
+      hash = hash * kSplitmix64Step + storage_number;
     return hash;
   }
   // Deletes all scripts and functions. A shard that is being reused may still hold outdated ones.
@@ -149,10 +150,12 @@ class MoveStepApplier {
   // Writes or erases a row that the source shard has sent. Shards have different storage numbers
   // for the same database, so the number in the row key is replaced by this shard's.
   void apply_received_row(MovedRow& row) {
-    const std::uint32_t number = machine_state_.databases.storage_number(row.database);
-    if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row.key)) {
+    const std::uint32_t storage_number = machine_state_.databases.storage_number(row.database);
+    if (const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row.key)) {
       return apply_received_value_row(
-          value_row_key_lower_bound(number, place->slot_and_hash).append(place->key), row, number);
+          value_row_key_lower_bound(storage_number, key_parts->slot_and_hash)
+              .append(key_parts->key),
+          row, storage_number);
     }
     if (row.key[0] == kScriptPrefix && row.value) {
       ScriptStore scripts(rows_);
@@ -161,12 +164,13 @@ class MoveStepApplier {
       return;
     }
     if (is_collection_row(row.key))
-      row.key.replace(kDatabaseOffsetInPageKey, 4, to_big_endian(number).data() + 4, 4);
+      row.key.replace(kDatabaseOffsetInPageKey, 4, to_big_endian(storage_number).data() + 4, 4);
     row.value ? rows_.put(row.key, *row.value) : rows_.erase(row.key);
   }
-  // Stores or deletes the main row of a key that is moving to this shard. `number` is this shard's
+  // Stores or deletes the main row of a key that is moving to this shard. `storage_number` is this shard's
   // storage number for the key's database.
-  void apply_received_value_row(const std::string& key, const MovedRow& row, std::uint32_t number) {
+  void apply_received_value_row(const std::string& key, const MovedRow& row,
+                                std::uint32_t storage_number) {
     KeyCount& count = moved_key_count_for(row.database);
     StoredValue value;
     const Lookup before =
@@ -176,8 +180,9 @@ class MoveStepApplier {
     if (!row.value) return rows_.erase(key);
     if (decode_value_row(*row.value, value) != Lookup::kFound) return keyspace_.mark_read_failed();
     update_counts_and_expiry_index(key, value, 1, count);
-    const std::optional<std::string> header = data_with_database_number(value, number);
-    if (header) value.data = *header;
+    const std::optional<std::string> renumbered_data =
+        data_with_database_number(value, storage_number);
+    if (renumbered_data) value.data = *renumbered_data;
     value.mod_index = keyspace_.entry_index();
     codec::encode(value, encoded_value_buffer_);
     rows_.put(key, encoded_value_buffer_);
@@ -196,20 +201,20 @@ class MoveStepApplier {
   // Copies the value's data and replaces the database number in its collection headers.
   // Returns nullopt for a plain string, which has no header.
   [[nodiscard]] static std::optional<std::string> data_with_database_number(
-      const StoredValue& value, std::uint32_t number) {
+      const StoredValue& value, std::uint32_t storage_number) {
     if (value.type == ValueType::kString) return std::nullopt;
     std::string_view rest = value.data;
-    std::string head(collections::collection_detail::consume_metadata_prefix(rest));
+    std::string metadata(collections::collection_detail::consume_metadata_prefix(rest));
     if (has_field_expiry_times(value)) {
       collections::FieldExpiryTimes times = field_expiry_times(value);
       const std::string sorted_set =
-          collections::replace_header_database_number(times.sorted_set, number);
+          collections::replace_header_database_number(times.sorted_set, storage_number);
       times.sorted_set = sorted_set;
-      head = times.encoded();
+      metadata = times.encoded();
     }
     std::string data;
-    collections::collection_detail::append_metadata(data, head);
-    return data + collections::replace_header_database_number(rest, number);
+    collections::collection_detail::append_metadata(data, metadata);
+    return data + collections::replace_header_database_number(rest, storage_number);
   }
 
   // ---- After the move was committed or cancelled

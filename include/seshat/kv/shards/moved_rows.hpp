@@ -110,11 +110,11 @@ class MovedRowScanner {
   [[nodiscard]] Index last_seen_applied_index() const { return last_seen_applied_index_; }
   // Returns the percentage of the slots that have been scanned.
   [[nodiscard]] std::uint32_t progress_percent() const {
-    const std::optional<ValueRowKeyParts> place = parse_value_row_key(next_row_key_);
-    if (!place) return next_row_key_.empty() ? 0 : 100;
-    const KeyUnitBitset all = slots_to_scan_.to_bitset();
-    return static_cast<std::uint32_t>(100 - 100 * (all >> (place->slot_and_hash >> 48)).count() /
-                                                all.count());
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(next_row_key_);
+    if (!key_parts) return next_row_key_.empty() ? 0 : 100;
+    const KeyUnitBitset slots = slots_to_scan_.to_bitset();
+    return static_cast<std::uint32_t>(
+        100 - 100 * (slots >> (key_parts->slot_and_hash >> 48)).count() / slots.count());
   }
   // Queues the pages of a renamed collection for reading. The scan may already have passed the new
   // name, and would then miss the pages.
@@ -127,9 +127,9 @@ class MovedRowScanner {
   // collections are read before any further keys. Returns false if `map` can't be read.
   [[nodiscard]] bool read_next_chunk(const OrderedMap& map, std::size_t size_bytes,
                                      MovedRows& rows) {
-    std::string storage;
+    std::string row_buffer;
     MachineState state;
-    if (read_machine_state(map, storage, state) != Lookup::kFound) return false;
+    if (read_machine_state(map, row_buffer, state) != Lookup::kFound) return false;
     last_seen_applied_index_ = state.applied_index;
     if (moving_databases_.empty()) moving_databases_ = databases_containing(moving_keys_, state);
     was_database_flushed_ = moving_databases_ != databases_containing(moving_keys_, state);
@@ -146,12 +146,12 @@ class MovedRowScanner {
   // obsolete pages of a collection. Returns false if `map` can't be read.
   [[nodiscard]] bool read_page_deletion_lists(const OrderedMap& map, const MovedRows& pages,
                                               MovedRows& rows) {
-    std::string last;
+    std::string last_prefix;
     for (const MovedRow& page : pages) {
       if (!is_collection_row(page.key)) continue;
       const std::string prefix = collections::kGarbageMarkerPrefix +
                                  page.key.substr(1, collections::kRowKeyPrefixBytes - 1);
-      if (std::exchange(last, prefix) == prefix) continue;
+      if (std::exchange(last_prefix, prefix) == prefix) continue;
       const auto visit = [&](std::string_view row, std::string_view value) {
         append_row(row, value, page.database, rows);
         return true;
@@ -173,14 +173,16 @@ class MovedRowScanner {
   // Returns the first row key at or after the given slot and storage number that can belong to a
   // moving key. The rows with storage number 0 come first, sorted by slot. All other rows follow,
   // sorted by slot and then by storage number.
-  [[nodiscard]] std::string first_row_key_to_scan(KeyUnit slot, std::uint32_t number) const {
+  [[nodiscard]] std::string first_row_key_to_scan(KeyUnit slot,
+                                                  std::uint32_t storage_number) const {
     const SlotRange* range = slots_to_scan_.find_range_at_or_after(slot);
-    if (number == 0 && (range == nullptr || !moving_databases_.contains(0)))
+    if (storage_number == 0 && (range == nullptr || !moving_databases_.contains(0)))
       return first_row_key_to_scan(0, 1);
-    if (range == nullptr || (number != 0 && moving_databases_.rbegin()->first == 0))
+    if (range == nullptr || (storage_number != 0 && moving_databases_.rbegin()->first == 0))
       return {outbox::kProgressKeyPrefix};
-    if (range->first > slot) return first_row_key_to_scan(range->first, std::min(number, 1U));
-    const auto next = moving_databases_.lower_bound(number);
+    if (range->first > slot)
+      return first_row_key_to_scan(range->first, std::min(storage_number, 1U));
+    const auto next = moving_databases_.lower_bound(storage_number);
     return next == moving_databases_.end()
                ? first_row_key_to_scan(slot + 1, 1)
                : value_row_key_lower_bound(next->first, std::uint64_t{slot} << 48);
@@ -194,16 +196,17 @@ class MovedRowScanner {
         return false;
       }
       remaining_chunk_bytes_ -= kPerRowOverheadBytes;
-      if (const std::optional<ValueRowKeyParts> place = parse_value_row_key(row)) {
-        const auto slot = static_cast<KeyUnit>(place->slot_and_hash >> 48);
-        if (!slots_to_scan_.contains(slot) || !moving_databases_.contains(place->storage_number)) {
-          skip_to = first_row_key_to_scan(slot, place->storage_number);
+      if (const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row)) {
+        const auto slot = static_cast<KeyUnit>(key_parts->slot_and_hash >> 48);
+        if (!slots_to_scan_.contains(slot) ||
+            !moving_databases_.contains(key_parts->storage_number)) {
+          skip_to = first_row_key_to_scan(slot, key_parts->storage_number);
           return true;
         }
         StoredValue value;
         ok = decode_value_row(record, value) == Lookup::kFound;
         append_page_key_prefixes(value, unread_collection_prefixes_);
-        append_row(row, record, moving_databases_.at(place->storage_number), rows);
+        append_row(row, record, moving_databases_.at(key_parts->storage_number), rows);
       } else if (row[0] != outbox::kProgressKeyPrefix) {
         skip_to = outbox::kProgressKeyPrefix;
       } else if (moving_keys_.contains(outbox::key_unit_of_progress_key(row))) {
@@ -266,11 +269,11 @@ class LeftoverRowScanner {
     if (!scanner_.read_next_chunk(map, size_bytes, found)) return false;
     for (MovedRow& row : found) {
       StoredValue value;
-      const bool is_key =
+      const bool is_value_row =
           parse_value_row_key(row.key) && decode_value_row(*row.value, value) == Lookup::kFound;
-      if (is_key && expiry_index_time_ms(value) != 0)
+      if (is_value_row && expiry_index_time_ms(value) != 0)
         build_expiry_row_key(expiry_index_time_ms(value), row.key, rows.emplace_back().key);
-      (is_key ? value_rows_to_delete_last_ : rows).push_back({std::move(row.key)});
+      (is_value_row ? value_rows_to_delete_last_ : rows).push_back({std::move(row.key)});
     }
     if (!scanner_.has_read_all_pages()) return true;
     for (MovedRow& row : std::exchange(value_rows_to_delete_last_, {}))
@@ -305,9 +308,9 @@ class ScriptAndFunctionScanner {
       MovedRow& row = remaining_rows_.front();
       if (sent_rows_.contains({row.key, row.database})) continue;
       row.value = read_row(map, row.key);
-      const bool is_list = row.key.size() == 1;
-      if (!is_list && !row.value) continue;
-      if (!is_list) sent_rows_.emplace(row.key, row.database);
+      const bool is_library_list = row.key.size() == 1;
+      if (!is_library_list && !row.value) continue;
+      if (!is_library_list) sent_rows_.emplace(row.key, row.database);
       size_bytes -= std::min(size_bytes, row.size_bytes());
       rows.push_back(std::move(row));
     }
@@ -326,11 +329,11 @@ class ScriptAndFunctionScanner {
   void list_rows_to_send(const OrderedMap& map) {
     constexpr std::size_t kSha1Bytes = 20;
     remaining_rows_.clear();
-    for (const std::uint32_t source : {0U, 1U}) {
-      const std::string all =
-          read_row(map, {kScriptPrefix, static_cast<char>(source)}).value_or("");
-      for (std::size_t at = 0; at < all.size(); at += kSha1Bytes)
-        remaining_rows_.push_back({kScriptPrefix + all.substr(at, kSha1Bytes), {}, source});
+    for (const std::uint32_t origin : {0U, 1U}) {
+      const std::string sha1_list =
+          read_row(map, {kScriptPrefix, static_cast<char>(origin)}).value_or("");
+      for (std::size_t at = 0; at < sha1_list.size(); at += kSha1Bytes)
+        remaining_rows_.push_back({kScriptPrefix + sha1_list.substr(at, kSha1Bytes), {}, origin});
     }
     if (!includes_functions_) return;
     std::vector<FunctionLibrary> libraries;
@@ -463,10 +466,10 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
     if (row[0] == outbox::kProgressKeyPrefix)
       return moving_keys_.contains(outbox::key_unit_of_progress_key(row)) ? std::optional(0U)
                                                                           : std::nullopt;
-    const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
-    if (!is_current_key_moving_ || (!place && !is_collection_row(row))) return std::nullopt;
-    const auto found =
-        moving_databases_.find(place ? place->storage_number : database_number_of_page(row));
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
+    if (!is_current_key_moving_ || (!key_parts && !is_collection_row(row))) return std::nullopt;
+    const auto found = moving_databases_.find(key_parts ? key_parts->storage_number
+                                                        : database_number_of_page(row));
     return found == moving_databases_.end() ? std::nullopt : std::optional(found->second);
   }
 

@@ -73,20 +73,21 @@ inline void add_command_keys(ReadWriteSet& used, Args args, std::uint32_t databa
 
 // Adds the watched keys and the command keys of an encoded transaction to `used`.
 inline void add_transaction_keys(ReadWriteSet& used, Args arguments, KeyScope scope) {
-  const DecodedTransaction record = decode_transaction(arguments).value_or(DecodedTransaction{});
-  for (const auto& [key, token] : record.watched)
+  const DecodedTransaction transaction =
+      decode_transaction(arguments).value_or(DecodedTransaction{});
+  for (const auto& [key, token] : transaction.watched)
     used.keys.push_back(lock_id_of(token.database, key));
-  for (const auto& [database, args] : record.commands)
+  for (const auto& [database, args] : transaction.commands)
     add_command_keys(used, args, database, scope);
 }
 
 // Adds the keys of an outbox operation to `used`. Such an operation holds Redis commands queued by
 // SQL transactions.
 inline void add_outbox_keys(ReadWriteSet& used, const Operation& operation) {
-  const outbox::CommandBatch record =
+  const outbox::CommandBatch batch =
       outbox::decode_command_batch(operation.arguments).value_or(outbox::CommandBatch{});
   used.may_write = true;
-  for (const auto& [id, database, args] : record.rows) {
+  for (const auto& [id, database, args] : batch.rows) {
     used.keys.push_back({outbox::key_unit_of_command(database, args)});
     add_command_keys(used, args, database, operation.scope);
   }

@@ -174,8 +174,8 @@ inline void ShardReconciler::record_commit_step(GroupId id, const Operation& ope
   const auto part = decode_transaction(Args(operation.arguments).subspan(1));
   if (!part || !read_write_set_of(operation).may_write) return;
   for (const auto& command : part->commands) {
-    const std::vector<std::string_view> named = kv::keys_of(command.args);
-    if (keys.empty() && !named.empty()) keys.emplace_back(named.front());
+    const std::vector<std::string_view> command_keys = kv::keys_of(command.args);
+    if (keys.empty() && !command_keys.empty()) keys.emplace_back(command_keys.front());
   }
 }
 
@@ -187,21 +187,22 @@ inline Result<void> ShardReconciler::resolve_transactions() {
   for (auto& [id, shard] : shards_) {
     std::vector<raft::Entry> entries;
     const auto add = [&, &state = shard.state](const CommitStep& step) {
-      const std::string head = protobuf::encode<proto::CommitStep>(step);
-      entries.push_back({state.applied_term, state.applied_index + entries.size() + 1,
-                         raft::EntryType::kNormal,
-                         std::make_shared<const std::string>(
-                             codec::encode(Operation{OperationType::kCommitStep, 0, {head}}))});
+      const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
+      entries.push_back(
+          {state.applied_term, state.applied_index + entries.size() + 1, raft::EntryType::kNormal,
+           std::make_shared<const std::string>(
+               codec::encode(Operation{OperationType::kCommitStep, 0, {encoded_step}}))});
     };
-    const std::shared_ptr<const ShardAccessState> guard = shard.machine.access_state().current();
-    for (const auto& open : guard->prepared) {
+    const std::shared_ptr<const ShardAccessState> access_state =
+        shard.machine.access_state().current();
+    for (const auto& open : access_state->prepared) {
       RecoveredTransaction& transaction = transactions_[open->step.id];
       transaction.surviving_parts.try_emplace(id);
       add({.kind = CommitStep::Kind::kFinish,
            .id = open->step.id,
            .is_committed = transaction.is_committed});
     }
-    for (const auto& decided : guard->committed)
+    for (const auto& decided : access_state->committed)
       add({.kind = CommitStep::Kind::kForget, .forgotten = {decided->step.id}});
     if (Result<void> done = shard.apply(entries); !done) return done;
   }
@@ -211,17 +212,17 @@ inline Result<void> ShardReconciler::resolve_transactions() {
 
 inline void ShardReconciler::record_if_partly_lost(const RecoveredTransaction& transaction) {
   if (!transaction.is_committed) return;
-  RecoveryLosses::PartlyLostCommand torn;
+  RecoveryLosses::PartlyLostCommand partly_lost;
   for (const GroupId id : transaction.shards) {
     if (const auto part = transaction.surviving_parts.find(id);
         part != transaction.surviving_parts.end()) {
-      torn.keys.insert(torn.keys.end(), part->second.begin(), part->second.end());
+      partly_lost.keys.insert(partly_lost.keys.end(), part->second.begin(), part->second.end());
     } else if (!shards_.contains(id) || transaction.time_ms >= shards_.at(id).log_start_time_ms) {
-      torn.lost_shards.push_back(id);
+      partly_lost.lost_shards.push_back(id);
     }
   }
-  if (!torn.lost_shards.empty() && !torn.keys.empty())
-    recovery_plan_.losses.partly_lost_commands.push_back(std::move(torn));
+  if (!partly_lost.lost_shards.empty() && !partly_lost.keys.empty())
+    recovery_plan_.losses.partly_lost_commands.push_back(std::move(partly_lost));
 }
 
 // ---- Keys ---------------------------------------------------------------------------------------
@@ -231,14 +232,15 @@ inline void ShardReconciler::record_if_partly_lost(const RecoveredTransaction& t
 inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
                                                                  ShardWorkingCopy& shard) {
   const auto visit = [&](std::string_view row, std::string_view, std::string& skip_to) {
-    const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
-    if (!place) return true;
-    const std::uint64_t slot = place->slot_and_hash >> 48;
-    if (const auto database = shard.state.databases.find_by_storage_number(place->storage_number))
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
+    if (!key_parts) return true;
+    const std::uint64_t slot = key_parts->slot_and_hash >> 48;
+    if (const auto database =
+            shard.state.databases.find_by_storage_number(key_parts->storage_number))
       shard.stored_keys.set(key_unit_of(*database, static_cast<Slot>(slot)));
-    skip_to = place->storage_number == 0
+    skip_to = key_parts->storage_number == 0
                   ? value_row_key_lower_bound(0, (slot + 1) << 48)
-                  : value_row_key_lower_bound(place->storage_number + 1, slot << 48);
+                  : value_row_key_lower_bound(key_parts->storage_number + 1, slot << 48);
     return true;
   };
   if (shard.rows.scan_with_skips(std::string(1, kValueRowPrefix),
@@ -257,11 +259,11 @@ inline Result<void> ShardReconciler::find_stored_and_served_keys(GroupId id,
   const bool awaits_move_decision =
       shard_map_.move && shard_map_.move->number == ownership.move && ownership.is_closed;
   const GroupInfo& info = *routing_before_recovery_.find_group(id);
-  const bool differs =
+  const bool disagrees_with_map =
       ownership.changed_in < info.changed_in ||
       (ownership.absent.to_bitset() & info.owned_keys().to_bitset()).any() ||
       (shard.served_keys & shard.stored_keys & ~info.owned_keys().to_bitset()).any();
-  if (differs && !awaits_move_decision) recovery_plan_.lagging_shards.push_back(id);
+  if (disagrees_with_map && !awaits_move_decision) recovery_plan_.lagging_shards.push_back(id);
   return {};
 }
 
@@ -348,8 +350,9 @@ inline Result<void> ShardReconciler::assign_keys_to_shards() {
 // restarted node purges them.
 inline Result<void> ShardReconciler::rewrite_ownership(GroupId id, ShardWorkingCopy& shard,
                                                        const KeyUnitBitset& lost) {
-  const KeySet remains{KeySet::of(shard.stored_keys & shard.assigned_keys & lost).slots};
-  for (LeftoverRowScanner scanner(remains); !remains.empty() && !scanner.is_finished();) {
+  const KeySet leftover_keys{KeySet::of(shard.stored_keys & shard.assigned_keys & lost).slots};
+  for (LeftoverRowScanner scanner(leftover_keys);
+       !leftover_keys.empty() && !scanner.is_finished();) {
     MovedRows rows;
     if (!scanner.read_next_chunk(shard.rows, 1 << 20, rows)) return unreadable_keys_error();
     for (const MovedRow& row : rows) shard.rows.erase(row.key);
@@ -381,12 +384,13 @@ inline Result<void> ShardReconciler::recount_keys(ShardWorkingCopy& shard) {
   state.databases.for_each([&](std::uint32_t database, const DatabaseState&) { counts[database]; });
   bool ok = true;
   const auto visit = [&](std::string_view row, std::string_view record) {
-    const std::optional<ValueRowKeyParts> place = parse_value_row_key(row);
+    const std::optional<ValueRowKeyParts> key_parts = parse_value_row_key(row);
     StoredValue value;
-    ok = place && decode_value_row(record, value) == Lookup::kFound;
+    ok = key_parts && decode_value_row(record, value) == Lookup::kFound;
     const auto database =
-        ok ? state.databases.find_by_storage_number(place->storage_number) : std::nullopt;
-    if (!database || !shard.assigned_keys[key_unit_of(*database, slot_of(place->key))]) return ok;
+        ok ? state.databases.find_by_storage_number(key_parts->storage_number) : std::nullopt;
+    if (!database || !shard.assigned_keys[key_unit_of(*database, slot_of(key_parts->key))])
+      return ok;
     ++counts[*database].keys;
     if (value.expires_at_ms) ++counts[*database].expiring;
     return true;

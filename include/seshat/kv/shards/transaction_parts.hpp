@@ -38,12 +38,12 @@ class SplitTransaction {
       split_and_add_command(args, routing);
       return;
     }
-    const DecodedTransaction record =
+    const DecodedTransaction transaction =
         decode_transaction(operation.arguments).value_or(DecodedTransaction{});
-    for (const auto& [key, token] : record.watched)
+    for (const auto& [key, token] : transaction.watched)
       parts_by_shard_[routing.shard_of(0, slot_of(key))].watched.push_back(
           {std::string(key), token});
-    for (const auto& command : record.commands) split_and_add_command(command.args, routing);
+    for (const auto& command : transaction.commands) split_and_add_command(command.args, routing);
   }
 
   [[nodiscard]] std::map<GroupId, ShardPart>& parts_by_shard() { return parts_by_shard_; }

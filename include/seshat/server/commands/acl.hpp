@@ -66,18 +66,18 @@ inline std::string try_build_user_change_args(Args args, const Users& users, Com
     arguments.insert(arguments.end(), names.begin(), names.end());
     return {};
   }
-  std::size_t unmatched = 0;
+  std::size_t unmatched_index = 0;
   const std::optional<std::vector<std::string>> rules =
-      acl::merge_selector_arguments(names.subspan(1), unmatched);
+      acl::merge_selector_arguments(names.subspan(1), unmatched_index);
   if (!rules) {
     return "ERR Unmatched parenthesis in acl selector starting at " +
-           quote_for_error(names[1 + unmatched]) + ".";
+           quote_for_error(names[1 + unmatched_index]) + ".";
   }
   const Account* account = users.find(names[0]);
   acl::User user = account == nullptr ? acl::User() : account->user;
-  const std::vector<std::string_view> given(rules->begin(), rules->end());
+  const std::vector<std::string_view> rule_views(rules->begin(), rules->end());
   if (const auto error =
-          acl::apply_user_rules(user, given, make_command_name_validator(commands))) {
+          acl::apply_user_rules(user, rule_views, make_command_name_validator(commands))) {
     return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->reason);
   }
   arguments.emplace_back(names[0]);
@@ -202,11 +202,11 @@ inline void log(const LocalCall& call) {
     if (!given) return reply.error("ERR value is not an integer or out of range");
     count = std::max<std::int64_t>(*given, 0);
   }
-  const std::size_t shown =
+  const std::size_t shown_count =
       std::min<std::size_t>(static_cast<std::size_t>(count), log.entries().size());
   const std::uint64_t now_ms = call.server.now_ms();
-  reply.array(shown);
-  for (std::size_t i = 0; i < shown; ++i) {
+  reply.array(shown_count);
+  for (std::size_t i = 0; i < shown_count; ++i) {
     const AclLog::Entry& entry = log.entries()[i];
     reply.map(10);
     reply.field("count", entry.count);

@@ -277,10 +277,10 @@ inline void shards(const LocalCall& call) {
     reply.bulk("wanted-replicas");
     reply.array(shard.wanted_replicas.size());
     for (const NodeId node : shard.wanted_replicas) reply.integer(node.value);
-    const bool is_known =
+    const bool is_usage_known =
         shard.has_leader || std::ranges::count(shard.replicas, topology.self) != 0;
     const auto value_if_known = [&](std::uint64_t value) {
-      return is_known ? std::optional(value) : std::nullopt;
+      return is_usage_known ? std::optional(value) : std::nullopt;
     };
     detail::write_optional_number_field(reply, "keys", value_if_known(usage.keys));
     detail::write_optional_number_field(reply, "bytes", value_if_known(usage.size_bytes));

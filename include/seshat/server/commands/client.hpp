@@ -213,9 +213,9 @@ void set_session_flag(const LocalCall& call) {
 // Handles CLIENT PAUSE ms [WRITE | ALL].
 inline void pause(const LocalCall& call) {
   if (call.args.size() > 4) return call.reply_arity_error();
-  AccessControl::PauseMode what = AccessControl::PauseMode::kAll;
+  AccessControl::PauseMode mode = AccessControl::PauseMode::kAll;
   if (call.args.size() == 4 && equals_ignoring_case(call.args[3], "write")) {
-    what = AccessControl::PauseMode::kWrites;
+    mode = AccessControl::PauseMode::kWrites;
   } else if (call.args.size() == 4 && !equals_ignoring_case(call.args[3], "all")) {
     return call.reply().error("ERR CLIENT PAUSE mode must be WRITE or ALL");
   }
@@ -227,7 +227,7 @@ inline void pause(const LocalCall& call) {
   }
   if (*length_ms < 0) return call.reply().error("ERR timeout is negative");
   const std::uint64_t now_ms = call.server.now_ms();
-  call.server.access.pause_clients(what, now_ms + static_cast<std::uint64_t>(*length_ms), now_ms);
+  call.server.access.pause_clients(mode, now_ms + static_cast<std::uint64_t>(*length_ms), now_ms);
   call.server.on_pause_changed();
   call.reply().simple_string("OK");
 }
@@ -404,18 +404,18 @@ inline void tracking(const LocalCall& call) {
   }
   const std::string_view conflict = detail::check_tracking_options(options, session.tracking);
   if (!conflict.empty()) return call.reply().error(conflict);
-  ClientTracking next;
-  next.mode = options.mode();
-  next.skips_own_writes = options.has_no_loop;
-  next.redirect_client_id = options.redirect_client_id;
-  next.prefixes = session.tracking.prefixes;
-  next.memory_bytes = session.tracking.memory_bytes;
+  ClientTracking new_tracking;
+  new_tracking.mode = options.mode();
+  new_tracking.skips_own_writes = options.has_no_loop;
+  new_tracking.redirect_client_id = options.redirect_client_id;
+  new_tracking.prefixes = session.tracking.prefixes;
+  new_tracking.memory_bytes = session.tracking.memory_bytes;
   if (options.has_broadcast) {
-    const std::string overlap = try_add_bcast_prefixes(options.prefixes, next);
+    const std::string overlap = try_add_bcast_prefixes(options.prefixes, new_tracking);
     if (!overlap.empty()) return call.reply().error(overlap);
   }
-  tracked.update_client_options(session.id, session.tracking, next);
-  session.tracking = std::move(next);
+  tracked.update_client_options(session.id, session.tracking, new_tracking);
+  session.tracking = std::move(new_tracking);
   call.reply().simple_string("OK");
 }
 

@@ -53,7 +53,7 @@ inline std::string format_client_flags(const Session& session) {
 
 // Returns the session's line in CLIENT LIST. Redis fields that have no meaning here are 0.
 inline std::string format_client_list_line(const Session& session, std::uint64_t now_ms) {
-  const auto seconds = [&](std::uint64_t since_ms) {
+  const auto secs_since = [&](std::uint64_t since_ms) {
     return std::to_string((now_ms - std::min(since_ms, now_ms)) / 1000);
   };
   const auto count = [&](SubscriptionKind kind) {
@@ -61,8 +61,8 @@ inline std::string format_client_list_line(const Session& session, std::uint64_t
   };
   return "id=" + std::to_string(session.id) + " addr=" + session.address +
          " laddr=" + session.local_address + " name=" + session.name +
-         " age=" + seconds(session.connected_at_ms) +
-         " idle=" + seconds(session.last_active_at_ms) +
+         " age=" + secs_since(session.connected_at_ms) +
+         " idle=" + secs_since(session.last_active_at_ms) +
          " flags=" + detail::format_client_flags(session) +
          " db=" + std::to_string(session.database) + " sub=" + count(SubscriptionKind::kChannel) +
          " psub=" + count(SubscriptionKind::kPattern) +
@@ -128,9 +128,9 @@ inline void log_in_as(Session& session, const AccessControl& access, std::string
                       const Account& account) {
   const bool needs_password = user == kDefaultUserName ? access.requires_authentication()
                                                        : !account.user.accepts_any_password;
-  const bool is_same = session.authenticated && session.user == user;
+  const bool is_same_user = session.authenticated && session.user == user;
   session.authenticated = true;
-  session.gave_password = needs_password || (is_same && session.gave_password);
+  session.gave_password = needs_password || (is_same_user && session.gave_password);
   session.user = user;
   session.user_id = account.id;
   session.permissions = account.permissions;
@@ -331,9 +331,9 @@ inline void multi(const LocalCall& call) {
 inline void exec(const LocalCall& call) {
   const TransactionQueue& transaction = call.session.transaction;
   if (!transaction.is_in_multi()) return call.reply().error("ERR EXEC without MULTI");
-  const bool broken = transaction.must_abort();
+  const bool is_aborted = transaction.must_abort();
   call.session.transaction.end_transaction();
-  if (broken) {
+  if (is_aborted) {
     return call.reply().error("EXECABORT Transaction discarded because of previous errors.");
   }
   call.reply().array(0);

@@ -31,9 +31,10 @@ inline void write_argument_docs(const std::vector<ArgumentSpec>& arguments, resp
   for (const ArgumentSpec& argument : arguments) {
     const bool is_key = argument.type == "key";
     const bool has_flags = argument.is_optional || argument.is_repeatable;
-    const auto count = [](bool is_shown) { return is_shown ? 1U : 0U; };
-    reply.map(2 + count(is_key) + count(!argument.token.empty()) + count(!argument.since.empty()) +
-              count(has_flags) + count(!argument.arguments.empty()));
+    const auto one_if = [](bool is_shown) { return is_shown ? 1U : 0U; };
+    reply.map(2 + one_if(is_key) + one_if(!argument.token.empty()) +
+              one_if(!argument.since.empty()) + one_if(has_flags) +
+              one_if(!argument.arguments.empty()));
     reply.field("name", argument.name);
     reply.field("type", argument.type);
     if (is_key) {
@@ -43,8 +44,8 @@ inline void write_argument_docs(const std::vector<ArgumentSpec>& arguments, resp
     if (!argument.since.empty()) reply.field("since", argument.since);
     if (has_flags) {
       reply.bulk("flags");
-      reply.set(count(argument.is_optional) + count(argument.is_repeatable) +
-                count(argument.repeats_token));
+      reply.set(one_if(argument.is_optional) + one_if(argument.is_repeatable) +
+                one_if(argument.repeats_token));
       if (argument.is_optional) reply.simple_string("optional");
       if (argument.is_repeatable) reply.simple_string("multiple");
       if (argument.repeats_token) reply.simple_string("multiple_token");

@@ -39,12 +39,12 @@ namespace detail {
 // Returns whether the arguments of INFO select `section`. No argument, or "default", selects every
 // section except commandstats and latencystats. "all" and "everything" select those two as well.
 inline bool is_section_requested(Args wanted, std::string_view section) {
-  const bool by_default = section != "commandstats" && section != "latencystats";
-  if (wanted.empty()) return by_default;
+  const bool is_default_section = section != "commandstats" && section != "latencystats";
+  if (wanted.empty()) return is_default_section;
   return std::any_of(wanted.begin(), wanted.end(), [&](std::string_view name) {
     return equals_ignoring_case(name, section) || equals_ignoring_case(name, "all") ||
            equals_ignoring_case(name, "everything") ||
-           (by_default && equals_ignoring_case(name, "default"));
+           (is_default_section && equals_ignoring_case(name, "default"));
   });
 }
 

@@ -82,11 +82,11 @@ inline void slow_log_get(const LocalCall& call) {
     count = *given;
   }
   const auto& entries = call.server.stats.slow_log.entries();
-  const std::size_t shown =
+  const std::size_t shown_count =
       count < 0 ? entries.size() : std::min(entries.size(), static_cast<std::size_t>(count));
   resp::Writer reply = call.reply();
-  reply.array(shown);
-  for (std::size_t i = 0; i < shown; ++i) {
+  reply.array(shown_count);
+  for (std::size_t i = 0; i < shown_count; ++i) {
     const SlowLog::Entry& entry = entries[i];
     reply.array(6);
     reply.integer(entry.id);
@@ -156,24 +156,24 @@ inline void latency_histogram(const LocalCall& call) {
   }
   resp::Writer reply = call.reply();
   reply.map(shown.size());
-  for (const auto& [name, took] : shown) {
+  for (const auto& [name, latencies] : shown) {
     // For each bucket: its upper bound in µs, and the cumulative count.
-    std::vector<std::pair<std::uint64_t, std::uint64_t>> limits;
+    std::vector<std::pair<std::uint64_t, std::uint64_t>> buckets;
     for (std::size_t exponent = 0; exponent < Histogram::kBucketCount; ++exponent) {
-      const std::uint64_t below = took->count_below_pow2(exponent);
-      if (below > (limits.empty() ? 0 : limits.back().second)) {
-        limits.emplace_back(std::uint64_t{1} << exponent, below);
+      const std::uint64_t cumulative_count = latencies->count_below_pow2(exponent);
+      if (cumulative_count > (buckets.empty() ? 0 : buckets.back().second)) {
+        buckets.emplace_back(std::uint64_t{1} << exponent, cumulative_count);
       }
     }
     reply.bulk(name);
     reply.map(2);
     reply.bulk("calls");
-    reply.integer(took->count());
+    reply.integer(latencies->count());
     reply.bulk("histogram_usec");
-    reply.map(limits.size());
-    for (const auto& [limit_us, below] : limits) {
+    reply.map(buckets.size());
+    for (const auto& [limit_us, cumulative_count] : buckets) {
       reply.integer(limit_us);
-      reply.integer(below);
+      reply.integer(cumulative_count);
     }
   }
 }
@@ -215,9 +215,10 @@ inline void latency_doctor(const LocalCall& call) {
 
 inline void monitor(const LocalCall& call) {
   call.session.is_monitor = true;
-  std::vector<std::uint64_t>& watchers = call.server.monitor_feed.client_ids;
-  if (std::find(watchers.begin(), watchers.end(), call.session.id) == watchers.end()) {
-    watchers.push_back(call.session.id);
+  std::vector<std::uint64_t>& monitor_client_ids = call.server.monitor_feed.client_ids;
+  if (std::find(monitor_client_ids.begin(), monitor_client_ids.end(), call.session.id) ==
+      monitor_client_ids.end()) {
+    monitor_client_ids.push_back(call.session.id);
   }
   call.reply().simple_string("OK");
 }
@@ -238,13 +239,13 @@ inline void time(const LocalCall& call) {
 inline std::optional<std::size_t> count_caught_up_replicas(const LocalCall& call) {
   // The smallest count of caught-up replicas among the shards checked so far.
   std::optional<std::size_t> lowest;
-  const std::uint64_t written =
+  const std::uint64_t written_shards_mask =
       call.session.written_groups_mask >> call.server.routing().shards().front().value;
   for (const ClusterShard& shard : call.server.topology().shards) {
     if (call.server.routing().is_unsharded_cluster())
       return call.server.caught_up_replica_count(shard.id);
     const bool is_relevant =
-        written == 0 || (call.session.written_groups_mask >> shard.id.value & 1) != 0;
+        written_shards_mask == 0 || (call.session.written_groups_mask >> shard.id.value & 1) != 0;
     if (!is_relevant) continue;
     const std::size_t count =
         call.server.caught_up_replica_count(shard.id).value_or(shard.replicas.size() / 2);

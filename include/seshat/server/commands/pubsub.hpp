@@ -101,15 +101,15 @@ inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
 inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
   Subscriptions& subscriptions = call.server.subscriptions;
   Subscriber& subscriber = call.session.subscriber;
-  const auto leave = [&](std::string_view name) {
+  const auto unsubscribe_from = [&](std::string_view name) {
     subscriptions.remove(call.session.id, subscriber, kind, name);
     write_subscription_reply(call, kind, name);
   };
-  for (const std::string_view name : call.args.subspan(1)) leave(name);
+  for (const std::string_view name : call.args.subspan(1)) unsubscribe_from(name);
   if (call.args.size() > 1) return;
   const std::vector<std::string> names = subscriber.subscribed_names(kind);
   if (names.empty()) return write_subscription_reply(call, kind, std::nullopt);
-  for (const std::string& name : names) leave(name);
+  for (const std::string& name : names) unsubscribe_from(name);
 }
 
 inline void publish(const LocalCall& call, bool is_sharded) {

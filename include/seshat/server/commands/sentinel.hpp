@@ -115,9 +115,9 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
   const std::size_t followers =
       addressable_nodes_except(topology, node == nullptr ? NodeId{} : node->id).size();
   const std::size_t sentinels = addressable_nodes_except(topology, topology.self).size();
-  const bool is_led = current_leader(topology, shard) != nullptr;
+  const bool has_leader = current_leader(topology, shard) != nullptr;
   Fields fields = common_instance_fields(call, node, std::string(name),
-                                         is_led ? "master" : "master,s_down,o_down");
+                                         has_leader ? "master" : "master,s_down,o_down");
   append_fields(fields, {{"info-refresh", "0"},
                          {"role-reported", "master"},
                          {"role-reported-time", "0"},
@@ -137,9 +137,9 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
 inline void role(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
-  const ClusterShard* const led = topology.first_shard_led_by(topology.self);
+  const ClusterShard* const led_shard = topology.first_shard_led_by(topology.self);
   const ClusterShard& shard =
-      led != nullptr ? *led : detail::shard_for_master_name(call, topology, {});
+      led_shard != nullptr ? *led_shard : detail::shard_for_master_name(call, topology, {});
   const ClusterNode* leader = detail::current_leader(topology, shard);
   const auto offset =
       static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
@@ -189,8 +189,8 @@ inline void master(const LocalCall& call) {
 // Handles SENTINEL MASTERS.
 inline void masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const std::vector<std::string_view> given = split(call.server.master_names, ", ");
-  std::vector<std::string> names(given.begin(), given.end());
+  const std::vector<std::string_view> configured_names = split(call.server.master_names, ", ");
+  std::vector<std::string> names(configured_names.begin(), configured_names.end());
   for (std::uint32_t i = 1; i < call.session.database_count; ++i) {
     if (call.server.routing().key_scope_in_database(i) == KeyScope::Kind::kDatabase)
       names.push_back("db" + std::to_string(i));

@@ -203,8 +203,9 @@ inline std::string format_usage(const ArgumentSpec& argument) {
   if (is_choice || argument.type == "block") {
     text = format_usage_list(argument.arguments, is_choice ? " | " : " ");
   }
-  const bool is_bare = argument.is_optional && !argument.is_repeatable && argument.token.empty();
-  if (is_choice && !is_bare) text = "(" + text + ")";
+  const bool can_omit_parentheses =
+      argument.is_optional && !argument.is_repeatable && argument.token.empty();
+  if (is_choice && !can_omit_parentheses) text = "(" + text + ")";
   const auto repeat = [&] { text += is_choice ? " ..." : " [" + text + " ...]"; };
   if (argument.is_repeatable && !argument.repeats_token) repeat();
   if (argument.type == "pure-token") {

@@ -171,13 +171,13 @@ class AdmissionControl {
     }
     bool has_script = false;
     bool publishes = false;
-    bool has_entry = false;
+    bool needs_log_entry = false;
     for (const auto& [queued, words] : session_.transaction.commands()) {
       has_script = has_script || queued->has_flag(kScripting);
       publishes = publishes || queued->has_flag(kPublishes);
-      has_entry = has_entry || queued->accesses_keys();
+      needs_log_entry = needs_log_entry || queued->accesses_keys();
     }
-    return {has_script, publishes, publishes && !has_entry};
+    return {has_script, publishes, publishes && !needs_log_entry};
   }
   // Keeps the Pub/Sub messages of a pipeline in order. Returns kReplies if the messages of
   // `command` could overtake those of an earlier request.
@@ -196,36 +196,36 @@ class AdmissionControl {
   // electing a leader.
   [[nodiscard]] bool must_wait_for_raft_group(const Command& command, Args args,
                                               bool may_write) const {
-    const auto awaits = [&](const Route& to) {
-      return (may_write && store_.pause_if_backlog_full(to.group)) ||
-             (access_control_.should_wait_for_leader && store_.should_wait_for_election(to.group) &&
-              must_wait_for_leader(command, to));
+    const auto must_wait_for_group = [&](const Route& route) {
+      return (may_write && store_.pause_if_backlog_full(route.group)) ||
+             (access_control_.should_wait_for_leader &&
+              store_.should_wait_for_election(route.group) && must_wait_for_leader(command, route));
     };
     const RoutingTable& routing = requests_.routing;
     if (routing.key_scope_in_database(0) == KeyScope::Kind::kAll)
-      return awaits({routing.shard_of(0, 0)});
+      return must_wait_for_group({routing.shard_of(0, 0)});
     if (command.group == "sentinel" ||
         RouteBuilder::must_broadcast_to_shards(routing, command, session_.database)) {
       return std::ranges::any_of(routing.data_groups(), [&](GroupId group) {
-        return awaits({.group = group, .must_forward = true});
+        return must_wait_for_group({.group = group, .must_forward = true});
       });
     }
     RouteBuilder router(routing, session_);
     command.kind == CommandKind::kExec ? router.add(session_.transaction)
                                        : router.add(command, args);
-    const Route to = router.route();
-    return router.error().empty() && to.any_group_matches([&](GroupId group) {
-      return awaits({.group = group, .must_forward = to.must_forward});
+    const Route route = router.route();
+    return router.error().empty() && route.any_group_matches([&](GroupId group) {
+      return must_wait_for_group({.group = group, .must_forward = route.must_forward});
     });
   }
   // Returns whether the request must wait until its group has elected a leader. A client that can
   // be redirected does not wait, because it retries by itself. SENTINEL commands wait, so that they
   // report the new leader.
-  [[nodiscard]] bool must_wait_for_leader(const Command& command, const Route& to) const {
+  [[nodiscard]] bool must_wait_for_leader(const Command& command, const Route& route) const {
     if (command.group == "sentinel") return true;
     const bool touches_keys = command.is_write() || command.kind == CommandKind::kExec ||
                               (command.is_read() && !session_.read_only);
-    return touches_keys && !session_.should_queue(command) && requests_.should_forward(to);
+    return touches_keys && !session_.should_queue(command) && requests_.should_forward(route);
   }
   // Asks every shard to report changed keys, for CLIENT TRACKING. Returns false if some shard is
   // not reporting yet. Such a shard must first finish the log entries that it is applying.

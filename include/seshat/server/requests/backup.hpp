@@ -164,9 +164,9 @@ class BackupSession {
   // Ends this connection's backup. From cluster version 1.1 on, the cluster also records when the
   // backup was taken.
   void record_completed_backup(QueuedReply& reply, const Done& done) {
-    const auto answer = [&reply, done](const CallReply& noted) {
+    const auto answer = [&reply, done](const CallReply& response) {
       resp::Writer writer = reply.writer();
-      admin_commands::write_admin_reply(noted, writer);
+      admin_commands::write_admin_reply(response, writer);
       done();
     };
     if (backup_taken_at_ms_ == 0)

@@ -64,8 +64,8 @@ class AclChangeRequest final : public ReplicatedRequest {
   // has applied the change too. So once the client has the reply, the change is in effect on this
   // node.
   void finish_with_outcome(const Outcome& outcome) override {
-    resp::Writer to = writer();
-    kv::reply_outcome(outcome, command, to);
+    resp::Writer reply_writer = writer();
+    kv::reply_outcome(outcome, command, reply_writer);
     if (write_ticket.forwarded_request_id == 0) return reload_users_and_finish();
     is_applied_on_leader_ = true;
     requests.host.store().notify_when_readable(route.group, requests.last_write_ticket(route.group),
@@ -230,12 +230,14 @@ class RequestExecutor {
       return run_multi_shard(command, args);
     if (command.kind == CommandKind::kWatch && !read_executor_.check_watch_allowed(args.size() - 1))
       return;
-    const std::optional<Route> to = requests_.route_or_reply_error(command, args);
-    if (to)
-      to->group_mask != 0 ? run_multi_shard(command, args) : read_executor_.run(command, args, *to);
+    const std::optional<Route> route = requests_.route_or_reply_error(command, args);
+    if (route)
+      route->group_mask != 0 ? run_multi_shard(command, args)
+                             : read_executor_.run(command, args, *route);
   }
   void run_write(const Command& command, Args args) {
-    if (const Command* reads = kv::read_only_variant(command, args)) return run_read(*reads, args);
+    if (const Command* read_variant = kv::read_only_variant(command, args))
+      return run_read(*read_variant, args);
     if (!command.has_flag(kWrite) && command.has_flag(kAdmin) &&
         requests_.session.permissions != nullptr) {
       return requests_.reply_error(
@@ -247,18 +249,18 @@ class RequestExecutor {
       return requests_.reply_error(
           "ERR an import can't begin while keys move to other shards; see seshat shards");
     }
-    const bool has_parts = RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
-                                                                  requests_.session.database);
-    const std::optional<Route> to =
-        has_parts ? RouteBuilder::atomic_broadcast_route(requests_.host.store(), command)
-                  : requests_.route_or_reply_error(command, args);
-    if (!to && !has_parts) return;
+    const bool is_broadcast = RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
+                                                                     requests_.session.database);
+    const std::optional<Route> route =
+        is_broadcast ? RouteBuilder::atomic_broadcast_route(requests_.host.store(), command)
+                     : requests_.route_or_reply_error(command, args);
+    if (!route && !is_broadcast) return;
     const auto is_full = [this](GroupId group) {
       return requests_.host.store().is_disk_full(group);
     };
     if (command.has_flag(kDenyOom) &&
-        (to ? to->any_group_matches(is_full)
-            : std::ranges::any_of(requests_.routing.data_groups(), is_full))) {
+        (route ? route->any_group_matches(is_full)
+               : std::ranges::any_of(requests_.routing.data_groups(), is_full))) {
       return requests_.reply_error(kDiskFullError);
     }
     const std::string problem =
@@ -266,20 +268,20 @@ class RequestExecutor {
     if (!problem.empty()) {
       return requests_.add_complete_reply([&](std::string& out) { out += problem; });
     }
-    if (!to) return run_multi_shard(command, args);
-    run_routed_write(command, args, *to);
+    if (!route) return run_multi_shard(command, args);
+    run_routed_write(command, args, *route);
   }
   // Runs a write command or a script.
-  void run_routed_write(const Command& command, Args args, const Route& to) {
-    command.has_flag(kScripting) ? transaction_executor_.run_script(command, args, to)
-                                 : write_executor_.run(command, args, to);
+  void run_routed_write(const Command& command, Args args, const Route& route) {
+    command.has_flag(kScripting) ? transaction_executor_.run_script(command, args, route)
+                                 : write_executor_.run(command, args, route);
   }
   // Runs a command that spans several shards. `replaced` is null, or an earlier request whose keys
   // were split by resharding. The command's reply then becomes the reply of that request.
   void run_multi_shard(const Command& command, Args args, Request* replaced = nullptr) {
-    const auto run_part = [this](const Command& part_command, Args words, const Route& to) {
-      part_command.is_read() ? read_executor_.run(part_command, words, to)
-                             : run_routed_write(part_command, words, to);
+    const auto run_part = [this](const Command& part_command, Args words, const Route& route) {
+      part_command.is_read() ? read_executor_.run(part_command, words, route)
+                             : run_routed_write(part_command, words, route);
     };
     requests_
         .add<MultiShardRequest>(&command, TransactionQueue::command_size_bytes(args), 0, run_part)

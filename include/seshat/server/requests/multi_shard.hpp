@@ -281,14 +281,14 @@ inline std::vector<GroupId> MultiShardRequest::broadcast_groups() const {
 // slot is left. SCAN finishes a slot range that it has begun, even if the shard's leader has
 // changed. The cursor is validated later, by the shard.
 inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
-  const std::optional<std::uint64_t> number = parse_number<std::uint64_t>(args[1]);
-  const std::uint64_t at =
-      key_commands::decode_cursor(number.value_or(0)).position >> key_commands::kKeyHashBits;
+  const std::optional<std::uint64_t> cursor = parse_number<std::uint64_t>(args[1]);
+  const std::uint64_t cursor_slot =
+      key_commands::decode_cursor(cursor.value_or(0)).position >> key_commands::kKeyHashBits;
   const std::optional<Slot> slot =
-      number == 0U ? next_slot_to_scan(0)
-                   : static_cast<Slot>(std::min<std::uint64_t>(at, kSlotCount - 1));
+      cursor == 0U ? next_slot_to_scan(0)
+                   : static_cast<Slot>(std::min<std::uint64_t>(cursor_slot, kSlotCount - 1));
   if (!slot) return {};
-  if (number == 0U) args[1] = std::to_string(key_commands::cursor_at_slot(*slot));
+  if (cursor == 0U) args[1] = std::to_string(key_commands::cursor_at_slot(*slot));
   const GroupId shard = routing().shard_of(0, *slot);
   scan_end_slot_ =
       KeySet{routing().find_group(shard)->slots}.find_range_at_or_after(*slot)->last + 1U;
@@ -296,11 +296,11 @@ inline std::vector<GroupId> MultiShardRequest::choose_shard_to_scan() {
 }
 
 inline std::optional<Slot> MultiShardRequest::next_slot_to_scan(KeyUnit from) const {
-  std::uint64_t shards = 0;
-  for (const GroupId shard : broadcast_groups()) shards |= std::uint64_t{1} << shard.value;
-  const KeyUnitBitset former = requests.host.store().recently_moved_slots();
+  std::uint64_t shard_mask = 0;
+  for (const GroupId shard : broadcast_groups()) shard_mask |= std::uint64_t{1} << shard.value;
+  const KeyUnitBitset moved_slots = requests.host.store().recently_moved_slots();
   for (KeyUnit slot = from; slot < kSlotCount; ++slot) {
-    if (former[slot] || (shards >> routing().shard_of(slot).value & 1) != 0)
+    if (moved_slots[slot] || (shard_mask >> routing().shard_of(slot).value & 1) != 0)
       return static_cast<Slot>(slot);
   }
   return std::nullopt;
@@ -323,8 +323,8 @@ inline void MultiShardRequest::clamp_scan_to_slot_range() {
   const std::optional<Slot> next = next_slot_to_scan(scan_end_slot_);
   page.elements[0].text = std::to_string(next ? key_commands::cursor_at_slot(*next) : 0);
   reply.clear();
-  resp::Writer to = writer();
-  resp::write(to, page);
+  resp::Writer reply_writer = writer();
+  resp::write(reply_writer, page);
 }
 
 // ---- Merging ------------------------------------------------------------------------------------
@@ -347,13 +347,13 @@ inline void MultiShardRequest::on_sub_request_done() {
   if (!reply.empty() || requests.is_disconnected) return requests.finish(*this);
   // Pick the most severe refusal. An unknown outcome ranks highest, because the other refusals
   // promise that nothing was executed.
-  const auto weight = [](const SubRequest& each) {
+  const auto severity = [](const SubRequest& each) {
     if (!each.refusal) return 0;
     if (each.refusal == Refusal::kRetry) return 1;
     if (each.refusal == Refusal::kNotLeader) return 2;
     return is_outcome_unknown(*each.refusal) ? 4 : 3;
   };
-  const auto worst = std::ranges::max_element(sub_requests_, {}, weight);
+  const auto worst = std::ranges::max_element(sub_requests_, {}, severity);
   if (worst != sub_requests_.end() && worst->refusal) return retry_or_refuse(*worst);
   SplitCommand::Replies replies;
   for (const SubRequest& each : sub_requests_) replies[each.group] = each.reply;
@@ -409,8 +409,8 @@ inline void MultiShardRequest::continue_versioned_read() {
 // into OK if the client may have just deleted the library itself. An earlier attempt may have done
 // so, or the same command sent to another master.
 inline void MultiShardRequest::merge_and_finish(SplitCommand::Replies replies) {
-  resp::Writer to = writer();
-  split_command_->merge_replies(std::move(replies), to);
+  resp::Writer reply_writer = writer();
+  split_command_->merge_replies(std::move(replies), reply_writer);
   if (command->reply_merge_policy == ReplyMergePolicy::kCursor && !reply.starts_with('-'))
     clamp_scan_to_slot_range();
   if (command->reply_merge_policy == ReplyMergePolicy::kOneSucceeded &&

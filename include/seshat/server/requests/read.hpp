@@ -69,19 +69,20 @@ struct RemoteReply {
 };
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
-// `report` comes from ScriptCallRecorder. `writer` is the client's session if the script may write.
+// `report` comes from ScriptCallRecorder. `writing_session` is the client's session if the script may write.
 inline void record_script_calls(ServerControl& server, std::string_view report,
-                                const Session* writer = nullptr) {
-  const auto count = [&](const ScriptCallRecorder::CallCount& called) {
-    if (called.command == ScriptCallRecorder::kCrossSlotMarker) ++server.stats.cross_slot_commands;
-    if (called.command == ScriptCallRecorder::kCrossDatabaseMarker)
+                                const Session* writing_session = nullptr) {
+  const auto count = [&](const ScriptCallRecorder::CallCount& call_count) {
+    if (call_count.command == ScriptCallRecorder::kCrossSlotMarker)
+      ++server.stats.cross_slot_commands;
+    if (call_count.command == ScriptCallRecorder::kCrossDatabaseMarker)
       ++server.stats.cross_database_commands;
     const Command* command = script_commands::commands_for_scripts(ClusterVersion::kNewest)
-                                 .find(split(called.command, "|"));
+                                 .find(split(call_count.command, "|"));
     if (command == nullptr) return;
-    server.stats.record_nested_calls(command->name, called.calls, called.failed);
-    if (writer != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
-      log_if_audited(server, *writer, writer->database, *command, {});
+    server.stats.record_nested_calls(command->name, call_count.calls, call_count.failed);
+    if (writing_session != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
+      log_if_audited(server, *writing_session, writing_session->database, *command, {});
   };
   ScriptCallRecorder::parse_report(
       report, count, [&](std::uint32_t database, std::string_view arguments) {
@@ -96,10 +97,10 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
 inline void propose_read_through_log(Request& request) {
   ConnectionHost& host = request.requests.host;
   // Owns the numeric strings that the operation's arguments point to.
-  std::vector<std::string> numbers;
+  std::vector<std::string> number_texts;
   Operation operation{
       .type = OperationType::kTransaction,
-      .arguments = encode_transaction({}, {{request.route.database, &request.args}}, numbers),
+      .arguments = encode_transaction({}, {{request.route.database, &request.args}}, number_texts),
       .max_transaction_size_bytes =
           std::min<std::uint64_t>(host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
       .routing_epoch = request.route.routing_epoch,
@@ -116,8 +117,8 @@ inline void finish_read_through_log(Request& request, const Outcome& outcome) {
   // the Raft log: if its keys are unlocked by then, it does not need the log.
   if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
     return request.on_failed(Refusal::kRetry);
-  resp::Writer to = request.writer();
-  kv::reply_outcome(outcome, request.command, to);
+  resp::Writer reply_writer = request.writer();
+  kv::reply_outcome(outcome, request.command, reply_writer);
   request.requests.finish(request);
 }
 
@@ -132,39 +133,40 @@ class ReadExecutor {
   // kNotInMemory, because running it on the event loop would delay heartbeats.
   //   retry_args  may receive the arguments for the next attempt of a blocking command
   //   has_waited  true if the command has already blocked
-  //   is_fresh    true if a log entry has advanced the shard's clock since the request arrived
-  //   last_lock   the read ignores locks that were taken after this log index
+  //   has_clock_advanced    true if a log entry has advanced the shard's clock since the request arrived
+  //   max_lock_index   the read ignores locks that were taken after this log index
   //   report      receives the commands that a script calls, and their keys
   [[nodiscard]] Lookup try_read_from_memory(const Command& command, const Route& route, Args args,
                                             resp::Writer& reply,
                                             std::vector<std::string>* retry_args = nullptr,
-                                            bool has_waited = false, bool is_fresh = false,
-                                            Index last_lock = ShardAccessState::kMaxLogIndex,
+                                            bool has_waited = false,
+                                            bool has_clock_advanced = false,
+                                            Index max_lock_index = ShardAccessState::kMaxLogIndex,
                                             std::string* report = nullptr);
   // Calls try_read_from_memory() and writes the reply directly to the connection's output.
   [[nodiscard]] Lookup try_reply_from_memory(const Command& command, const Route& route,
                                              Args args) {
     resp::Writer reply(requests_.replies.output_buffer(), requests_.session.protocol);
-    const ScriptTrackingTime tracking = requests_.script_tracking_time(command);
-    if (!tracking) return try_read_from_memory(command, route, args, reply);
+    const ScriptTrackingTime submitted_at = requests_.script_tracking_time(command);
+    if (!submitted_at) return try_read_from_memory(command, route, args, reply);
     std::string report;
     const Lookup lookup = try_read_from_memory(command, route, args, reply, nullptr, false, false,
                                                ShardAccessState::kMaxLogIndex, &report);
-    if (lookup == Lookup::kFound) requests_.track_script_keys(tracking, report);
+    if (lookup == Lookup::kFound) requests_.track_script_keys(submitted_at, report);
     return lookup;
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
   // Returns the storage numbers of the group's databases. A storage number identifies a database in
   // the keys of stored rows. After this call, key_access_times() refers to `group`.
-  [[nodiscard]] const DatabaseStorageNumbers& load_storage_numbers(GroupId group);
+  [[nodiscard]] const DatabaseStorageNumbers& select_shard_and_get_storage_numbers(GroupId group);
   // Returns the key access times (OBJECT IDLETIME) of the group last passed to
-  // load_storage_numbers(). Returns null if access times are not recorded.
+  // select_shard_and_get_storage_numbers(). Returns null if access times are not recorded.
   [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
 
-  // Returns whether the client may WATCH more keys, and replies with an error if not. `keys` is the
+  // Returns whether the client may WATCH more keys, and replies with an error if not. `new_key_count` is the
   // number of new keys.
-  [[nodiscard]] bool check_watch_allowed(std::size_t keys);
+  [[nodiscard]] bool check_watch_allowed(std::size_t new_key_count);
 
  private:
   InFlightRequests& requests_;
@@ -188,10 +190,11 @@ class ReadRequest : public Request {
   // instead.
   void wait_until_readable() {
     if (replica_generation() == 0) return read_remotely();
-    const bool reads_here = requests.session.read_only ||
-                            (command != nullptr && command->has_flag(kAllowedOnFollowers));
+    const bool allows_follower_read =
+        requests.session.read_only ||
+        (command != nullptr && command->has_flag(kAllowedOnFollowers));
     requests.host.store().notify_when_readable(route.group, requests.last_write_ticket(route.group),
-                                               reads_here, *this);
+                                               allows_follower_read, *this);
   }
   // Executes the read on another thread, so that the event loop does not wait for the disk. The
   // first attempt may do only a little work. If that is not enough, the read is retried with a
@@ -200,7 +203,7 @@ class ReadRequest : public Request {
     read_from_disk(command->has_flag(kScripting) ? DiskReadKind::kManyLookups
                                                  : DiskReadKind::kFewLookups);
   }
-  void read_from_disk(DiskReadKind view);
+  void read_from_disk(DiskReadKind read_kind);
   // Lets the event loop finish a disk read. `report` lists the commands that a script has called.
   void post_disk_read_result(ReplicatedStore& store, const ReadScratch& scratch,
                              std::string report) {
@@ -249,7 +252,7 @@ class ReadRequest : public Request {
   };
 
   [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
-  [[nodiscard]] Budget budget_for(DiskReadKind view) const;
+  [[nodiscard]] Budget budget_for(DiskReadKind read_kind) const;
   [[nodiscard]] std::uint64_t replica_generation() const {
     return requests.host.store().replica_generation(route.group);
   }
@@ -259,7 +262,7 @@ class ReadRequest : public Request {
   // Handles a read whose keys are locked or moving: retries it later, or runs it through the Raft
   // log.
   void wait_for_available_keys();
-  [[nodiscard]] bool try_read_migrating_keys(const ReadWriteSet& used);
+  [[nodiscard]] bool try_read_migrating_keys(const ReadWriteSet& read_write_set);
   [[nodiscard]] bool validate_disk_read_or_restart();
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
@@ -354,19 +357,21 @@ inline int first_key_position(const Command& command) {
 // Returns whether the read must see several keys atomically. Such a read must be repeated if a
 // transaction locks one of its keys during the read. Otherwise it could mix values from before and
 // after the transaction.
-inline bool needs_atomic_view(const Command& command, const ReadWriteSet& used) {
-  return !used.uses_exactly_one_key() && !used.uses_all_keys &&
+inline bool needs_atomic_view(const Command& command, const ReadWriteSet& read_write_set) {
+  return !read_write_set.uses_exactly_one_key() && !read_write_set.uses_all_keys &&
          command.kind != CommandKind::kWatch && command.block_timeout == nullptr &&
          &command != &versioned_read::kVersionedReadCommand;
 }
 
-// Returns whether a read must be repeated because keys were moved or locked while it ran. `guard`
+// Returns whether a read must be repeated because keys were moved or locked while it ran. `access_before`
 // holds the shard's key ownership and locks from before the read.
-inline bool is_read_outdated(const PublishedAccessState& shared, const ShardAccessState& guard,
-                             const Command& command, Args args, const Route& route) {
-  if (shared.have_keys_moved_since(guard)) return true;
-  const ReadWriteSet used = read_write_set_of(command, args, route.database, route.scope);
-  return needs_atomic_view(command, used) && shared.was_any_key_locked_since(guard, used);
+inline bool is_read_outdated(const PublishedAccessState& published_access,
+                             const ShardAccessState& access_before, const Command& command,
+                             Args args, const Route& route) {
+  if (published_access.have_keys_moved_since(access_before)) return true;
+  const ReadWriteSet read_write_set = read_write_set_of(command, args, route.database, route.scope);
+  return needs_atomic_view(command, read_write_set) &&
+         published_access.was_any_key_locked_since(access_before, read_write_set);
 }
 
 }  // namespace read_detail
@@ -400,21 +405,23 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& to
     if (lookup == Lookup::kFound) return;
   }
   const std::size_t args_bytes = TransactionQueue::command_size_bytes(args);
-  const std::size_t values = max_values_in_reply(command, args);
-  BlockingRequest<ReadRequest>* waiting = nullptr;
+  const std::size_t value_count = max_values_in_reply(command, args);
+  BlockingRequest<ReadRequest>* blocking_read = nullptr;
   if (wait_ms) {
-    waiting = &requests_.add<BlockingRequest<ReadRequest>>(&command, args_bytes, values, *this);
+    blocking_read =
+        &requests_.add<BlockingRequest<ReadRequest>>(&command, args_bytes, value_count, *this);
   }
-  ReadRequest& request =
-      waiting ? *waiting : requests_.add<ReadRequest>(&command, args_bytes, values, *this);
+  ReadRequest& request = blocking_read
+                             ? *blocking_read
+                             : requests_.add<ReadRequest>(&command, args_bytes, value_count, *this);
   request.route = to;
   request.script_tracking_time = requests_.script_tracking_time(command);
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory_usage(request, args_bytes);
   ++requests_.reads_in_flight;
   if (is_watch) ++requests_.watches_in_flight;
-  if (waiting != nullptr) {
-    waiting->register_awaited_keys(*wait_ms);
+  if (blocking_read != nullptr) {
+    blocking_read->register_awaited_keys(*wait_ms);
     request.start_tracking_ready_keys();
   } else {
     requests_.hold_invalidations_behind(request);
@@ -425,13 +432,13 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& to
   is_readable ? request.on_read_allowed() : request.wait_until_readable();
 }
 
-inline bool ReadExecutor::check_watch_allowed(std::size_t keys) {
+inline bool ReadExecutor::check_watch_allowed(std::size_t new_key_count) {
   TransactionQueue& transaction = requests_.session.transaction;
   if (transaction.is_in_multi()) {
     requests_.reply_error("ERR WATCH inside MULTI is not allowed");
     return false;
   }
-  if (transaction.can_watch_more_keys(keys)) return true;
+  if (transaction.can_watch_more_keys(new_key_count)) return true;
   transaction.mark_watch_failed();
   requests_.reply_error("ERR too many watched keys: at most " +
                         std::to_string(TransactionQueue::kMaxWatchedKeys) + " on a connection");
@@ -441,61 +448,63 @@ inline bool ReadExecutor::check_watch_allowed(std::size_t keys) {
 inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const Route& route,
                                                  Args args, resp::Writer& reply,
                                                  std::vector<std::string>* retry_args,
-                                                 bool has_waited, bool is_fresh, Index last_lock,
-                                                 std::string* report) {
+                                                 bool has_waited, bool has_clock_advanced,
+                                                 Index max_lock_index, std::string* report) {
   ConnectionHost& host = requests_.host;
-  const LazyReadTimes times{host.store(), route.group, requests_.session.read_only, is_fresh};
+  const LazyReadTimes expiry_times{host.store(), route.group, requests_.session.read_only,
+                                   has_clock_advanced};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_budget_exceeded = false;
-  const DatabaseStorageNumbers& numbers = load_storage_numbers(route.group);
-  const std::uint64_t version = numbers.seqlock_version();
-  const std::uint32_t number = numbers.storage_number(route.database);
-  const ShardAccessState& guard = *published_access_state_->current();
-  if (!guard.can_skip_key_checks(route.routing_epoch) &&
-      guard.check_access(read_write_set_of(command, args, route.database, route.scope),
-                         route.routing_epoch,
-                         last_lock) != ShardAccessState::AccessDecision::kAllowed)
+  const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
+  const std::uint64_t version = storage_numbers.seqlock_version();
+  const std::uint32_t storage_number = storage_numbers.storage_number(route.database);
+  const ShardAccessState& access_before = *published_access_state_->current();
+  if (!access_before.can_skip_key_checks(route.routing_epoch) &&
+      access_before.check_access(read_write_set_of(command, args, route.database, route.scope),
+                                 route.routing_epoch,
+                                 max_lock_index) != ShardAccessState::AccessDecision::kAllowed)
     return Lookup::kLockedOrMoved;
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
   if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
-    record_key_accesses(key_access_times_, command, args, number);
-  const std::size_t begin = reply.size();
+    record_key_accesses(key_access_times_, command, args, storage_number);
+  const std::size_t reply_start = reply.size();
   constexpr std::size_t kMaxBytes = read_detail::kMaxEventLoopReadBytes;
   const BudgetedMap map(host.store().cached_rows(route.group), kMaxBytes);
-  ReadCall call{map, args, route.slot, scratch_, times};
+  ReadCall call{map, args, route.slot, scratch_, expiry_times};
   call.first_key_position = read_detail::first_key_position(command);
   call.budget = {std::min(kMaxBytes, host.max_reply_bytes()), kMaxBytes, true};
   call.database = route.database;
-  call.database_storage_number = number;
+  call.database_storage_number = storage_number;
   call.retry_args = retry_args;
   call.has_waited = has_waited;
   call.key_access_times = key_access_times_;
-  call.database_storage_numbers = &numbers;
-  std::unique_ptr<ScriptCallRecorder> called;
+  call.database_storage_numbers = &storage_numbers;
+  std::unique_ptr<ScriptCallRecorder> call_recorder;
   if (command.has_flag(kScripting)) {
-    called = std::make_unique<ScriptCallRecorder>(host.control().monitor_feed.has_clients(),
-                                                  report != nullptr);
-    call.call_recorder = called.get();
+    call_recorder = std::make_unique<ScriptCallRecorder>(host.control().monitor_feed.has_clients(),
+                                                         report != nullptr);
+    call.call_recorder = call_recorder.get();
     call.permissions = requests_.acl_rules_text();
     call.scope = route.scope;
     call.max_memory_bytes = host.limits().max_memory_bytes;
   }
   Lookup lookup = command.read(call, reply);
-  if (published_access_state_->has_changed_since(guard) &&
-      read_detail::is_read_outdated(*published_access_state_, guard, command, args, route)) {
-    reply.cut_back(begin);
+  if (published_access_state_->has_changed_since(access_before) &&
+      read_detail::is_read_outdated(*published_access_state_, access_before, command, args,
+                                    route)) {
+    reply.cut_back(reply_start);
     lookup = Lookup::kLockedOrMoved;
   } else if (scratch_.is_budget_exceeded ||
-             (lookup == Lookup::kFound && !numbers.is_unchanged_since(version))) {
-    reply.cut_back(begin);
+             (lookup == Lookup::kFound && !storage_numbers.is_unchanged_since(version))) {
+    reply.cut_back(reply_start);
     lookup = Lookup::kNotInMemory;  // the read was too large, or raced with FLUSHDB or SWAPDB
   }
   if (lookup == Lookup::kFound) {
     host.control().stats.keyspace_hits += scratch_.hits;
     host.control().stats.keyspace_misses += scratch_.misses;
-    if (called) record_script_calls(host.control(), called->encode_report());
-    if (called && report != nullptr) *report = called->encode_report();
+    if (call_recorder) record_script_calls(host.control(), call_recorder->encode_report());
+    if (call_recorder && report != nullptr) *report = call_recorder->encode_report();
   }
   read_detail::free_large_buffer(scratch_);
   return lookup;
@@ -505,21 +514,23 @@ inline bool ReadExecutor::are_keys_absent(const Route& route,
                                           const std::vector<std::string>& keys) {
   constexpr std::size_t kMaxKeys = 128;  // checking more keys would delay the event loop
   if (keys.size() > kMaxKeys) return false;
-  const DatabaseStorageNumbers& numbers = load_storage_numbers(route.group);
-  const std::uint64_t version = numbers.seqlock_version();
-  const ShardAccessState& guard = *published_access_state_->current();
-  if (!guard.can_skip_key_checks(route.routing_epoch)) return false;
+  const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
+  const std::uint64_t version = storage_numbers.seqlock_version();
+  const ShardAccessState& access_before = *published_access_state_->current();
+  if (!access_before.can_skip_key_checks(route.routing_epoch)) return false;
   StoredValue value;
   for (const std::string& key : keys) {
-    const Lookup lookup =
-        read_value(requests_.host.store().cached_rows(route.group),
-                   numbers.storage_number(route.database), slot_of(key), key, scratch_, value);
+    const Lookup lookup = read_value(requests_.host.store().cached_rows(route.group),
+                                     storage_numbers.storage_number(route.database), slot_of(key),
+                                     key, scratch_, value);
     if (lookup != Lookup::kAbsent) return false;
   }
-  return numbers.is_unchanged_since(version) && !published_access_state_->has_changed_since(guard);
+  return storage_numbers.is_unchanged_since(version) &&
+         !published_access_state_->has_changed_since(access_before);
 }
 
-inline const DatabaseStorageNumbers& ReadExecutor::load_storage_numbers(GroupId group) {
+inline const DatabaseStorageNumbers& ReadExecutor::select_shard_and_get_storage_numbers(
+    GroupId group) {
   if (storage_numbers_ == nullptr || cached_group_ != group) {
     storage_numbers_ = &requests_.host.store().database_storage_numbers(group);
     key_access_times_ = requests_.host.store().key_access_times(group);
@@ -561,9 +572,9 @@ inline void ReadRequest::on_read_allowed() {
   if (command->kind == CommandKind::kScan) return read_from_disk(DiskReadKind::kSnapshotScan);
   requests.record_trace_event(*this, RequestEvent::Kind::kReadMemory);
   const std::vector<std::string_view> words(args.begin(), args.end());
-  resp::Writer to = writer();
+  resp::Writer reply_writer = writer();
   switch (read_executor_.try_read_from_memory(
-      *command, route, words, to, is_blocking_command() ? &retry_args_ : nullptr,
+      *command, route, words, reply_writer, is_blocking_command() ? &retry_args_ : nullptr,
       has_ever_blocked(), has_shard_clock_advanced_, max_relevant_lock_index_,
       script_tracking_time ? &script_call_report_ : nullptr)) {
     case Lookup::kLockedOrMoved:
@@ -574,7 +585,7 @@ inline void ReadRequest::on_read_allowed() {
     case Lookup::kExpiryPending:
       return propose_entry_and_retry();
     case Lookup::kFailed:
-      to.error("ERR storage failure");
+      reply_writer.error("ERR storage failure");
       break;
     default:
       break;
@@ -592,18 +603,18 @@ inline bool ReadRequest::check_keys_available() {
     return false;
   }
   if (access_state_->can_skip_key_checks(route.routing_epoch)) return true;
-  const ReadWriteSet used =
+  const ReadWriteSet read_write_set =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
-  if (lock_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, used))
+  if (lock_wait_count_ == 0 && !read_detail::needs_atomic_view(*command, read_write_set))
     max_relevant_lock_index_ = access_state_->last_prepare_log_index();
   const ShardAccessState::AccessDecision verdict =
-      access_state_->check_access(used, route.routing_epoch, max_relevant_lock_index_);
+      access_state_->check_access(read_write_set, route.routing_epoch, max_relevant_lock_index_);
   if (verdict == ShardAccessState::AccessDecision::kAllowed) return true;
-  if (verdict == ShardAccessState::AccessDecision::kMoved ||
+  if (verdict == ShardAccessState::AccessDecision::kReroute ||
       route.routing_epoch < requests.routing.routing_epoch()) {
     on_failed(Refusal::kRetry);
-  } else if (!try_read_migrating_keys(used)) {
+  } else if (!try_read_migrating_keys(read_write_set)) {
     wait_for_available_keys();
   }
   return false;
@@ -616,21 +627,23 @@ inline bool ReadRequest::check_keys_available() {
 // The frozen keys become stale when the target shard starts serving them. To check for that, this
 // function first sends the target an empty batch of rows. If the target accepts the batch, it is
 // still receiving the keys, so the local copies are current.
-inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& used) {
-  const Ownership& own = *access_state_->ownership;
-  const auto is_moving = [&](ReadWriteSet::LockId key) { return own.keys.contains(key.unit); };
-  if (!is_blocking_command() || has_ever_blocked() || !own.is_closed ||
-      !std::ranges::all_of(used.keys, is_moving))
+inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& read_write_set) {
+  const Ownership& ownership = *access_state_->ownership;
+  const auto is_moving = [&](ReadWriteSet::LockId key) {
+    return ownership.keys.contains(key.unit);
+  };
+  if (!is_blocking_command() || has_ever_blocked() || !ownership.is_closed ||
+      !std::ranges::all_of(read_write_set.keys, is_moving))
     return false;
-  const bool is_target = own.role == Ownership::Role::kReceiving;
-  if (is_target ? route.routing_epoch > own.move : unfinished_move_id_ == own.move) {
+  const bool is_target = ownership.role == Ownership::Role::kReceiving;
+  if (is_target ? route.routing_epoch > ownership.move : unfinished_move_id_ == ownership.move) {
     read_from_disk();
     return true;
   }
   const std::optional<Move>& move = requests.routing.shard_map().move;
-  if (is_target || !move || move->number != own.move) return false;
+  if (is_target || !move || move->number != ownership.move) return false;
   const std::string step = protobuf::encode<proto::MoveStep>(
-      MoveStep{.kind = MoveStep::Kind::kRows, .move = own.move, .token = own.token});
+      MoveStep{.kind = MoveStep::Kind::kRows, .move = ownership.move, .token = ownership.token});
   pending_operation_ = PendingOperation::kMoveTargetProbe;
   route.must_forward = true;
   (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {step}}, *this);
@@ -645,13 +658,13 @@ inline void ReadRequest::wait_for_available_keys() {
   constexpr std::uint64_t kMaxWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
   if (lock_wait_count_++ == 0) lock_wait_deadline_ms_ = now_ms + kMaxWaitMs;
-  const ReadWriteSet used =
+  const ReadWriteSet read_write_set =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
                         route.database, route.scope);
-  const bool is_logged = lock_wait_count_ > 1 && read_detail::needs_atomic_view(*command, used) &&
-                         (command->flags & (kNoMulti | kScripting)) == 0 &&
-                         command->kind != CommandKind::kScan;
-  if (is_logged) {
+  const bool should_read_through_log =
+      lock_wait_count_ > 1 && read_detail::needs_atomic_view(*command, read_write_set) &&
+      (command->flags & (kNoMulti | kScripting)) == 0 && command->kind != CommandKind::kScan;
+  if (should_read_through_log) {
     pending_operation_ = PendingOperation::kReadThroughLog;
     return propose_read_through_log(*this);
   }
@@ -677,15 +690,15 @@ inline void ReadRequest::restart() {
   wait_until_readable();
 }
 
-inline Budget ReadRequest::budget_for(DiskReadKind view) const {
+inline Budget ReadRequest::budget_for(DiskReadKind read_kind) const {
   const std::uint64_t reply_bytes = requests.host.max_reply_bytes();
-  if (view != DiskReadKind::kFewLookups)
+  if (read_kind != DiskReadKind::kFewLookups)
     return {reply_bytes,
             std::max(read_detail::kMaxThreadPoolReadBytes,
                      requests.host.limits().max_steps_per_read * kWorkPerLuaInstruction)};
-  const std::uint64_t brief_bytes =
+  const std::uint64_t small_read_bytes =
       read_detail::kMaxEventLoopReadBytes + requests.host.limits().max_value_size_bytes;
-  return {std::min(reply_bytes, brief_bytes), brief_bytes, true};
+  return {std::min(reply_bytes, small_read_bytes), small_read_bytes, true};
 }
 
 // Executes the read on the store's thread pool. The read is repeated in these cases:
@@ -693,77 +706,79 @@ inline Budget ReadRequest::budget_for(DiskReadKind view) const {
 //  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this, `version` is
 //    captured before the read and compared afterwards. Scans need no such check.
 //  - The replica has left this node. The read may then have seen no data.
-inline void ReadRequest::read_from_disk(DiskReadKind view) {
+inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
   if (replica_generation() == 0) return read_remotely();
   if (access_state_ == nullptr && !check_keys_available()) return;
   if (replica_generation_at_read_ == 0) replica_generation_at_read_ = replica_generation();
   requests.record_trace_event(*this, RequestEvent::Kind::kReadDisk);
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
-  const DatabaseStorageNumbers& numbers = read_executor_.load_storage_numbers(route.group);
-  const Budget budget = budget_for(view);
-  auto work = [this, &store, view, is_scan, budget, &numbers, version = numbers.seqlock_version(),
-               times = store.expiry_check_times(route.group, requests.session.read_only),
-               uses = read_executor_.key_access_times(),
+  const DatabaseStorageNumbers& storage_numbers =
+      read_executor_.select_shard_and_get_storage_numbers(route.group);
+  const Budget budget = budget_for(read_kind);
+  auto work = [this, &store, read_kind, is_scan, budget, &storage_numbers,
+               version = storage_numbers.seqlock_version(),
+               expiry_times = store.expiry_check_times(route.group, requests.session.read_only),
+               access_times = read_executor_.key_access_times(),
                is_monitored = requests.host.control().monitor_feed.has_clients(),
                limits = requests.host.limits(),
                permissions =
                    std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
                   const OrderedMap& map) {
-    resp::Writer to = writer();
-    const std::size_t begin = to.size();
+    resp::Writer reply_writer = writer();
+    const std::size_t reply_start = reply_writer.size();
     const std::vector<std::string_view> words(args.begin(), args.end());
     ReadScratch scratch;
-    const BudgetedMap limited(map, budget.max_work_units);
-    ReadCall call{
-        limited, words, route.slot, scratch,
-        ExpiryCheckTimes{times.applied_time_ms, times.leader_time_ms, has_shard_clock_advanced_}};
-    ScriptCallRecorder called(is_monitored, script_tracking_time.has_value());
-    call.call_recorder = &called;
+    const BudgetedMap budgeted_map(map, budget.max_work_units);
+    ReadCall call{budgeted_map, words, route.slot, scratch,
+                  ExpiryCheckTimes{expiry_times.applied_time_ms, expiry_times.leader_time_ms,
+                                   has_shard_clock_advanced_}};
+    ScriptCallRecorder call_recorder(is_monitored, script_tracking_time.has_value());
+    call.call_recorder = &call_recorder;
     call.first_key_position = read_detail::first_key_position(*command);
-    call.budget = view == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
+    call.budget = read_kind == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
     call.database = route.database;
-    call.database_storage_number = numbers.storage_number(route.database);
+    call.database_storage_number = storage_numbers.storage_number(route.database);
     call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
     call.has_waited = has_ever_blocked();
-    call.key_access_times = uses;
-    call.database_storage_numbers = &numbers;
+    call.key_access_times = access_times;
+    call.database_storage_numbers = &storage_numbers;
     call.permissions = permissions;
     call.scope = route.scope;
     call.max_memory_bytes = limits.max_memory_bytes;
     call.max_steps = limits.max_steps_per_read;
-    call.reads_snapshot = view == DiskReadKind::kSnapshotScan;
+    call.reads_snapshot = read_kind == DiskReadKind::kSnapshotScan;
     call.unowned_keys = &access_state_->ownership->absent;
-    const Lookup lookup = command->read(call, to);
-    if (!is_scan && !numbers.is_unchanged_since(version)) {
-      to.cut_back(begin);
+    const Lookup lookup = command->read(call, reply_writer);
+    if (!is_scan && !storage_numbers.is_unchanged_since(version)) {
+      reply_writer.cut_back(reply_start);
       std::this_thread::yield();
-      return store.post([this, view] { read_from_disk(view); });
+      return store.post([this, read_kind] { read_from_disk(read_kind); });
     }
-    if (view == DiskReadKind::kFewLookups &&
+    if (read_kind == DiskReadKind::kFewLookups &&
         (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
-      to.cut_back(begin);
+      reply_writer.cut_back(reply_start);
       return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
     }
     if (lookup == Lookup::kExpiryPending) return store.post([this] { propose_entry_and_retry(); });
-    if (lookup == Lookup::kNotInMemory && view == DiskReadKind::kManyLookups &&
-        !limited.is_over_budget()) {
+    if (lookup == Lookup::kNotInMemory && read_kind == DiskReadKind::kManyLookups &&
+        !budgeted_map.is_over_budget()) {
       return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
     }
     if (lookup != Lookup::kFound) {
-      to.error(limited.is_over_budget() ? kv::kReadTooLarge : "ERR storage failure");
+      reply_writer.error(budgeted_map.is_over_budget() ? kv::kReadTooLarge : "ERR storage failure");
     }
-    post_disk_read_result(store, scratch, called.encode_report());
+    post_disk_read_result(store, scratch, call_recorder.encode_report());
   };
-  store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : view, std::move(work));
+  store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : read_kind, std::move(work));
 }
 
 // Returns whether the result of a disk read is still valid. If not, restarts the read.
 inline bool ReadRequest::validate_disk_read_or_restart() {
-  const PublishedAccessState& shared = requests.host.store().access_state(route.group);
+  const PublishedAccessState& published_access = requests.host.store().access_state(route.group);
   const bool is_read_outdated =
-      shared.has_changed_since(*access_state_) &&
-      read_detail::is_read_outdated(shared, *access_state_, *command,
+      published_access.has_changed_since(*access_state_) &&
+      read_detail::is_read_outdated(published_access, *access_state_, *command,
                                     std::vector<std::string_view>(args.begin(), args.end()), route);
   if (std::exchange(replica_generation_at_read_, 0) == replica_generation() && !is_read_outdated)
     return true;
@@ -797,16 +812,17 @@ inline void ReadRequest::read_remotely() {
 inline void ReadRequest::handle_remote_reply(std::string_view answer) {
   if (requests.has_earlier_queued_request(*this))
     return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
-  RemoteReply taken;
-  if (!protobuf::decode<proto::RemoteReply>(answer, taken)) return on_failed(Refusal::kNotLeader);
-  if (!taken.reply.empty()) {
-    reply = std::move(taken.reply);
-    script_call_report_ = std::move(taken.called);
+  RemoteReply remote_reply;
+  if (!protobuf::decode<proto::RemoteReply>(answer, remote_reply))
+    return on_failed(Refusal::kNotLeader);
+  if (!remote_reply.reply.empty()) {
+    reply = std::move(remote_reply.reply);
+    script_call_report_ = std::move(remote_reply.called);
     return finish_or_block();
   }
-  if (!is_blocking_command() || !has_valid_arity(*command, taken.args.size()))
+  if (!is_blocking_command() || !has_valid_arity(*command, remote_reply.args.size()))
     return on_failed(Refusal::kNotLeader);
-  args = std::move(taken.args);
+  args = std::move(remote_reply.args);
   block_on_empty_result();
 }
 
@@ -840,10 +856,11 @@ inline void ReadRequest::on_finish() {
 // false if nothing was proposed.
 inline bool ReadRequest::maybe_start_tracking_deletions() {
   if (!reply.starts_with('*') || clock_advance_count_ >= kMaxClockAdvances) return false;
-  const auto is_unsure = [](const WatchedKey& watched) {
+  const auto needs_deletion_tracking = [](const WatchedKey& watched) {
     return !watched.token.is_present && watched.token.watch_index == Index{};
   };
-  if (std::ranges::none_of(parse_watch_tokens_reply(args, reply), is_unsure)) return false;
+  if (std::ranges::none_of(parse_watch_tokens_reply(args, reply), needs_deletion_tracking))
+    return false;
   reply.clear();
   propose_entry_and_retry(OperationType::kTrackRemovals);
   return true;

@@ -52,8 +52,9 @@ struct Route {
   template <class Test>
   [[nodiscard]] bool any_group_matches(Test test) const {
     if (group_mask == 0) return test(group);
-    for (std::uint64_t left = group_mask; left != 0; left &= left - 1) {
-      if (test(GroupId{static_cast<std::uint64_t>(std::countr_zero(left))})) return true;
+    for (std::uint64_t remaining_mask = group_mask; remaining_mask != 0;
+         remaining_mask &= remaining_mask - 1) {
+      if (test(GroupId{static_cast<std::uint64_t>(std::countr_zero(remaining_mask))})) return true;
     }
     return false;
   }

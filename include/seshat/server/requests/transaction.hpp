@@ -77,8 +77,8 @@ class TransactionRequest final : public ReplicatedRequest {
     if (outcome.kind == Outcome::Kind::kReply) {
       build_exec_reply(outcome.reply);
     } else {
-      resp::Writer to = writer();
-      kv::reply_outcome(outcome, command, to, requests.host.limits());
+      resp::Writer reply_writer = writer();
+      kv::reply_outcome(outcome, command, reply_writer, requests.host.limits());
     }
     requests.finish(*this);
   }
@@ -114,11 +114,11 @@ class TransactionRequest final : public ReplicatedRequest {
     std::size_t local_bytes = 0;
     for (const auto& [queued, words] : commands_) {
       const std::size_t begin = reply.size();
-      resp::Writer to = writer();
+      resp::Writer reply_writer = writer();
       if (queued->accesses_keys()) {
-        kv::reply_resp3(take_first_reply(replies), queued, to);
+        kv::reply_resp3(take_first_reply(replies), queued, reply_writer);
       } else if (local_bytes > kMaxLocalCommandReplyBytes) {
-        to.error("ERR transaction too large: this command was not run");
+        reply_writer.error("ERR transaction too large: this command was not run");
       } else {
         run_local_command(*queued, words);
         local_bytes += reply.size() - begin;
@@ -200,19 +200,20 @@ class TransactionExecutor {
     TransactionQueue transaction = std::exchange(session.transaction, {});
     const std::optional<Route> to = requests_.route_or_reply_error(transaction);
     if (!to) return;
-    const std::string denied = permission_error_for(transaction);
-    if (!denied.empty()) return requests_.reply_error(denied);
+    const std::string permission_error = permission_error_for(transaction);
+    if (!permission_error.empty()) return requests_.reply_error(permission_error);
     const auto accesses_keys = [](const auto& queued) { return queued.command->accesses_keys(); };
     const bool needs_entry = !transaction.watched_keys().empty() ||
                              std::ranges::any_of(transaction.commands(), accesses_keys);
-    std::vector<std::string> numbers;
-    Operation operation = build_log_operation(transaction, *to, numbers);
+    std::vector<std::string> number_texts;
+    Operation operation = build_log_operation(transaction, *to, number_texts);
     if (needs_entry && !requests_.require_lua_on_all_nodes(operation.type)) return;
     const std::size_t size_bytes = transaction.queued_commands_bytes();
     const std::size_t memory_bytes = transaction.memory_bytes();
-    const std::size_t values = max_values_in_replies(transaction);  // must precede take_commands()
-    auto& request =
-        requests_.add<TransactionRequest>(&exec, size_bytes, values, transaction.take_commands());
+    const std::size_t value_count =
+        max_values_in_replies(transaction);  // must precede take_commands()
+    auto& request = requests_.add<TransactionRequest>(&exec, size_bytes, value_count,
+                                                      transaction.take_commands());
     requests_.replies.set_memory_usage(request, memory_bytes);
     request.route = *to;
     if (!needs_entry) return request.finish_with_outcome({Outcome::Kind::kReply, 0, {}});
@@ -237,8 +238,8 @@ class TransactionExecutor {
     }
     TransactionQueue script;
     script.queue_command(command, args);
-    std::vector<std::string> numbers;
-    Operation operation = build_log_operation(script, to, numbers);
+    std::vector<std::string> number_texts;
+    Operation operation = build_log_operation(script, to, number_texts);
     if (!requests_.require_lua_on_all_nodes(operation.type)) return;
     auto& request = requests_.add<WriteRequest>(&command, script.queued_commands_bytes(), 1);
     request.route = to;
@@ -264,10 +265,10 @@ class TransactionExecutor {
     }
     return {};
   }
-  // Builds the Raft log operation for a transaction. `numbers` receives the text of numeric
-  // arguments. The result points into `transaction` and `numbers`, so both must outlive it.
+  // Builds the Raft log operation for a transaction. `number_texts` receives the text of numeric
+  // arguments. The result points into `transaction` and `number_texts`, so both must outlive it.
   [[nodiscard]] Operation build_log_operation(const TransactionQueue& transaction, const Route& to,
-                                              std::vector<std::string>& numbers) const {
+                                              std::vector<std::string>& number_texts) const {
     const kv::Limits& limits = requests_.host.limits();
     std::vector<CommandInDatabase> commands;
     std::uint32_t database = requests_.session.database;
@@ -294,21 +295,21 @@ class TransactionExecutor {
       operation.tracks_keys = requests_.session.tracking.should_track_read_keys() &&
                               requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
     }
-    operation.arguments = encode_transaction(transaction.watched_keys(), commands, numbers);
+    operation.arguments = encode_transaction(transaction.watched_keys(), commands, number_texts);
     return operation;
   }
   // Returns how many stored values the replies may contain. Stops counting when these values would
   // fill the reply queue.
   [[nodiscard]] std::size_t max_values_in_replies(const TransactionQueue& transaction) const {
-    const std::size_t enough =
+    const std::size_t max_values =
         InFlightRequests::Replies::kMaxReservedBytes / requests_.estimated_value_bytes() + 1;
-    std::size_t values = 0;
+    std::size_t value_count = 0;
     for (const auto& [command, words] : transaction.commands()) {
-      if (values >= enough) break;
+      if (value_count >= max_values) break;
       const std::vector<std::string_view> args(words.begin(), words.end());
-      values += max_values_in_reply(*command, args);
+      value_count += max_values_in_reply(*command, args);
     }
-    return values;
+    return value_count;
   }
 
   InFlightRequests& requests_;

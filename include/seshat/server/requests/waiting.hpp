@@ -45,9 +45,9 @@ class BlockingRequest final : public Type, private BlockedRequest {
     AwaitedKeys awaited{route.group, route.database, keys_to_block_on(*command, words)};
     if (wait_ms != 0) awaited.deadline_ms = requests.host.control().now_ms() + wait_ms;
     awaited.takes_elements = !this->is_read();
-    awaited.consumer_group = command->group;
+    awaited.competition_label = command->group;
     if (command->consumer_group_of != nullptr)
-      awaited.consumer_group += command->consumer_group_of(words);
+      awaited.competition_label += command->consumer_group_of(words);
     if (pushes_to_destination(*command)) awaited.destination = words[2];
     blocked_client_id_ = blocked_clients().add(*this, std::move(awaited));
     requests.blocking_request = this;
@@ -131,9 +131,9 @@ class BlockingRequest final : public Type, private BlockedRequest {
   }
   [[nodiscard]] std::uint64_t client_id() const override { return requests.session.id; }
   [[nodiscard]] bool must_redirect() const override {
-    const bool reads_here = this->is_read() && requests.session.read_only &&
-                            requests.host.store().replica_generation(route.group) != 0;
-    return !reads_here && !route.must_forward &&
+    const bool can_read_locally = this->is_read() && requests.session.read_only &&
+                                  requests.host.store().replica_generation(route.group) != 0;
+    return !can_read_locally && !route.must_forward &&
            requests.host.store().would_redirect_write(route.group,
                                                       requests.session.is_cluster_aware);
   }

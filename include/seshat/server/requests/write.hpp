@@ -44,19 +44,19 @@ class ReplicatedRequest : public Request {
   // Proposes `operation` to the shards of the route. This object may be deleted before the call
   // returns.
   void propose(Operation operation) {
-    InFlightRequests& all = requests;
+    InFlightRequests& in_flight = requests;
     const GroupId group = route.group;
 
-    if ((route.routing_epoch != 0 || !all.routing.is_unsharded_cluster()) &&
+    if ((route.routing_epoch != 0 || !in_flight.routing.is_unsharded_cluster()) &&
         !try_keep_pipeline_order(operation))
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
     maybe_save_for_retry(operation);
     if (route.group_mask != 0)
-      return all.host.store().propose_multi_shard(operation, retry_wait_ms(), *this);
-    const WriteTicket mark_of_entry = all.host.store().propose(group, std::move(operation), *this);
-    if (mark_of_entry.was_refused()) return;
-    write_ticket = mark_of_entry;
-    all.record_last_write(group, mark_of_entry);
+      return in_flight.host.store().propose_multi_shard(operation, retry_wait_ms(), *this);
+    const WriteTicket ticket = in_flight.host.store().propose(group, std::move(operation), *this);
+    if (ticket.was_refused()) return;
+    write_ticket = ticket;
+    in_flight.record_last_write(group, ticket);
   }
 
   // ---- Request
@@ -250,8 +250,8 @@ class WriteRequest : public ReplicatedRequest {
       // The first master deletes the library in all shards, so the others no longer find it.
       writer().simple_string("OK");
     } else {
-      resp::Writer to = writer();
-      kv::reply_outcome(outcome, command, to, requests.host.limits());
+      resp::Writer reply_writer = writer();
+      kv::reply_outcome(outcome, command, reply_writer, requests.host.limits());
     }
     requests.finish(*this);
   }
@@ -269,17 +269,18 @@ class WriteExecutor {
   void run(const Command& command, Args args, const Route& to) {
     Operation operation = kv::operation_of(command, args, requests_.host.limits(), to.database);
     const std::size_t args_bytes = TransactionQueue::command_size_bytes(args);
-    const std::size_t values = max_values_in_reply(command, args);
+    const std::size_t value_count = max_values_in_reply(command, args);
     if (const std::optional<std::uint64_t> wait_ms =
             blocking_timeout_ms(requests_, command, args)) {
-      auto& request = requests_.add<BlockingRequest<WriteRequest>>(&command, args_bytes, values);
+      auto& request =
+          requests_.add<BlockingRequest<WriteRequest>>(&command, args_bytes, value_count);
       request.route = to;
       request.args.assign(args.begin(), args.end());
       request.register_awaited_keys(*wait_ms);
       if (can_block_without_log_entry(request)) return request.block_on_keys();
       request.propose(std::move(operation));
     } else {
-      auto& request = requests_.add<WriteRequest>(&command, args_bytes, values);
+      auto& request = requests_.add<WriteRequest>(&command, args_bytes, value_count);
       request.route = to;
       requests_.hold_invalidations_behind(request);
       request.propose(std::move(operation));
@@ -295,10 +296,11 @@ class WriteExecutor {
     ReplicatedStore& store = requests_.host.store();
     const GroupId group = request.route.group;
     // Ask the store to report when a key gains elements. These reports wake blocked clients.
-    const bool is_reported = store.key_change_tracker().start_tracking_ready_keys(group);
+    const bool is_tracking_ready_keys = store.key_change_tracker().start_tracking_ready_keys(group);
     const std::vector<std::string_view> words(request.args.begin(), request.args.end());
     return request.command->consumer_group_of == nullptr &&  // XREADGROUP fails on absent keys
-           is_reported && store.can_read_now(group, requests_.last_write_ticket(group), false) &&
+           is_tracking_ready_keys &&
+           store.can_read_now(group, requests_.last_write_ticket(group), false) &&
            read_executor_.are_keys_absent(request.route, keys_to_block_on(*request.command, words));
   }
   // If the command may add elements, wakes the clients that are blocked on its keys. String

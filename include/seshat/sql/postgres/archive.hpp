@@ -90,7 +90,7 @@ class WalArchiver {
     std::uint64_t next = parse_uint_or_zero(folder->read_file_or_empty("next-piece"));
     const bool has_gap =
         (next != 0 || next_piece_to_archive_ != 0) && next < view.wal_metadata.first;
-    std::string end;
+    std::string end_position_text;
     WalFiles files(*folder, "");
     for (next = std::max(next, view.wal_metadata.first); next < view.wal_metadata.next;) {
       const auto pieces = group_.read_wal(next);
@@ -100,14 +100,15 @@ class WalArchiver {
         if (Result<void> written = files.write(piece); !written) return written;
       }
       next += pieces->size();
-      end = std::to_string(pieces->back().timeline) + " " + format_lsn(pieces->back().end_lsn());
+      end_position_text =
+          std::to_string(pieces->back().timeline) + " " + format_lsn(pieces->back().end_lsn());
     }
     Result<void> done = files.sync_and_close_segment();
     if (done)
       done =
           folder->write_file_atomically("next-piece", std::to_string(next), Directory::Sync::kYes);
-    if (done && !end.empty())
-      done = folder->write_file_atomically("end", end, Directory::Sync::kNo);
+    if (done && !end_position_text.empty())
+      done = folder->write_file_atomically("end", end_position_text, Directory::Sync::kNo);
     if (done) next_piece_to_archive_ = next;
     if (done && has_gap) {
       ++wal_gap_count_;

@@ -78,8 +78,9 @@ class WalArchiveReader {
   [[nodiscard]] std::set<std::string> damaged_files(Lsn begin, Lsn end);
 
   [[nodiscard]] std::uint32_t timeline_at(Lsn position) const {
-    const auto found = std::ranges::find_if(
-        timeline_switch_points_, [&](const auto& fork) { return position < fork.second; });
+    const auto found = std::ranges::find_if(timeline_switch_points_, [&](const auto& switch_point) {
+      return position < switch_point.second;
+    });
     return found == timeline_switch_points_.end() ? latest_timeline_ : found->first;
   }
   // Returns the name of the WAL file that contains `position`.
@@ -149,7 +150,7 @@ class WalArchiveReader {
 // common one wins. These files have no checksum that could identify a damaged copy.
 inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::string>& folders) {
   WalArchiveReader wal;
-  std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> histories;
+  std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> history_votes;
   std::set<std::uint32_t> timelines;
   for (const std::string& folder : folders) {
     const std::string end = read_file_or_empty(folder + "/end");
@@ -164,20 +165,20 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
         wal.segment_start_lsns_.insert(*start);
         timelines.insert(timeline);
       }
-      const TimelineSwitchPoints forks =
+      const TimelineSwitchPoints switch_points =
           name == history_file_name(timeline)
               ? parse_timeline_history(read_file_or_empty(backup::join_path(folder, name)))
               : TimelineSwitchPoints();
-      if (!forks.empty()) ++histories[timeline][forks];
+      if (!switch_points.empty()) ++history_votes[timeline][switch_points];
     }
     wal.source_folders_.push_back({folder});
   }
   wal.source_folders_.push_back({});
   if (!timelines.empty()) wal.latest_timeline_ = *timelines.begin();
-  if (histories.empty()) return wal;
-  wal.latest_timeline_ = histories.rbegin()->first;
+  if (history_votes.empty()) return wal;
+  wal.latest_timeline_ = history_votes.rbegin()->first;
   wal.timeline_switch_points_ =
-      std::ranges::max_element(histories.rbegin()->second, {}, [](const auto& each) {
+      std::ranges::max_element(history_votes.rbegin()->second, {}, [](const auto& each) {
         return each.second;
       })->first;
   return wal;
@@ -207,13 +208,13 @@ inline std::string_view WalArchiveReader::read_page(SourceFolder& source, Lsn po
 
 inline bool WalArchiveReader::has_valid_page_header(std::string_view page, Lsn at) const {
   constexpr std::uint64_t kLongHeaderFlag = 2;
-  const bool is_first = at % kWalSegmentBytes == 0;
-  if (is_first &&
+  const bool is_first_page = at % kWalSegmentBytes == 0;
+  if (is_first_page &&
       (read_uint(page, 32, 4) != kWalSegmentBytes || read_uint(page, 36, 4) != kWalPageBytes))
     return false;
   return read_uint(page, 8, 8) == at && read_uint(page, 4, 4) == timeline_at(at) &&
          read_uint(page, 2, 2) < 16 &&
-         ((read_uint(page, 2, 2) & kLongHeaderFlag) != 0) == is_first &&
+         ((read_uint(page, 2, 2) & kLongHeaderFlag) != 0) == is_first_page &&
          (page_magic_ == 0 || read_uint(page, 0, 2) == page_magic_);
 }
 
@@ -229,26 +230,27 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::read_record_fro
   std::string head;
   std::uint32_t checksum = 0;
   Lsn at = position;
-  for (std::uint64_t done = 0; done < length;) {
+  for (std::uint64_t bytes_read = 0; bytes_read < length;) {
     std::string_view bytes = read_page(source, at);
     if (at % kWalPageBytes == 0) {
       const std::uint64_t flags = read_uint(bytes, 2, 2);
       if (!has_valid_page_header(bytes, at)) return std::nullopt;
-      if (done != 0 && (flags & (kAbortedRecordFlag | kContinuationFlag)) == kAbortedRecordFlag)
+      if (bytes_read != 0 &&
+          (flags & (kAbortedRecordFlag | kContinuationFlag)) == kAbortedRecordFlag)
         return Record{skip_page_header(position), at};
-      if (((flags & kContinuationFlag) != 0) != (done != 0) ||
-          (done != 0 && read_uint(bytes, 16, 4) != length - done))
+      if (((flags & kContinuationFlag) != 0) != (bytes_read != 0) ||
+          (bytes_read != 0 && read_uint(bytes, 16, 4) != length - bytes_read))
         return std::nullopt;
       at = skip_page_header(at);
     }
-    bytes = bytes.substr(at % kWalPageBytes, length - done);
+    bytes = bytes.substr(at % kWalPageBytes, length - bytes_read);
     head += bytes.substr(0, kRecordBytesToParse - head.size());
-    checksum =
-        crc32c(bytes.substr(done < kRecordHeaderBytes
-                                ? std::min<std::size_t>(kRecordHeaderBytes - done, bytes.size())
-                                : 0),
-               checksum);
-    done += bytes.size();
+    checksum = crc32c(
+        bytes.substr(bytes_read < kRecordHeaderBytes
+                         ? std::min<std::size_t>(kRecordHeaderBytes - bytes_read, bytes.size())
+                         : 0),
+        checksum);
+    bytes_read += bytes.size();
     at += bytes.size();
   }
   if (crc32c(std::string_view(head).substr(0, 20), checksum) != read_uint(head, 20, 4))
@@ -304,11 +306,11 @@ inline std::optional<WalArchiveReader::Record> WalArchiveReader::find_record_aft
       if (archive_end_position_.second != 0 && at >= archive_end_position_.second)
         return std::nullopt;
       const std::string_view bytes = read_page(source_folders_.back(), at);
-      const std::size_t used = bytes.find_first_not_of('\0');
-      if (used == bytes.npos) continue;
+      const std::size_t first_nonzero_offset = bytes.find_first_not_of('\0');
+      if (first_nonzero_offset == bytes.npos) continue;
       const Lsn first = has_valid_page_header(bytes, at)
                             ? align_up(wal_record_end_lsn(at, read_uint(bytes, 16, 4)))
-                            : at + used / 8 * 8;
+                            : at + first_nonzero_offset / 8 * 8;
       if (first <= position || first >= at + kWalPageBytes) continue;
       if (const std::optional<Record> record = read_record(first)) return record;
     }
@@ -336,9 +338,9 @@ inline std::string WalArchiveReader::assemble_segment(Lsn start) {
   for (Lsn at = start; at < start + kWalSegmentBytes; at = start + bytes.size()) {
     const auto next = source_index_by_start_lsn_.upper_bound(at);
     Lsn end = next == source_index_by_start_lsn_.end() ? at + kWalPageBytes : next->first;
-    if (const auto fork = timeline_switch_points_.find(timeline_at(at));
-        fork != timeline_switch_points_.end())
-      end = std::min(end, fork->second);
+    if (const auto switch_point = timeline_switch_points_.find(timeline_at(at));
+        switch_point != timeline_switch_points_.end())
+      end = std::min(end, switch_point->second);
     bytes += read_page(source_folders_[std::prev(next)->second], at)
                  .substr(at % kWalPageBytes, end - at);
   }
@@ -351,10 +353,11 @@ inline std::set<std::string> WalArchiveReader::damaged_files(Lsn begin, Lsn end)
   for (Lsn at = begin; at < end && source_folders_.size() > 2;) {
     if (good_segment.empty() || at % kWalSegmentBytes == 0)
       good_segment = assemble_segment(at - at % kWalSegmentBytes);
-    const auto fork = timeline_switch_points_.find(timeline_at(at));
-    const Lsn size = std::min({end, align_up(at + 1, kWalPageBytes),
-                               fork == timeline_switch_points_.end() ? end : fork->second}) -
-                     at;
+    const auto switch_point = timeline_switch_points_.find(timeline_at(at));
+    const Lsn size =
+        std::min({end, align_up(at + 1, kWalPageBytes),
+                  switch_point == timeline_switch_points_.end() ? end : switch_point->second}) -
+        at;
     const std::string_view expected =
         std::string_view(good_segment).substr(at % kWalSegmentBytes, size);
     for (SourceFolder& source : std::span(source_folders_).first(source_folders_.size() - 1)) {

@@ -44,9 +44,9 @@ class BaseBackup {
   // Starts a backup of the primary. `name` must be unique among backups, and consist of letters and
   // digits.
   [[nodiscard]] static Result<std::unique_ptr<BaseBackup>> begin(const PostgresHome& home,
-                                                                 const std::string& bin,
+                                                                 const std::string& bin_dir,
                                                                  const std::string& name,
-                                                                 const std::string& history) {
+                                                                 const std::string& history_id) {
     auto primary = Connection::open(home, {UnixSocketPort::kPrimary});
     if (!primary) return primary.error();
     const auto slot = (*primary)->query_row(
@@ -55,19 +55,19 @@ class BaseBackup {
             name + "', true, true)",
         2);
     if (!slot) return slot.error();
-    std::array<int, 2> ends{};
-    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
+    std::array<int, 2> socket_fds{};
+    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return error_from_errno("no backup can begin");
-    auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(ends[0]));
-    const FileHandle child_socket(ends[1]);
+    auto backup = std::make_unique<BaseBackup>(*std::move(primary), FileHandle(socket_fds[0]));
+    const FileHandle child_socket(socket_fds[1]);
     backup->timeline_ = static_cast<std::uint32_t>(parse_hex_prefix((*slot)[1].substr(0, 8)));
     backup->next_segment_start_lsn_ = parse_lsn((*slot)[0]) / kWalSegmentBytes * kWalSegmentBytes;
     backup->set_pending_output(backup::encode_tar_member(
         backup::kWalOriginFileName,
-        history + " " + format_lsn(backup->next_segment_start_lsn_) + "\n"));
+        history_id + " " + format_lsn(backup->next_segment_start_lsn_) + "\n"));
     backup->pg_basebackup_.emplace(
         home, Subprocess::Options{
-                  {bin + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
+                  {bin_dir + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
                    "--no-manifest", "--checkpoint=fast", "--host=" + home.path_for_subprocess(),
                    "--port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)),
                    "--username=" + std::string(kSuperuserName)},
@@ -83,33 +83,34 @@ class BaseBackup {
   // end of each. Between the parts, call pause_outbox_and_mark_end() and resume_outbox().
   [[nodiscard]] Result<std::string> read_next_chunk() {
     constexpr std::size_t kChunkBytes = 1 << 20;
-    Result<void> taken;
-    if (pending_output_.empty() && pg_basebackup_) taken = read_tar_stream(kChunkBytes);
-    if (pending_output_.empty() && taken) taken = read_next_wal_segment();
-    if (!taken) return taken.error();
-    std::string piece = pending_output_.substr(output_read_offset_, kChunkBytes);
-    output_read_offset_ += piece.size();
+    Result<void> refilled;
+    if (pending_output_.empty() && pg_basebackup_) refilled = read_tar_stream(kChunkBytes);
+    if (pending_output_.empty() && refilled) refilled = read_next_wal_segment();
+    if (!refilled) return refilled.error();
+    std::string chunk = pending_output_.substr(output_read_offset_, kChunkBytes);
+    output_read_offset_ += chunk.size();
     if (output_read_offset_ == pending_output_.size()) set_pending_output({});
-    return piece;
+    return chunk;
   }
 
   // Pauses the outbox, and records the current WAL position as the end of the backup. Then waits
   // until the WAL up to that position is in the Raft log.
   [[nodiscard]] Result<void> pause_outbox_and_mark_end(const PostgresHome& home) {
-    auto paused =
+    auto pause_connection =
         Connection::open(home, {UnixSocketPort::kPrimary, std::string(kRedisPseudoDatabase)});
-    if (!paused) return paused.error();
-    outbox_pause_connection_ = *std::move(paused);
-    const auto now = primary_connection_->query_row("SELECT pg_current_wal_insert_lsn()");
-    if (!now) return now.error();
-    end_lsn_ = parse_lsn(now->front());
+    if (!pause_connection) return pause_connection.error();
+    outbox_pause_connection_ = *std::move(pause_connection);
+    const auto insert_lsn_row =
+        primary_connection_->query_row("SELECT pg_current_wal_insert_lsn()");
+    if (!insert_lsn_row) return insert_lsn_row.error();
+    end_lsn_ = parse_lsn(insert_lsn_row->front());
     return primary_connection_->await_wal_in_raft_log();
   }
   // Resumes the outbox after pause_outbox_and_mark_end(). The pause lasts only while a connection
   // to the primary stays open, so this fails if that connection has broken.
   [[nodiscard]] Result<void> resume_outbox() {
-    const std::unique_ptr<Connection> paused = std::move(outbox_pause_connection_);
-    return paused ? paused->execute("") : Error{"this backup has not paused"};
+    const std::unique_ptr<Connection> pause_connection = std::move(outbox_pause_connection_);
+    return pause_connection ? pause_connection->execute("") : Error{"this backup has not paused"};
   }
   [[nodiscard]] bool is_complete() const {
     return end_lsn_ && next_segment_start_lsn_ >= *end_lsn_ && pending_output_.empty();

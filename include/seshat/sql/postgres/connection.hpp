@@ -62,14 +62,14 @@ inline constexpr std::string_view kSuperuserName = "seshat_admin";
 [[nodiscard]] inline std::vector<std::string> decode_hex_words(
     std::span<const std::string_view> words) {
   const auto digit = [](char c) { return c <= '9' ? c - '0' : c - 'a' + 10; };
-  std::vector<std::string> all;
+  std::vector<std::string> decoded_words;
   for (const std::string_view word : words) {
-    std::string& bytes = all.emplace_back();
+    std::string& bytes = decoded_words.emplace_back();
     for (std::size_t i = 1; i + 1 < word.size(); i += 2) {
       bytes += static_cast<char>(digit(word[i]) * 16 + digit(word[i + 1]));
     }
   }
-  return all;
+  return decoded_words;
 }
 
 // Parses a column value as a number. Returns 0 for NULL, or for text that is not a number.
@@ -126,10 +126,9 @@ class Connection {
   };
 
   // Connects as the superuser. Overrides any session defaults that the database's owner has set.
-  // `code` receives the SQLSTATE if the server refuses.
-  [[nodiscard]] static Result<std::unique_ptr<Connection>> open(const PostgresHome& home,
-                                                                const Options& options,
-                                                                std::string* code = nullptr) {
+  // `sqlstate_out` receives the SQLSTATE if the server refuses.
+  [[nodiscard]] static Result<std::unique_ptr<Connection>> open(
+      const PostgresHome& home, const Options& options, std::string* sqlstate_out = nullptr) {
     Result<std::shared_ptr<Socket>> socket = home.connect(options.port);
     if (!socket) return socket.error();
     auto connection = std::make_unique<Connection>(*std::move(socket));
@@ -154,7 +153,7 @@ class Connection {
     constexpr std::chrono::seconds kHandshakeTimeout{15};
     connection->socket().set_timeout(kHandshakeTimeout);
     Result<Rows> begun = connection->send_and_read_rows(pgwire::encode_startup_message(parameters));
-    if (code != nullptr) *code = connection->sqlstate();
+    if (sqlstate_out != nullptr) *sqlstate_out = connection->sqlstate();
     if (begun && options.major_version != 0) {
       begun = connection->query(
           "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source = 'database'");

@@ -113,7 +113,7 @@ class DataDirectoryBuilder {
           made ? run_program("initdb", {"--sync-only", pgdata_option()}) : made;
       return synced ? Result<Lsn>(0) : synced.error();
     }
-    if (Result<void> reached = connect_to_source(); !reached) return reached.error();
+    if (Result<void> connected = connect_to_source(); !connected) return connected.error();
     Result<Lsn> copied =
         method == CopyMethod::kRewind ? rewind_data_directory() : clone_with_basebackup();
     if (!copied && method == CopyMethod::kRewind && !is_cancelled_ &&
@@ -247,11 +247,11 @@ class DataDirectoryBuilder {
           !done)
         return done;
     }
-    const auto is_replica = source_connection_->query_row("SELECT pg_is_in_recovery()");
-    const bool is_same =
-        is_replica && is_replica->front() == "t" &&
+    const auto in_recovery_row = source_connection_->query_row("SELECT pg_is_in_recovery()");
+    const bool is_source_unchanged =
+        in_recovery_row && in_recovery_row->front() == "t" &&
         environment_.group.view().wal_metadata.current_timeline() == copy_plan_.timeline;
-    return is_same ? Result<void>() : Error{"the primary has changed"};
+    return is_source_unchanged ? Result<void>() : Error{"the primary has changed"};
   }
 
   [[nodiscard]] Result<void> ensure_disk_space() {
@@ -312,12 +312,13 @@ class DataDirectoryBuilder {
       done = run_program("pg_rewind", {"--target-pgdata=" + home_.path_for_subprocess("next"),
                                        "--source-server=" + source_conninfo()});
     if (!done) return done.error();
-    const Lsn first = read_recovery_start_lsn();
+    const Lsn recovery_start_lsn = read_recovery_start_lsn();
     const bool has_history =
         home_.contains("next/pg_wal/" + history_file_name(copy_plan_.timeline.number));
-    if (first == 0 || !has_history ||
+    if (recovery_start_lsn == 0 || !has_history ||
         !WalFiles(home_, "next/pg_wal/")
-             .has_all_segments(copy_plan_.timeline.number, first, source_lsn_at_copy_start_)) {
+             .has_all_segments(copy_plan_.timeline.number, recovery_start_lsn,
+                               source_lsn_at_copy_start_)) {
       return Error{"the primary does not have the WAL since the fork any more (wal_keep_size)"};
     }
     return source_lsn_at_copy_start_;

@@ -43,29 +43,31 @@ namespace seshat::postgres {
   if (!found) return found.error();
   if (found->empty()) return std::unique_ptr<Connection>();
   const std::string& name = found->front().at(0);
-  const auto failure = [&](const Error& error) {
+  const auto open_error = [&](const Error& error) {
     return Error{"the database " + name + " can't be opened: " + error.text};
   };
-  const auto allow = [&](const char* how) {
+  const auto set_allow_connections = [&](const char* value) {
     return found->front().at(1) == "t" ? Result<void>()
                                        : control.execute("ALTER DATABASE " + quote_sql(name, '"') +
-                                                         " ALLOW_CONNECTIONS " + how);
+                                                         " ALLOW_CONNECTIONS " + value);
   };
-  if (Result<void> allowed = allow("true"); !allowed) return failure(allowed.error());
+  if (Result<void> allowed = set_allow_connections("true"); !allowed)
+    return open_error(allowed.error());
   auto opened = Connection::open(
       home, {UnixSocketPort::kLocalServer, name, false, std::chrono::seconds(15), major});
-  if (Result<void> closed = allow("false"); !closed) return failure(closed.error());
-  if (!opened) return failure(opened.error());
+  if (Result<void> disallowed = set_allow_connections("false"); !disallowed)
+    return open_error(disallowed.error());
+  if (!opened) return open_error(opened.error());
   const auto row = (*opened)->query_row(std::string(kSchemaVersionQuery) + ", seshat.origin()", 2);
-  if (!row) return failure(row.error());
-  if (parse_uint_or_zero((*row)[1]) != oid) return failure({"it was renamed"});
+  if (!row) return open_error(row.error());
+  if (parse_uint_or_zero((*row)[1]) != oid) return open_error({"it was renamed"});
   const std::uint64_t version = parse_uint_or_zero((*row)[0]);
   if (version > kSchemaVersion)
-    return failure({"a newer version of seshat has upgraded it: use that version"});
+    return open_error({"a newer version of seshat has upgraded it: use that version"});
   const Result<void> done = (*opened)->execute(
       "SET LOCAL synchronous_commit = local; " +
       (version < kSchemaVersion ? schema_upgrade_sql(version) : std::string(kAdjustPrivilegesSql)));
-  if (!done) return failure(done.error());
+  if (!done) return open_error(done.error());
   (*opened)->socket().set_timeout({});
   return opened;
 }

@@ -48,11 +48,11 @@ class ScopedFilesystemUser {
   // system calls, because the C library would change the groups of all threads.
   static OsAccount switch_account(OsAccount account) {
 #ifdef __linux__
-    const int error = errno;
+    const int saved_errno = errno;
     ::syscall(SYS_setgroups, 0, nullptr);
     account.group = static_cast<gid_t>(::syscall(SYS_setfsgid, account.group));
     account.user = static_cast<uid_t>(::syscall(SYS_setfsuid, account.user));
-    errno = error;
+    errno = saved_errno;
 #endif
     return account;
   }
@@ -182,9 +182,9 @@ class Directory {
   [[nodiscard]] Result<void> write_file_atomically(const std::string& file,
                                                    std::string_view contents, Sync sync,
                                                    std::size_t size_bytes = 0) const {
-    const std::string partial = file + ".new";
-    remove_all(partial);
-    const FileHandle out = open_file(partial, O_WRONLY | O_CREAT | O_EXCL);
+    const std::string temporary_name = file + ".new";
+    remove_all(temporary_name);
+    const FileHandle out = open_file(temporary_name, O_WRONLY | O_CREAT | O_EXCL);
     if (out.fd() < 0) return error_from_errno(absolute_path(file) + " can't be written");
     if (Result<void> done = backup::write_all(out.fd(), contents, absolute_path(file)); !done)
       return done;
@@ -192,7 +192,7 @@ class Directory {
     if (::ftruncate(out.fd(), size) != 0 || (sync == Sync::kYes && !backup::sync_file(out.fd()))) {
       return error_from_errno(absolute_path(file) + " can't be written");
     }
-    return rename(partial, file, sync);
+    return rename(temporary_name, file, sync);
   }
 
  private:

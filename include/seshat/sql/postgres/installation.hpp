@@ -63,62 +63,67 @@ namespace detail {
       .value_or(0);
 }
 
-// Returns the installation in the directory `bin`, if there is one. Parses the output of
+// Returns the installation in the directory `bin_dir`, if there is one. Parses the output of
 // `postgres --version`, such as "postgres (PostgreSQL) 15.8 (Debian 15.8-1)".
-[[nodiscard]] inline std::optional<Installation> detect_installation_in(const std::string& bin) {
-  if (::access((bin + "/postgres").c_str(), X_OK) != 0 || bin.find('\'') != std::string::npos) {
+[[nodiscard]] inline std::optional<Installation> detect_installation_in(
+    const std::string& bin_dir) {
+  if (::access((bin_dir + "/postgres").c_str(), X_OK) != 0 ||
+      bin_dir.find('\'') != std::string::npos) {
     return std::nullopt;
   }
-  FILE* program = ::popen(("'" + bin + "/postgres' --version 2>/dev/null").c_str(), "r");
+  FILE* program = ::popen(("'" + bin_dir + "/postgres' --version 2>/dev/null").c_str(), "r");
   if (program == nullptr) return std::nullopt;
   std::array<char, 256> line{};
   const std::size_t size = std::fread(line.data(), 1, line.size(), program);
   ::pclose(program);
   const std::vector<std::string_view> words = split({line.data(), size}, " \n");
   if (words.size() < 3 || parse_leading_number(words[2]) == 0) return std::nullopt;
-  return Installation{std::filesystem::absolute(bin).string(), std::string(words[2]),
+  return Installation{std::filesystem::absolute(bin_dir).string(), std::string(words[2]),
                       parse_leading_number(words[2])};
 }
 
 // Returns the directories to search for PostgreSQL: the entries of PATH, and the install locations
 // of Debian, Red Hat and Homebrew.
 [[nodiscard]] inline std::vector<std::string> candidate_bin_directories() {
-  std::vector<std::string> places;
+  std::vector<std::string> directories;
   const char* path = std::getenv("PATH");
   for (const std::string_view each : split(path != nullptr ? path : "", ":")) {
-    if (each.starts_with('/')) places.emplace_back(each);
+    if (each.starts_with('/')) directories.emplace_back(each);
   }
   for (int major = 40; major >= 10; --major) {
     for (const char* prefix :
          {"/usr/lib/postgresql/", "/usr/pgsql-", "/opt/homebrew/opt/postgresql@"}) {
-      places.push_back(prefix + std::to_string(major) + "/bin");
+      directories.push_back(prefix + std::to_string(major) + "/bin");
     }
   }
-  return places;
+  return directories;
 }
 
 // Returns whether the `postgres` binary contains the warning texts that Seshat looks for in the log
 // (sql/postgres/early_commits.hpp). A small file is accepted unchecked, because it is only a
 // wrapper for the real binary.
-[[nodiscard]] inline bool has_sync_rep_cancel_warnings(const std::string& bin) {
-  const std::string program = read_file_or_empty(bin + "/postgres");
-  const auto has = [&](std::string_view text) { return program.find(text) != std::string::npos; };
-  return program.size() < (1 << 20) || std::ranges::all_of(kSyncRepCancelWarnings, has);
+[[nodiscard]] inline bool has_sync_rep_cancel_warnings(const std::string& bin_dir) {
+  const std::string program = read_file_or_empty(bin_dir + "/postgres");
+  const auto contains = [&](std::string_view text) {
+    return program.find(text) != std::string::npos;
+  };
+  return program.size() < (1 << 20) || std::ranges::all_of(kSyncRepCancelWarnings, contains);
 }
 
 // Returns why Seshat can't use the given installation, or "" if the installation is usable. `major`
 // is the required major version, or 0 for any.
 [[nodiscard]] inline std::string unsupported_reason(const Installation& found,
                                                     std::uint32_t major) {
-  const std::string has = found.bin_dir + " has PostgreSQL " + found.version;
+  const std::string found_version_text = found.bin_dir + " has PostgreSQL " + found.version;
   const std::string advice = ", or set sql.postgres_dir to the directory with its programs";
   if (major != 0 && found.major_version != major) {
     const std::string needed = "PostgreSQL " + std::to_string(major);
-    return has + ", but the database was made with " + needed + ": install " + needed + advice;
+    return found_version_text + ", but the database was made with " + needed + ": install " +
+           needed + advice;
   }
   if (found.major_version < kMinSupportedMajorVersion) {
-    return has + ", which is too old: install " + std::to_string(kMinSupportedMajorVersion) +
-           " or newer" + advice;
+    return found_version_text + ", which is too old: install " +
+           std::to_string(kMinSupportedMajorVersion) + " or newer" + advice;
   }
   constexpr std::array kRequiredPrograms = {"initdb", "pg_basebackup", "pg_controldata",
                                             "pg_rewind", "pg_waldump"};
@@ -127,12 +132,12 @@ namespace detail {
   });
   if (missing == kRequiredPrograms.end()) {
     if (has_sync_rep_cancel_warnings(found.bin_dir)) return {};
-    return has +
+    return found_version_text +
            ", which reports cancelled commits in a way that Seshat does not know: install a "
            "version from 15 to 18" +
            advice;
   }
-  return has + ", but not its program " + *missing + ": install that" + advice;
+  return found_version_text + ", but not its program " + *missing + ": install that" + advice;
 }
 
 }  // namespace detail
@@ -142,22 +147,22 @@ namespace detail {
   return detail::parse_leading_number(read_file_or_empty(directory + "/PG_VERSION"));
 }
 
-// Finds a usable PostgreSQL in `bin` (sql.postgres_dir). If `bin` is empty, searches the usual
+// Finds a usable PostgreSQL in `bin_dir` (sql.postgres_dir). If `bin_dir` is empty, searches the usual
 // directories. `major` is the required version; 0 accepts any that is new enough.
-[[nodiscard]] inline Result<Installation> find_installation(const std::string& bin,
+[[nodiscard]] inline Result<Installation> find_installation(const std::string& bin_dir,
                                                             std::uint32_t major) {
   std::string problem;
-  for (const std::string& place :
-       bin.empty() ? detail::candidate_bin_directories() : std::vector{bin}) {
-    const std::optional<Installation> found = detail::detect_installation_in(place);
+  for (const std::string& directory :
+       bin_dir.empty() ? detail::candidate_bin_directories() : std::vector{bin_dir}) {
+    const std::optional<Installation> found = detail::detect_installation_in(directory);
     if (!found) continue;
     const std::string why = detail::unsupported_reason(*found, major);
     if (why.empty()) return *found;
     if (problem.empty()) problem = why;
   }
   if (!problem.empty()) return Error{problem};
-  if (!bin.empty())
-    return Error{"sql.postgres_dir " + bin + " has no program `postgres` that runs"};
+  if (!bin_dir.empty())
+    return Error{"sql.postgres_dir " + bin_dir + " has no program `postgres` that runs"};
   return Error{
       "PostgreSQL is not installed: install its server (scripts/deps.sh --run --with-sql does that "
       "on Debian and Ubuntu), or set sql.postgres_dir to the directory with its programs"};
@@ -173,10 +178,10 @@ namespace detail {
           .parent_path();
   const std::string major = std::to_string(installation.major_version);
   std::set<std::string> names;
-  for (const std::string& place :
+  for (const std::string& directory :
        {"../../../share/postgresql/" + major, "share/postgresql@" + major,
         std::string("share/postgresql"), std::string("share/pgsql"), std::string("share")}) {
-    for (std::filesystem::directory_iterator at(root / place / "extension", error), end;
+    for (std::filesystem::directory_iterator at(root / directory / "extension", error), end;
          !error && at != end; at.increment(error)) {
       if (at->path().extension() == ".control") names.insert(at->path().stem().string());
     }
@@ -205,8 +210,8 @@ namespace detail {
        name.empty() ? std::vector<std::string>{"postgres", "nobody"} : std::vector{name}) {
     passwd entry{};
     passwd* found = nullptr;
-    std::array<char, 4096> texts{};
-    ::getpwnam_r(each.c_str(), &entry, texts.data(), texts.size(), &found);
+    std::array<char, 4096> buffer{};
+    ::getpwnam_r(each.c_str(), &entry, buffer.data(), buffer.size(), &found);
     if (found != nullptr && entry.pw_uid != 0)
       return std::optional(OsAccount{entry.pw_uid, entry.pw_gid});
   }

@@ -112,10 +112,12 @@ struct LogLine {
                                        "logical replication launcher",
                                        "backup recovery",
                                        "If this has occurred more than once"});
-  const auto has = [&](std::string_view part) { return line.find(part) != std::string_view::npos; };
+  const auto contains = [&](std::string_view part) {
+    return line.find(part) != std::string_view::npos;
+  };
   if (line.starts_with("PANIC:")) return LogLevel::kError;
-  if (line.starts_with("FATAL:") && !has("the database system is")) return LogLevel::kWarn;
-  return std::ranges::any_of(kRoutineMessages, has) ? LogLevel::kDebug : LogLevel::kInfo;
+  if (line.starts_with("FATAL:") && !contains("the database system is")) return LogLevel::kWarn;
+  return std::ranges::any_of(kRoutineMessages, contains) ? LogLevel::kDebug : LogLevel::kInfo;
 }
 
 }  // namespace seshat::postgres

@@ -335,20 +335,20 @@ inline std::optional<std::string> Outbox::await_commands(Oid oid, Pid pid) {
       session.commit_waits[*at] = true;
   }
   worker->wakeup->wake();
-  const std::uint64_t snapshots = worker->last_requested_snapshot;
+  const std::uint64_t snapshot_count_at_call = worker->last_requested_snapshot;
   const auto is_pending = [&](const auto& each) {
     return each.second && (worker->committed_xids.contains(each.first) ||
-                           (worker->last_processed_snapshot <= snapshots &&
+                           (worker->last_processed_snapshot <= snapshot_count_at_call &&
                             worker->open_xids.contains(each.first)));
   };
   std::string warning;
-  for (std::uint64_t since_ms = clock_.now_ms();
+  for (std::uint64_t last_progress_ms = clock_.now_ms();
        warning.empty() && std::ranges::any_of(session.commit_waits, is_pending);) {
     if (is_stopping_) return std::nullopt;
     state_changed_.wait_for(lock, kPollInterval);
     for (const auto& [xid, commit_waits] : session.commit_waits)
-      since_ms = std::max(since_ms, worker->last_progress_at_ms(xid));
-    if (clock_.now_ms() < since_ms + kShardProgressTimeoutMs) continue;
+      last_progress_ms = std::max(last_progress_ms, worker->last_progress_at_ms(xid));
+    if (clock_.now_ms() < last_progress_ms + kShardProgressTimeoutMs) continue;
     warning =
         "the transaction has ended, but commands of at_commit have not run yet, because their "
         "shard takes no writes or a backup begins; they will run later";
@@ -414,10 +414,11 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid oid, Worker& worker
   unscanned_databases_.erase(oid);
   errors_by_database_.erase(oid);
   state_changed_.notify_all();
-  Result<std::set<Xid>> found = run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
-  if (!found) worker.may_have_batch_in_flight = had_batch;
-  if (!found) return found.error();
-  worker.open_xids.merge(*found);
+  Result<std::set<Xid>> pending_xids =
+      run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
+  if (!pending_xids) worker.may_have_batch_in_flight = had_batch;
+  if (!pending_xids) return pending_xids.error();
+  worker.open_xids.merge(*pending_xids);
   worker.open_xids.insert(worker.committed_xids.begin(), worker.committed_xids.end());
   while (!is_stopping_) {
     if (Result<void> done = queue_ended_transactions(lock, worker, delivery); !done) return done;

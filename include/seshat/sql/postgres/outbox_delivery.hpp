@@ -90,10 +90,10 @@ class OutboxDelivery {
   [[nodiscard]] Result<MvccSnapshot> query_mvcc_snapshot() {
     const auto row = connection_.query_row("SELECT pg_current_snapshot()");
     if (!row) return row.error();
-    const std::vector<std::string_view> numbers = split(row->front(), ":,");
-    MvccSnapshot snapshot{parse_uint_or_zero(numbers.at(1))};
-    for (std::size_t i = 2; i < numbers.size(); ++i)
-      snapshot.running_xids.insert(parse_uint_or_zero(numbers[i]));
+    const std::vector<std::string_view> fields = split(row->front(), ":,");
+    MvccSnapshot snapshot{parse_uint_or_zero(fields.at(1))};
+    for (std::size_t i = 2; i < fields.size(); ++i)
+      snapshot.running_xids.insert(parse_uint_or_zero(fields[i]));
     return snapshot;
   }
   // Appends the outbox rows of the `ended` transactions to the queues of their shards. If a
@@ -172,8 +172,8 @@ class OutboxDelivery {
     return "('{" + text + "}'::bigint[])";
   }
 
-  // Updates the target shard of each pending outbox row, and adds the row's transaction to `found`.
-  [[nodiscard]] Result<void> recompute_row_shards(std::set<Xid>& found);
+  // Updates the target shard of each pending outbox row, and adds the row's transaction to `pending_xids`.
+  [[nodiscard]] Result<void> recompute_row_shards(std::set<Xid>& pending_xids);
   // Assigns queued rows to a new batch for each idle shard, and commits that assignment.
   [[nodiscard]] Result<void> claim_batches();
   // Adds outbox rows that already have a batch number to the batches of their shards.
@@ -214,9 +214,10 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
       "SELECT x FROM pg_snapshot_xip(pg_current_snapshot()) AS x, pg_prepared_xacts "
       "WHERE x::xid = transaction AND database = current_database()");
   if (!prepared) return prepared.error();
-  std::set<Xid> found;
-  for (const Connection::Row& row : *prepared) found.insert(parse_uint_or_zero(row.at(0)));
-  if (Result<void> corrected = recompute_row_shards(found); !corrected) return corrected.error();
+  std::set<Xid> pending_xids;
+  for (const Connection::Row& row : *prepared) pending_xids.insert(parse_uint_or_zero(row.at(0)));
+  if (Result<void> corrected = recompute_row_shards(pending_xids); !corrected)
+    return corrected.error();
   const auto claimed =
       connection_.query("SELECT" + std::string(kOutboxColumnsSql) +
                         "FROM seshat.outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
@@ -226,12 +227,12 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   for (const Connection::Row& row : *claimed)
     ++pending_row_count_by_xid_[parse_uint_or_zero(row.at(4))];
   may_have_unreplicated_batch_ = !claimed->empty();
-  return found;
+  return pending_xids;
 }
 
-// Recomputes the shard of each pending row, and adds the row's transaction to `found`. A restored
+// Recomputes the shard of each pending row, and adds the row's transaction to `pending_xids`. A restored
 // cluster may have different shards than the cluster that wrote the rows.
-inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& found) {
+inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_xids) {
   std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" +
                            std::string(kOutboxColumnsSql) +
                            "FROM seshat.outbox WHERE error IS NULL; ";
@@ -240,7 +241,7 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& found) {
     if (!rows) return rows.error();
     if (rows->empty()) return connection_.execute("COMMIT");
     for (const Connection::Row& row : *rows) {
-      found.insert(parse_uint_or_zero(row.at(4)));
+      pending_xids.insert(parse_uint_or_zero(row.at(4)));
       const Result<raft::GroupId> shard =
           environment_.redis_bridge.validate_outbox_command(decode_command(row));
       if (!shard || *shard == parse_shard_id(row[0])) continue;
@@ -253,18 +254,18 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& found) {
 
 inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended) {
   if (ended.empty()) return {};
-  const auto parts = connection_.query(
+  const auto row_groups = connection_.query(
       "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
       sql_array_of(ended) +
       " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM seshat.commits WHERE "
       "xid = o.xid) NULLS FIRST, xid");
-  if (!parts) return parts.error();
-  for (const Connection::Row& row : *parts) {
-    const QueuedRows part{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
-                          parse_uint_or_zero(row.at(3)) + 1};
-    deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(part);
-    pending_row_count_by_xid_[part.xid] += part.rows;
-    unreported_progress_.queued_xid_shards.emplace_back(part.xid, parse_shard_id(row[1]));
+  if (!row_groups) return row_groups.error();
+  for (const Connection::Row& row : *row_groups) {
+    const QueuedRows queued{parse_uint_or_zero(row.at(0)), parse_uint_or_zero(row.at(2)),
+                            parse_uint_or_zero(row.at(3)) + 1};
+    deliveries_by_shard_[parse_shard_id(row[1])].queue.push_back(queued);
+    pending_row_count_by_xid_[queued.xid] += queued.rows;
+    unreported_progress_.queued_xid_shards.emplace_back(queued.xid, parse_shard_id(row[1]));
   }
   for (const Xid xid : ended) {
     if (!pending_row_count_by_xid_.contains(xid)) unreported_progress_.finished_xids.push_back(xid);
@@ -308,24 +309,24 @@ inline Result<void> OutboxDelivery::claim_batches() {
     std::uint64_t size_bytes = 0;
     while (shard.batch.empty() && !shard.queue.empty() && rows < kMaxBatchRows &&
            size_bytes < kTargetBatchBytes) {
-      QueuedRows& part = shard.queue.front();
+      QueuedRows& queued = shard.queue.front();
       const std::uint64_t count =
-          std::min({part.rows, kMaxBatchRows - rows,
-                    (kTargetBatchBytes - size_bytes) / part.largest_row_bytes + 1});
-      const std::string unclaimed_rows = pending_rows_filter_sql(part.xid, id) + "> " +
-                                         std::to_string(part.last_claimed_id) +
+          std::min({queued.rows, kMaxBatchRows - rows,
+                    (kTargetBatchBytes - size_bytes) / queued.largest_row_bytes + 1});
+      const std::string unclaimed_rows = pending_rows_filter_sql(queued.xid, id) + "> " +
+                                         std::to_string(queued.last_claimed_id) +
                                          " AND batch IS NULL";
       statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
                     std::to_string(rows) + unclaimed_rows;
-      if (count < part.rows) {
+      if (count < queued.rows) {
         statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_rows +
                       " ORDER BY id LIMIT 1 OFFSET " + std::to_string(count) + ")";
       }
       statements.append(" RETURNING").append(kOutboxColumnsSql).append("; ");
       rows += count;
-      size_bytes += count * part.largest_row_bytes;
-      part.rows -= count;
-      if (part.rows == 0) shard.queue.pop_front();
+      size_bytes += count * queued.largest_row_bytes;
+      queued.rows -= count;
+      if (queued.rows == 0) shard.queue.pop_front();
     }
   }
   if (statements.empty()) return {};
@@ -385,16 +386,16 @@ inline void OutboxDelivery::receive_reply(ShardDelivery& shard) {
   if (!shard.pending_reply.valid() ||
       shard.pending_reply.wait_for(std::chrono::seconds(0)) != std::future_status::ready)
     return;
-  BatchResult executed = shard.pending_reply.get();
-  if (executed.status == BatchResult::Status::kTryAgain) {
+  BatchResult result = shard.pending_reply.get();
+  if (result.status == BatchResult::Status::kTryAgain) {
     shard.retry_at_ms = clock_.now_ms() + kRetryDelayMs;
     return;
   }
-  if (executed.status == BatchResult::Status::kTooLarge) {
+  if (result.status == BatchResult::Status::kTooLarge) {
     if (shard.rows_per_request > 1) return void(shard.rows_per_request /= 2);
-    executed.errors[shard.unexecuted_positions.front()] = "ERR command too large; nothing was done";
+    result.errors[shard.unexecuted_positions.front()] = "ERR command too large; nothing was done";
   }
-  for (auto& [position, error] : executed.errors) {
+  for (auto& [position, error] : result.errors) {
     if (shard.batch.contains(position)) shard.batch.at(position).error = std::move(error);
   }
   for (std::size_t i = 0; i < shard.rows_per_request; ++i) shard.unexecuted_positions.pop_front();
@@ -404,10 +405,10 @@ inline void OutboxDelivery::receive_reply(ShardDelivery& shard) {
 // rows and stores the errors of the failed rows.
 inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDelivery& shard) {
   std::string statements;
-  std::map<Xid, std::vector<std::uint64_t>> ids;
+  std::map<Xid, std::vector<std::uint64_t>> row_ids_by_xid;
   for (auto& [position, row] : std::exchange(shard.batch, {})) {
     ++unreported_progress_.completed_rows;
-    ids[row.xid].push_back(row.id);
+    row_ids_by_xid[row.xid].push_back(row.id);
     if (--pending_row_count_by_xid_[row.xid] == 0) {
       pending_row_count_by_xid_.erase(row.xid);
       unreported_progress_.finished_xids.push_back(row.xid);
@@ -418,7 +419,7 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId id, ShardDeliver
                   pending_rows_filter_sql(row.xid, id) + "= " + std::to_string(row.id) + "; ";
     unreported_progress_.errors.emplace_back(row.xid, row.error);
   }
-  for (const auto& [xid, row_ids] : ids) {
+  for (const auto& [xid, row_ids] : row_ids_by_xid) {
     if (shard.queue.empty() || shard.queue.front().xid != xid)
       unreported_progress_.finished_xid_shards.emplace_back(xid, id);
     statements += "DELETE FROM seshat.outbox" + pending_rows_filter_sql(xid, id) + "BETWEEN " +

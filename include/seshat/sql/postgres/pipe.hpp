@@ -42,7 +42,7 @@ class PipeWatcher {
  public:
   // Asks the watcher to poll the file descriptor `socket` for the given event. The pipe is ready
   // when that socket is ready.
-  virtual void watch_socket(int socket, PipeEvent what) = 0;
+  virtual void watch_socket(int socket, PipeEvent event) = 0;
   // Reports that the pipe is ready. Any thread may call this function. If `may_run_inline` is true,
   // the watcher may do brief work on the calling thread.
   virtual void on_pipe_ready(bool may_run_inline) = 0;
@@ -73,7 +73,7 @@ class Pipe {
   [[nodiscard]] virtual bool try_write(std::string_view& bytes) = 0;
   // Sends `watcher` a single notification when try_read() or try_write() is worth retrying. Each
   // PipeEvent can have only one watcher at a time.
-  virtual void notify_when_ready(PipeEvent what, PipeWatcher& watcher) = 0;
+  virtual void notify_when_ready(PipeEvent event, PipeWatcher& watcher) = 0;
 };
 
 // A Pipe that reads from and writes to a socket.
@@ -82,18 +82,18 @@ class Socket final : public Pipe {
   explicit Socket(FileHandle file) : socket_handle_(std::move(file)) {}
 
   // Sets the time after which a blocked read() or write() fails. 0 means no timeout.
-  void set_timeout(std::chrono::milliseconds time) {
-    has_timeout_ = time.count() != 0;
-    const timeval limit{static_cast<time_t>(time.count() / 1000),
-                        static_cast<suseconds_t>(time.count() % 1000 * 1000)};
+  void set_timeout(std::chrono::milliseconds timeout) {
+    has_timeout_ = timeout.count() != 0;
+    const timeval limit{static_cast<time_t>(timeout.count() / 1000),
+                        static_cast<suseconds_t>(timeout.count() % 1000 * 1000)};
     for (const int option : {SO_RCVTIMEO, SO_SNDTIMEO}) {
       ::setsockopt(socket_handle_.fd(), SOL_SOCKET, option, &limit, sizeof limit);
     }
   }
-  // Waits up to `time` for the socket to become readable, and returns false on timeout.
-  [[nodiscard]] bool wait_until_readable(std::chrono::milliseconds time) const {
+  // Waits up to `timeout` for the socket to become readable, and returns false on timeout.
+  [[nodiscard]] bool wait_until_readable(std::chrono::milliseconds timeout) const {
     pollfd watched{socket_handle_.fd(), POLLIN, 0};
-    return ::poll(&watched, 1, static_cast<int>(time.count())) > 0;
+    return ::poll(&watched, 1, static_cast<int>(timeout.count())) > 0;
   }
   // Writes a few bytes without blocking. Closes the socket if they do not fit in its send buffer.
   void write_or_close(std::string_view bytes) {
@@ -121,8 +121,8 @@ class Socket final : public Pipe {
   [[nodiscard]] bool try_write(std::string_view& bytes) override {
     return send(bytes, MSG_DONTWAIT);
   }
-  void notify_when_ready(PipeEvent what, PipeWatcher& watcher) override {
-    watcher.watch_socket(socket_handle_.fd(), what);
+  void notify_when_ready(PipeEvent event, PipeWatcher& watcher) override {
+    watcher.watch_socket(socket_handle_.fd(), event);
   }
 
  private:

@@ -41,8 +41,8 @@ class HealthProbe {
 
   // Tracks how long one step of the probe (connecting or committing) has waited for the server.
   struct HangTimer {
-    void begin(std::uint64_t now_ms, const char* what) {
-      if (since_ms == 0) *this = {now_ms, what};
+    void begin(std::uint64_t now_ms, const char* failure_reason) {
+      if (since_ms == 0) *this = {now_ms, failure_reason};
       is_blocked = true;
     }
     // Stops the timer, because PostgreSQL has made progress. If the probe is still inside a call to
@@ -64,24 +64,25 @@ class HealthProbe {
     std::unique_lock lock(mutex_);
     connect_timer_.begin(clock_.now_ms(), "it takes no new connections");
     lock.unlock();
-    std::string code;
-    auto connection = Connection::open(home_, {.timeout = std::chrono::seconds(15)}, &code);
-    if (const Result<void> attached =
+    std::string sqlstate;
+    auto connection = Connection::open(home_, {.timeout = std::chrono::seconds(15)}, &sqlstate);
+    if (const Result<void> shared_memory_check =
             connection ? (*connection)->execute(kSharedMemoryCheckQuery) : Result<void>();
-        !attached) {
-      code = (*connection)->sqlstate();
-      connection = attached.error();
+        !shared_memory_check) {
+      sqlstate = (*connection)->sqlstate();
+      connection = shared_memory_check.error();
     }
     lock.lock();
-    is_lock_table_full_ = code == "53200";
-    if (connection || is_resource_error(code)) connect_timer_ = {};
+    is_lock_table_full_ = sqlstate == "53200";
+    if (connection || is_resource_error(sqlstate)) connect_timer_ = {};
     if (!connection) return void(connect_timer_.reason = connection.error().text);
     commit_timer_.begin(clock_.now_ms(), "it completes no commit");
     lock.unlock();
-    const Result<sql::Lsn> written = (*connection)->flush_wal_locally();
+    const Result<sql::Lsn> flushed_lsn = (*connection)->flush_wal_locally();
     lock.lock();
     commit_timer_.is_blocked = false;
-    if (written ? *written <= replicated_wal_end_ : is_resource_error((*connection)->sqlstate()))
+    if (flushed_lsn ? *flushed_lsn <= replicated_wal_end_
+                    : is_resource_error((*connection)->sqlstate()))
       commit_timer_ = {};
   }
 
@@ -92,17 +93,17 @@ class HealthProbe {
   // too.
   void restart_hang_timers() {
     const std::lock_guard lock(mutex_);
-    for (HangTimer* wait : {&connect_timer_, &commit_timer_}) {
-      if (wait->since_ms != 0) wait->since_ms = clock_.now_ms();
+    for (HangTimer* timer : {&connect_timer_, &commit_timer_}) {
+      if (timer->since_ms != 0) timer->since_ms = clock_.now_ms();
     }
   }
 
-  // Returns for how long and why the probe has been failing. Call it often. `logged` is the end of
+  // Returns for how long and why the probe has been failing. Call it often. `logged_wal_end` is the end of
   // the WAL in the Raft log.
-  [[nodiscard]] FailureStatus poll_failure_status(sql::Lsn logged) {
+  [[nodiscard]] FailureStatus poll_failure_status(sql::Lsn logged_wal_end) {
     const std::lock_guard lock(mutex_);
-    if (logged > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
-    replicated_wal_end_ = std::max(replicated_wal_end_, logged);
+    if (logged_wal_end > replicated_wal_end_) commit_timer_.record_progress(clock_.now_ms());
+    replicated_wal_end_ = std::max(replicated_wal_end_, logged_wal_end);
     const std::uint64_t now_ms = clock_.now_ms();
     const HangTimer& longest = connect_timer_.age_ms(now_ms) > commit_timer_.age_ms(now_ms)
                                    ? connect_timer_
@@ -117,9 +118,9 @@ class HealthProbe {
   static constexpr std::string_view kSharedMemoryCheckQuery =
       "SET stats_fetch_consistency = snapshot; SELECT pg_stat_get_db_xact_commit(0)";
 
-  // Returns whether the SQLSTATE `code` means insufficient resources or an exceeded limit.
-  [[nodiscard]] static bool is_resource_error(const std::string& code) {
-    return code.starts_with("53") || code.starts_with("54");
+  // Returns whether the SQLSTATE `sqlstate` means insufficient resources or an exceeded limit.
+  [[nodiscard]] static bool is_resource_error(const std::string& sqlstate) {
+    return sqlstate.starts_with("53") || sqlstate.starts_with("54");
   }
 
   const PostgresHome& home_;

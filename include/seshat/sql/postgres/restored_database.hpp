@@ -114,14 +114,14 @@ class DatabaseRestorer {
 
 inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes) {
   if (!tar_process_) {
-    std::array<int, 2> ends{};
-    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) != 0)
+    std::array<int, 2> socket_fds{};
+    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return error_from_errno("tar can't be started");
-    tar_input_socket_.emplace(FileHandle(ends[0]));
-    const FileHandle tar_end(ends[1]);
+    tar_input_socket_.emplace(FileHandle(socket_fds[0]));
+    const FileHandle tar_end(socket_fds[1]);
     home_.make_directory("data");
     tar_process_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
-                                                    .input_fd = ends[1]});
+                                                    .input_fd = socket_fds[1]});
     // Wait until tar has started and inherited its socket. send_signal() does the waiting; signal 0
     // has no effect.
     tar_process_->send_signal(0);
@@ -177,24 +177,24 @@ inline Result<void> DatabaseRestorer::open_archive() {
   const auto origin = BackupWalOrigin::parse(
       home_.read_file_or_empty("data/" + std::string(backup::kWalOriginFileName)));
   if (!origin) return Error{"this backup is older than the archive: use a newer one"};
-  const std::string history = backup::join_path(config_.archive_dir, origin->history_name);
-  auto folders = list_node_archive_folders(history);
+  const std::string history_folder = backup::join_path(config_.archive_dir, origin->history_name);
+  auto folders = list_node_archive_folders(history_folder);
   if (!folders) return folders.error();
   if (folders->empty())
-    return Error{history + ", the archive of this backup's database, is missing"};
+    return Error{history_folder + ", the archive of this backup's database, is missing"};
   folders->insert(folders->begin(), home_.absolute_path("data/pg_wal"));
-  Result<WalArchiveReader> own = WalArchiveReader::open({folders->front()});
-  Result<WalArchiveReader> all = WalArchiveReader::open(*folders);
-  if (!own || !all) return own ? all.error() : own.error();
+  Result<WalArchiveReader> backup_wal = WalArchiveReader::open({folders->front()});
+  Result<WalArchiveReader> combined_wal = WalArchiveReader::open(*folders);
+  if (!backup_wal || !combined_wal) return backup_wal ? combined_wal.error() : backup_wal.error();
   // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
   const std::string label = home_.read_file_or_empty("data/backup_label");
   backup_end_lsn_ =
       parse_lsn(std::string_view(label).substr(std::min(label.find(": ") + 2, label.size())));
-  while (const auto record = own->read_record(backup_end_lsn_)) {
+  while (const auto record = backup_wal->read_record(backup_end_lsn_)) {
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
     backup_end_lsn_ = record->next;
   }
-  archive_reader_.emplace(*std::move(all));
+  archive_reader_.emplace(*std::move(combined_wal));
   return {};
 }
 
@@ -204,19 +204,19 @@ inline Result<void> DatabaseRestorer::open_archive() {
 // delete the database's files.
 inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us) {
   Lsn position = backup_end_lsn_;
-  std::uint64_t newest_us = 0;
+  std::uint64_t last_commit_at_us = 0;
   while (const auto record = archive_reader_->read_record(position)) {
     position = record->next;
     if (record->committed_at_us > until_us) return {};
     if (record->committed_at_us != 0) target_commit_ = *record;
-    newest_us = std::max(newest_us, record->committed_at_us);
+    last_commit_at_us = std::max(last_commit_at_us, record->committed_at_us);
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
   }
   const bool has_gap = archive_reader_->has_wal_after(position);
-  if (newest_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
+  if (last_commit_at_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
   const std::string last_commit_text =
-      newest_us == 0 ? "it adds no commit to this backup"
-                     : "its last commit is from " + format_iso_time(newest_us);
+      last_commit_at_us == 0 ? "it adds no commit to this backup"
+                             : "its last commit is from " + format_iso_time(last_commit_at_us);
   if (!has_gap)
     return Error{"the archive ends before " + format_iso_time(until_us) + "; " + last_commit_text +
                  ". Use --until latest"};
@@ -251,19 +251,20 @@ inline Result<void> DatabaseRestorer::replay_wal() {
   if (done)
     done = home_.write_file_atomically("data/postgresql.conf", settings, PostgresHome::Sync::kNo);
   if (!done) return done;
-  const FileHandle answers = home_.open_file("answers", O_RDWR);
-  const auto answer = [&](std::string_view line) {
+  const FileHandle answer_pipe = home_.open_file("answers", O_RDWR);
+  const auto answer_wal_request = [&](std::string_view line) {
     if (!archive_reader_ || !line.starts_with(kWalRequestPrefix)) return;
-    const Result<bool> has = fetch_wal_file(std::string(line.substr(kWalRequestPrefix.size())));
-    if (!has) done = has.error();
-    (void)backup::write_all(answers.fd(), has && *has ? "yes\n" : "no\n", {});
+    const Result<bool> is_fetched =
+        fetch_wal_file(std::string(line.substr(kWalRequestPrefix.size())));
+    if (!is_fetched) done = is_fetched.error();
+    (void)backup::write_all(answer_pipe.fd(), is_fetched && *is_fetched ? "yes\n" : "no\n", {});
   };
   const Result<void> replayed = run_single_user(
       "postgres",
       "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
       "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
           quote_sql(home_.path_for_subprocess("databases")),
-      answer);
+      answer_wal_request);
   return replayed || !done ? done
                            : Error{"the SQL database does not start: " + replayed.error().text};
 }

@@ -120,12 +120,12 @@ class Server final : public sql::Postgres {
   }
   [[nodiscard]] Result<void> install_database_copy(const sql::LocalCopyMetadata& copy) override {
     (void)wal_files_.sync_and_close_segment();  // the open WAL file is about to be replaced
-    const Result<void> decided =
+    const Result<void> marked_complete =
         home_.write_file_atomically("next-copy", sql::encode(copy), PostgresHome::Sync::kYes);
-    return decided ? swap_in_new_data_dir() : decided;
+    return marked_complete ? swap_in_new_data_dir() : marked_complete;
   }
   void try_demote_to_standby(const sql::WalMetadata& log) override;
-  void start(sql::LocalCopyMetadata::Kind as) override;
+  void start(sql::LocalCopyMetadata::Kind role) override;
   [[nodiscard]] Result<ReplayProgress> replay_progress(const sql::WalMetadata& log) override;
   void terminate_sessions() override {
     (void)query_row(
@@ -271,20 +271,23 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
 inline Server::Status Server::poll() {
   const bool should_run = state_ != LifecycleState::kStopping;
   std::optional<Lsn> copied_to_lsn;
-  if (const auto made = data_dir_builder_ ? data_dir_builder_->take_result() : std::nullopt) {
+  if (const auto build_result =
+          data_dir_builder_ ? data_dir_builder_->take_result() : std::nullopt) {
     data_dir_builder_.reset();
-    if (should_run && *made) copied_to_lsn = **made;
-    if (should_run && !*made) unreported_failure_ = made->error();
+    if (should_run && *build_result) copied_to_lsn = **build_result;
+    if (should_run && !*build_result) unreported_failure_ = build_result->error();
   }
-  if (const auto ended = postgres_process_ ? postgres_process_->wait_for_exit({}) : std::nullopt) {
+  if (const auto exit_result =
+          postgres_process_ ? postgres_process_->wait_for_exit({}) : std::nullopt) {
     wal_stream_.reset();
     control_connection_.reset();
     early_commit_counter_.watch_server_log(nullptr);
     postgres_process_.reset();
     checkpoint_connection_.reset();
-    const bool is_planned = state_ == LifecycleState::kShuttingDown && *ended;
+    const bool is_planned = state_ == LifecycleState::kShuttingDown && *exit_result;
     if (should_run && !is_planned)
-      unreported_failure_ = *ended ? Error{"something has stopped PostgreSQL"} : ended->error();
+      unreported_failure_ =
+          *exit_result ? Error{"something has stopped PostgreSQL"} : exit_result->error();
   }
   if (!data_dir_builder_ && !postgres_process_) {
     state_ = LifecycleState::kStopped;
@@ -300,15 +303,15 @@ inline Server::Status Server::poll() {
 // a zombie process, which PostgreSQL would mistake for a running server. On a replica, also removes
 // the replication slot from its time as a primary, because the unused slot would retain WAL
 // forever.
-inline void Server::start(sql::LocalCopyMetadata::Kind as) {
+inline void Server::start(sql::LocalCopyMetadata::Kind role) {
   for (const std::string& file :
        {std::string("data/postmaster.pid"),
         PostgresHome::socket_file_name(UnixSocketPort::kLocalServer) + ".lock",
         std::string("data/promote")}) {
     home_.remove_all(file);
   }
-  target_state_ = as == sql::LocalCopyMetadata::Kind::kPrimary ? LifecycleState::kPrimary
-                                                               : LifecycleState::kReplica;
+  target_state_ = role == sql::LocalCopyMetadata::Kind::kPrimary ? LifecycleState::kPrimary
+                                                                 : LifecycleState::kReplica;
   is_read_only_ = false;
   failure_cause_ =
       home_.contains("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kDataCorruption;
@@ -371,10 +374,10 @@ inline Result<void> Server::swap_in_new_data_dir() {
 // Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and `log`
 // contains the shutdown checkpoint. That checkpoint is the primary's last WAL record.
 inline void Server::try_demote_to_standby(const sql::WalMetadata& log) {
-  auto control = read_control_file();
-  const Lsn last = parse_lsn(control["Latest checkpoint location"]);
-  if (control["Database cluster state"] != "shut down" || last >= log.end ||
-      wal_files_.is_record_incomplete(log.current_timeline().number, last, log.end))
+  auto control_file = read_control_file();
+  const Lsn checkpoint_lsn = parse_lsn(control_file["Latest checkpoint location"]);
+  if (control_file["Database cluster state"] != "shut down" || checkpoint_lsn >= log.end ||
+      wal_files_.is_record_incomplete(log.current_timeline().number, checkpoint_lsn, log.end))
     return;
   // Ignore a write error. If standby.signal is missing, pg_rewind later makes the server a replica.
   (void)home_.write_file_atomically("data/standby.signal", {}, PostgresHome::Sync::kYes);
@@ -383,20 +386,23 @@ inline void Server::try_demote_to_standby(const sql::WalMetadata& log) {
 // Runs pg_controldata, and returns the values that it prints, by label.
 inline std::map<std::string, std::string> Server::read_control_file() {
   std::map<std::string, std::string> values;
-  const auto take = [&](std::string_view line) {
-    const auto has = [&](const char* part) { return line.find(part) != std::string_view::npos; };
-    if (has("CRC checksum") || has("global/pg_control"))
+  const auto parse_line = [&](std::string_view line) {
+    const auto contains = [&](const char* part) {
+      return line.find(part) != std::string_view::npos;
+    };
+    if (contains("CRC checksum") || contains("global/pg_control"))
       failure_cause_ = FailureCause::kDataCorruption;
     const std::size_t colon = line.find(':');
-    const std::size_t value = line.find_first_not_of(": ", colon);
-    if (value != std::string_view::npos) values.emplace(line.substr(0, colon), line.substr(value));
+    const std::size_t value_offset = line.find_first_not_of(": ", colon);
+    if (value_offset != std::string_view::npos)
+      values.emplace(line.substr(0, colon), line.substr(value_offset));
   };
   (void)run_program(
       home_,
       {{installation_->bin_dir + "/pg_controldata", home_.path_for_subprocess("data")},
        {},
        -1,
-       take},
+       parse_line},
       false);
   return values;
 }
@@ -404,11 +410,12 @@ inline std::map<std::string, std::string> Server::read_control_file() {
 // Returns the primary's limits, such as max_connections, from PostgreSQL's control file. A
 // replica's limits must be at least as high.
 inline MinimumSettings Server::replica_minimum_settings() {
-  auto control = read_control_file();
-  return {{"max_connections", parse_uint_or_zero(control["max_connections setting"])},
-          {"max_locks_per_transaction", parse_uint_or_zero(control["max_locks_per_xact setting"])},
-          {"max_prepared_transactions", parse_uint_or_zero(control["max_prepared_xacts setting"])},
-          {"max_worker_processes", parse_uint_or_zero(control["max_worker_processes setting"])}};
+  auto control_file = read_control_file();
+  return {
+      {"max_connections", parse_uint_or_zero(control_file["max_connections setting"])},
+      {"max_locks_per_transaction", parse_uint_or_zero(control_file["max_locks_per_xact setting"])},
+      {"max_prepared_transactions", parse_uint_or_zero(control_file["max_prepared_xacts setting"])},
+      {"max_worker_processes", parse_uint_or_zero(control_file["max_worker_processes setting"])}};
 }
 
 // Checks whether the starting server has reached `target_state_`, and updates `state_`. The
@@ -464,15 +471,16 @@ inline Result<Server::PrimaryWalState> Server::primary_wal_state() {
       "FROM pg_control_checkpoint()",
       3);
   if (!row) return row.error();
-  PrimaryWalState origin;
-  origin.timeline = static_cast<std::uint32_t>(parse_hex_prefix((*row)[0].substr(0, 8)));
-  origin.flushed_lsn = parse_lsn((*row)[1]);
-  origin.redo_lsn = parse_lsn((*row)[2]);
-  origin.timeline_history =
-      home_.read_file_or_empty(std::string(kWalDirectory) + history_file_name(origin.timeline));
-  const TimelineSwitchPoints forks = parse_timeline_history(origin.timeline_history);
-  if (!forks.empty()) std::tie(origin.parent_timeline, origin.fork_lsn) = *forks.rbegin();
-  return origin;
+  PrimaryWalState wal_state;
+  wal_state.timeline = static_cast<std::uint32_t>(parse_hex_prefix((*row)[0].substr(0, 8)));
+  wal_state.flushed_lsn = parse_lsn((*row)[1]);
+  wal_state.redo_lsn = parse_lsn((*row)[2]);
+  wal_state.timeline_history =
+      home_.read_file_or_empty(std::string(kWalDirectory) + history_file_name(wal_state.timeline));
+  const TimelineSwitchPoints switch_points = parse_timeline_history(wal_state.timeline_history);
+  if (!switch_points.empty())
+    std::tie(wal_state.parent_timeline, wal_state.fork_lsn) = *switch_points.rbegin();
+  return wal_state;
 }
 
 }  // namespace seshat::postgres

@@ -65,8 +65,8 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
       {"timezone", "UTC"},
       {"wal_keep_size", "512MB"},  // pg_rewind needs the WAL since the last common checkpoint
       {"wal_retrieve_retry_interval", "20ms"}};
-  const Result<config::SqlSettings> given = config::parse_sql_settings(sql.settings);
-  if (given) settings.insert(settings.end(), given->begin(), given->end());
+  const Result<config::SqlSettings> user_settings = config::parse_sql_settings(sql.settings);
+  if (user_settings) settings.insert(settings.end(), user_settings->begin(), user_settings->end());
   settings.insert(
       settings.end(),
       {{"listen_addresses", ""},
@@ -85,10 +85,10 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"unix_socket_directories", home.path_for_subprocess()},
        {"wal_sender_timeout", "0"}});
   for (const auto& [name, minimum] : minimums) {
-    const auto own = std::ranges::find(settings.rbegin(), settings.rend(), name,
-                                       &config::SqlSettings::value_type::first);
+    const auto configured = std::ranges::find(settings.rbegin(), settings.rend(), name,
+                                              &config::SqlSettings::value_type::first);
     const bool is_enough =
-        own != settings.rend() && parse_number<std::uint64_t>(own->second) >= minimum;
+        configured != settings.rend() && parse_number<std::uint64_t>(configured->second) >= minimum;
     if (!is_enough) settings.emplace_back(name, std::to_string(minimum));
   }
   if (is_read_only) settings.emplace_back("default_transaction_read_only", "on");
@@ -105,11 +105,11 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
                                                      const MinimumSettings& minimums = {},
                                                      bool is_read_only = false) {
   const std::string admin(kSuperuserName);
-  const std::string access = "local replication " + admin + " trust\nlocal all " + admin + "," +
-                             std::string(kPasswordlessLocalRole) +
-                             ",+seshat_stand_ins trust\nlocal all all scram-sha-256\n";
+  const std::string pg_hba_text = "local replication " + admin + " trust\nlocal all " + admin +
+                                  "," + std::string(kPasswordlessLocalRole) +
+                                  ",+seshat_stand_ins trust\nlocal all all scram-sha-256\n";
   if (Result<void> done =
-          home.write_file_atomically(folder + "/pg_hba.conf", access, PostgresHome::Sync::kNo);
+          home.write_file_atomically(folder + "/pg_hba.conf", pg_hba_text, PostgresHome::Sync::kNo);
       !done)
     return done;
   return home.write_file_atomically(folder + "/postgresql.conf",

@@ -28,18 +28,20 @@ namespace detail {
 // start.
 [[nodiscard]] inline Result<std::string> test_settings_on_new_database(const Config::Sql& config,
                                                                        const PostgresHome& home,
-                                                                       const std::string& bin) {
+                                                                       const std::string& bin_dir) {
   const std::string data = home.path_for_subprocess("data");
-  Result<void> done = run_program(home,
-                                  {{bin + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
-                                    "--username=" + std::string(kSuperuserName), data}},
-                                  false);
+  Result<void> done =
+      run_program(home,
+                  {{bin_dir + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
+                    "--username=" + std::string(kSuperuserName), data}},
+                  false);
   if (done) done = write_config_files(config, home, "data");
   if (!done) return done.error();
-  done = run_program(home, {{bin + "/postgres", "-C", "shared_memory_size", "-D", data}}, false);
+  done =
+      run_program(home, {{bin_dir + "/postgres", "-C", "shared_memory_size", "-D", data}}, false);
   if (done) {
     done = run_program(home,
-                       {{bin + "/postgres", "--single", "-D", data, "-F", "-B", "128", "-c",
+                       {{bin_dir + "/postgres", "--single", "-D", data, "-F", "-B", "128", "-c",
                          "huge_pages=off", "postgres"}},
                        false);
   }
@@ -54,16 +56,16 @@ namespace detail {
 // run.
 [[nodiscard]] inline Result<std::string> find_sql_settings_error(const Config& config) {
   if (!config.sql.enabled || config.sql.settings.empty()) return std::string();
-  const auto unchecked = [](const Error& why) {
+  const auto not_checked_error = [](const Error& why) {
     return Error{"sql.settings was not checked: " + why.text};
   };
   const auto found = find_installation(config.sql.postgres_dir,
                                        data_directory_version(config.node.data_dir + "/sql/data"));
-  if (!found) return unchecked(found.error());
+  if (!found) return not_checked_error(found.error());
   std::error_code error;
   std::string folder = std::filesystem::temp_directory_path(error) / "seshat-check-XXXXXX";
   if (::mkdtemp(folder.data()) == nullptr)
-    return unchecked(error_from_errno(folder + " can't be created (set TMPDIR)"));
+    return not_checked_error(error_from_errno(folder + " can't be created (set TMPDIR)"));
   const Result<PostgresHome> home = PostgresHome::open(folder, config.sql.user);
   const Result<std::string> problem =
       home ? detail::test_settings_on_new_database(config.sql, *home, found->bin_dir)
@@ -71,7 +73,7 @@ namespace detail {
   if (home) home->remove_all("data");
   ::rmdir((folder + "/sql").c_str());
   ::rmdir(folder.c_str());
-  return problem ? problem : unchecked(problem.error());
+  return problem ? problem : not_checked_error(problem.error());
 }
 
 }  // namespace seshat::postgres

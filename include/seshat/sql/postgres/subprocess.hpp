@@ -75,13 +75,13 @@ class Subprocess {
     state_changed_.wait(lock, [this] { return pid_ != 0 || exit_result_; });
     if (!exit_result_) ::kill(pid_, signal);
   }
-  // Waits up to `time` for the program to end, and returns its result. Returns nullopt if the
+  // Waits up to `timeout` for the program to end, and returns its result. Returns nullopt if the
   // program or one of its children still runs. An error includes the last error message that the
   // program printed.
-  [[nodiscard]] std::optional<Result<void>> wait_for_exit(std::chrono::milliseconds time) {
+  [[nodiscard]] std::optional<Result<void>> wait_for_exit(std::chrono::milliseconds timeout) {
     std::unique_lock lock(mutex_);
-    if (time.count() != 0)
-      state_changed_.wait_for(lock, time, [this] { return exit_result_.has_value(); });
+    if (timeout.count() != 0)
+      state_changed_.wait_for(lock, timeout, [this] { return exit_result_.has_value(); });
     return exit_result_;
   }
 
@@ -90,9 +90,9 @@ class Subprocess {
   [[nodiscard]] bool drain_output_and_check_alive() {
     {
       const std::lock_guard lock(output_mutex_);
-      int waiting = 0;
-      if (::ioctl(output_pipe_.fd(), FIONREAD, &waiting) != 0) return false;
-      while (waiting > 0) waiting -= std::max(read_output_chunk(), 1);
+      int unread_bytes = 0;
+      if (::ioctl(output_pipe_.fd(), FIONREAD, &unread_bytes) != 0) return false;
+      while (unread_bytes > 0) unread_bytes -= std::max(read_output_chunk(), 1);
     }
     const std::lock_guard lock(mutex_);
     siginfo_t exit_info{};
@@ -107,7 +107,8 @@ class Subprocess {
   struct SpawnPlan {
     std::vector<char*> arguments;
     std::vector<char*> environment_variables;
-    std::array<std::pair<int, int>, 5> files;  // file descriptors: {in the parent, in the child}
+    std::array<std::pair<int, int>, 5>
+        fd_mappings;  // file descriptors: {in the parent, in the child}
     std::optional<OsAccount> account;
     pid_t parent;
     int max_open_files;
@@ -120,14 +121,14 @@ class Subprocess {
   // Starts the child process, reads its output until it exits, and stores the result.
   void spawn_and_wait() {
     name_this_thread("seshat-program");
-    std::array<int, 2> ends{-1, -1};
-    const bool has_pipe = ::pipe(ends.data()) == 0;
+    std::array<int, 2> pipe_fds{-1, -1};
+    const bool has_pipe = ::pipe(pipe_fds.data()) == 0;
     {
       const std::lock_guard lock(output_mutex_);
-      output_pipe_ = FileHandle(ends[0]);
-      ::fcntl(ends[0], F_SETFL, O_NONBLOCK);
+      output_pipe_ = FileHandle(pipe_fds[0]);
+      ::fcntl(pipe_fds[0], F_SETFL, O_NONBLOCK);
     }
-    const pid_t pid = has_pipe ? spawn(FileHandle(ends[1])) : -1;
+    const pid_t pid = has_pipe ? spawn(FileHandle(pipe_fds[1])) : -1;
     if (pid < 0) return set_exit_result(error_from_errno(program_name() + " can't be started"));
     {
       const std::lock_guard lock(mutex_);
@@ -189,12 +190,12 @@ class Subprocess {
     constexpr std::array kIgnoredErrors = {"the database system is", "contains errors",
                                            "authentication failed",  "does not exist",
                                            "terminating connection", "connection to client"};
-    const auto has = [&](const char* part) { return line.find(part) != std::string::npos; };
+    const auto contains = [&](const char* part) { return line.find(part) != std::string::npos; };
     const LogLine parsed = parse_log_line(line);
     const bool is_about_client =
         parsed.backend_type == "client backend" && !parsed.text.starts_with("PANIC");
-    if (!is_about_client && line[0] != '\t' && std::ranges::any_of(kErrorMarkers, has) &&
-        std::ranges::none_of(kIgnoredErrors, has))
+    if (!is_about_client && line[0] != '\t' && std::ranges::any_of(kErrorMarkers, contains) &&
+        std::ranges::none_of(kIgnoredErrors, contains))
       last_error_line_ = parsed.text;
     if (options_.on_line) options_.on_line(line);
   }
@@ -245,10 +246,10 @@ class Subprocess {
   [[noreturn, gnu::noinline]] static void exec_program(SpawnPlan& plan) {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
     ::setsid();  // keeps Ctrl-C from reaching the child; the node stops the child explicitly
-    for (auto& [parent_fd, child_fd] : plan.files)
+    for (auto& [parent_fd, child_fd] : plan.fd_mappings)
       parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kInheritedDirectoryFd + 1);
     for (int fd = 3; fd <= PostgresHome::kInheritedDirectoryFd; ++fd) ::close(fd);
-    for (const auto& [parent_fd, child_fd] : plan.files) ::dup2(parent_fd, child_fd);
+    for (const auto& [parent_fd, child_fd] : plan.fd_mappings) ::dup2(parent_fd, child_fd);
     close_fds_from(PostgresHome::kInheritedDirectoryFd + 1, plan.max_open_files);
     if (::chdir("/") == 0 && drop_privileges(plan)) {
       sigset_t none{};
@@ -271,15 +272,16 @@ class Subprocess {
   // the parent dies. The Linux code uses raw system calls, because after vfork() the C library's
   // wrappers would also switch the account of the parent's threads.
   [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
-    const std::optional<OsAccount>& to = plan.account;
+    const std::optional<OsAccount>& account = plan.account;
 #ifdef __linux__
-    const bool is_changed =
-        !to || (::syscall(SYS_setgroups, 0, nullptr) == 0 &&
-                ::syscall(SYS_setgid, to->group) == 0 && ::syscall(SYS_setuid, to->user) == 0);
-    return is_changed && ::prctl(PR_SET_PDEATHSIG, SIGQUIT) == 0 && ::getppid() == plan.parent;
+    const bool has_switched_account = !account || (::syscall(SYS_setgroups, 0, nullptr) == 0 &&
+                                                   ::syscall(SYS_setgid, account->group) == 0 &&
+                                                   ::syscall(SYS_setuid, account->user) == 0);
+    return has_switched_account && ::prctl(PR_SET_PDEATHSIG, SIGQUIT) == 0 &&
+           ::getppid() == plan.parent;
 #else
-    return !to ||
-           (::setgroups(0, nullptr) == 0 && ::setgid(to->group) == 0 && ::setuid(to->user) == 0);
+    return !account || (::setgroups(0, nullptr) == 0 && ::setgid(account->group) == 0 &&
+                        ::setuid(account->user) == 0);
 #endif
   }
 

@@ -55,13 +55,13 @@ using TimelineSwitchPoints = std::map<std::uint32_t, Lsn>;
 
 // Parses a timeline history file. Each line has a timeline, its end position, and a reason.
 [[nodiscard]] inline TimelineSwitchPoints parse_timeline_history(std::string_view history) {
-  TimelineSwitchPoints forks;
+  TimelineSwitchPoints switch_points;
   for (const std::string_view line : split(history, "\n")) {
     const std::vector<std::string_view> words = split(line, "\t");
     const auto timeline = words.size() < 2 ? std::nullopt : parse_number<std::uint32_t>(words[0]);
-    if (timeline) forks[*timeline] = parse_lsn(words[1]);
+    if (timeline) switch_points[*timeline] = parse_lsn(words[1]);
   }
-  return forks;
+  return switch_points;
 }
 
 // If `position` is the start of a page, returns the end of the page header. Otherwise returns
@@ -91,7 +91,7 @@ class WalFiles {
   // Writes `piece` into the segment files at its WAL position.
   [[nodiscard]] Result<void> write(const sql::WalPiece& piece) {
     if (piece.beginning && piece.beginning->parent != 0) {
-      if (Result<void> forked = create_timeline_files(piece); !forked) return forked;
+      if (Result<void> created = create_timeline_files(piece); !created) return created;
     }
     Lsn position = piece.offset;
     for (std::string_view rest = piece.bytes; !rest.empty();) {
@@ -142,14 +142,15 @@ class WalFiles {
   // If the timeline changes in the middle of a file, only the newest timeline's version of that
   // file is required.
   [[nodiscard]] bool has_all_segments(std::uint32_t timeline, Lsn first, Lsn end) const {
-    const TimelineSwitchPoints forks = parse_timeline_history(
+    const TimelineSwitchPoints switch_points = parse_timeline_history(
         base_directory_.read_file_or_empty(wal_subdirectory_ + history_file_name(timeline)));
     for (Lsn position = first - first % kWalSegmentBytes; position < end;
          position += kWalSegmentBytes) {
-      const auto ancestor = std::ranges::find_if(
-          forks, [&](const auto& fork) { return fork.second >= position + kWalSegmentBytes; });
+      const auto ancestor = std::ranges::find_if(switch_points, [&](const auto& switch_point) {
+        return switch_point.second >= position + kWalSegmentBytes;
+      });
       if (!base_directory_.contains(
-              segment_path(ancestor == forks.end() ? timeline : ancestor->first, position)))
+              segment_path(ancestor == switch_points.end() ? timeline : ancestor->first, position)))
         return false;
     }
     return true;
@@ -207,13 +208,13 @@ class WalFiles {
     const std::string name = segment_path(piece.timeline, piece.offset);
     if (!base_directory_.contains(name)) {
       const std::string parent = segment_path(piece.beginning->parent, piece.offset);
-      const std::size_t shared_bytes =
+      const std::size_t parent_wal_bytes =
           base_directory_.contains(parent) ? piece.offset % kWalSegmentBytes : 0;
-      const std::string shared = read_file_range(parent, 0, shared_bytes);
-      if (shared.size() != shared_bytes)
+      const std::string parent_wal = read_file_range(parent, 0, parent_wal_bytes);
+      if (parent_wal.size() != parent_wal_bytes)
         return error_from_errno(base_directory_.absolute_path(parent) + " can't be read");
       if (Result<void> made = base_directory_.write_file_atomically(
-              name, shared, PostgresHome::Sync::kYes, kWalSegmentBytes);
+              name, parent_wal, PostgresHome::Sync::kYes, kWalSegmentBytes);
           !made)
         return made;
     }

@@ -50,10 +50,14 @@ class WalStream {
   static constexpr std::chrono::milliseconds kPingInterval{1000};
   static constexpr int kMaxUnansweredPings = 15;
 
-  [[nodiscard]] static std::string standby_status_message(sql::Lsn logged, bool wants_reply) {
+  [[nodiscard]] static std::string standby_status_message(sql::Lsn acknowledged_lsn,
+                                                          bool wants_reply) {
     pgwire::MessageBuilder body;
-    // Report `logged` as the written, the flushed and the applied WAL position.
-    body.add_bytes("r").add_integer(logged, 8).add_integer(logged, 8).add_integer(logged, 8);
+    // Report `acknowledged_lsn` as the written, the flushed and the applied WAL position.
+    body.add_bytes("r")
+        .add_integer(acknowledged_lsn, 8)
+        .add_integer(acknowledged_lsn, 8)
+        .add_integer(acknowledged_lsn, 8);
     return body.add_integer(0, 8).add_integer(wants_reply ? 1 : 0, 1).to_message('d');
   }
 
@@ -65,9 +69,9 @@ class WalStream {
         connection_->execute("START_REPLICATION SLOT seshat PHYSICAL " + format_lsn(next_lsn_) +
                              " TIMELINE " + std::to_string(feed_->first_piece().timeline));
     if (!begun) return false;
-    feed_->set_acknowledge_callback([this](sql::Lsn safe) {
+    feed_->set_acknowledge_callback([this](sql::Lsn acknowledged_lsn) {
       connection_->socket().write_or_close(
-          standby_status_message(safe, should_request_reply_.exchange(false)));
+          standby_status_message(acknowledged_lsn, should_request_reply_.exchange(false)));
     });
     return true;
   }

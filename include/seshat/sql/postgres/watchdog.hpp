@@ -192,14 +192,15 @@ WHERE total > 0.75 * size)sql";
   // These files and folders are named pgsql_tmp<pid>.<number>.
   [[nodiscard]] std::string pid_with_largest_temp_files() const {
     const std::string folder = "data/base/pgsql_tmp/";
-    std::map<std::uint64_t, std::uint64_t> sizes = {{0, 1 << 20}};
+    std::map<std::uint64_t, std::uint64_t> bytes_by_pid = {{0, 1 << 20}};
     for (const std::string& name : home_.list(folder)) {
-      const std::vector<std::string_view> numbers = split(name, "pgsql_tm.");
-      if (!numbers.empty())
-        sizes[parse_uint_or_zero(numbers[0])] += home_.disk_usage_bytes(folder + name);
+      const std::vector<std::string_view> name_parts = split(name, "pgsql_tm.");
+      if (!name_parts.empty())
+        bytes_by_pid[parse_uint_or_zero(name_parts[0])] += home_.disk_usage_bytes(folder + name);
     }
-    return std::to_string(
-        std::ranges::max_element(sizes, {}, [](const auto& each) { return each.second; })->first);
+    return std::to_string(std::ranges::max_element(bytes_by_pid, {}, [](const auto& each) {
+                            return each.second;
+                          })->first);
   }
 
   [[nodiscard]] Result<Connection::Rows> run_query(const std::string& query) {
@@ -214,13 +215,13 @@ WHERE total > 0.75 * size)sql";
     return rows;
   }
 
-  // Ends the client sessions that the query `pids` selects. Returns whether there were any.
-  bool end_sessions(std::string_view pids, const char* reason) {
+  // Ends the client sessions that the query `pids_query` selects. Returns whether there were any.
+  bool end_sessions(std::string_view pids_query, const char* reason) {
     const auto ended = run_query(
         "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE usesysid <> "
         "10 AND backend_type = 'client backend' AND pid IN (" +
-        std::string(pids) + ")");
+        std::string(pids_query) + ")");
 
     if (!ended) return false;
     for (const Connection::Row& row : *ended)

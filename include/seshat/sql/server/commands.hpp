@@ -60,17 +60,17 @@ class AdminCommands {
     std::string out;
     resp::Writer reply(out, resp::Protocol::kResp3);
     const std::string action = to_lower(words.at(0));
-    const SharedStatus::Snapshot now = environment_.status.current();
+    const SharedStatus::Snapshot status = environment_.status.current();
     if (action == "status" && words.size() == 1) {
-      write_status_reply(*now, reply);
-    } else if (action == "users" && words.size() == 1 && now->is_accepting_clients()) {
+      write_status_reply(*status, reply);
+    } else if (action == "users" && words.size() == 1 && status->is_accepting_clients()) {
       write_users_reply(reply);
     } else if (const Result<std::string> text =
-                   run_subcommand(action, std::span(words).subspan(1), *now);
+                   run_subcommand(action, std::span(words).subspan(1), *status);
                text) {
       reply.bulk(*text);
     } else {
-      reply.error((now->is_accepting_clients() ? "ERR " : "TRYAGAIN ") + text.error().text);
+      reply.error((status->is_accepting_clients() ? "ERR " : "TRYAGAIN ") + text.error().text);
     }
     return out;
   }
@@ -97,15 +97,15 @@ class AdminCommands {
   };
 
   [[nodiscard]] Result<std::string> run_subcommand(const std::string& action, Words words,
-                                                   const ServiceStatus& now) {
-    if (!now.is_accepting_clients()) return Error{now.why_not_serving()};
+                                                   const ServiceStatus& status) {
+    if (!status.is_accepting_clients()) return Error{status.why_not_serving()};
     if (action == "extension" && (words.size() == 2 || words.size() == 3))
-      return change_extension(words, now);
+      return change_extension(words, status);
     if (action == "log" && words.size() <= 1)
-      return dump_wal_records(words.empty() ? "20" : words[0], now);
-    if (action == "clone" && words.empty()) return request_clone(now);
+      return dump_wal_records(words.empty() ? "20" : words[0], status);
+    if (action == "clone" && words.empty()) return request_clone(status);
     if (action == "backup" && words.size() == 1 && to_lower(words[0]) == "begin")
-      return begin_backup(now);
+      return begin_backup(status);
     if (action == "backup" && words.size() == 2)
       return run_backup_step(to_lower(words[0]), words[1]);
     return run_user_subcommand(action, words);
@@ -121,17 +121,18 @@ class AdminCommands {
         {postgres::UnixSocketPort::kPrimary, database, false, {}, postgres_major_version()});
   }
 
-  static void write_status_reply(const ServiceStatus& now, resp::Writer& reply);
+  static void write_status_reply(const ServiceStatus& status, resp::Writer& reply);
   void write_users_reply(resp::Writer& reply) const;
   [[nodiscard]] Result<std::string> run_user_subcommand(const std::string& action,
                                                         Words words) const;
   // Installs, updates or drops a PostgreSQL extension.
-  [[nodiscard]] Result<std::string> change_extension(Words words, const ServiceStatus& now) const;
+  [[nodiscard]] Result<std::string> change_extension(Words words,
+                                                     const ServiceStatus& status) const;
   [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count,
-                                                     const ServiceStatus& now) const;
+                                                     const ServiceStatus& status) const;
   // Asks this node to copy the database from the primary again. Fails on the leader.
-  [[nodiscard]] Result<std::string> request_clone(const ServiceStatus& now) const;
-  [[nodiscard]] Result<std::string> begin_backup(const ServiceStatus& now);
+  [[nodiscard]] Result<std::string> request_clone(const ServiceStatus& status) const;
+  [[nodiscard]] Result<std::string> begin_backup(const ServiceStatus& status);
   // Executes one step (READ, PAUSE or RESUME) of the backup `id`. READ returns the backup's next
   // bytes.
   [[nodiscard]] Result<std::string> run_backup_step(const std::string& step, const std::string& id);
@@ -145,13 +146,13 @@ class AdminCommands {
 // Bodies
 // =================================================================================================
 
-inline void AdminCommands::write_status_reply(const ServiceStatus& now, resp::Writer& reply) {
-  std::vector<NodeId> members = now.view.members;
+inline void AdminCommands::write_status_reply(const ServiceStatus& status, resp::Writer& reply) {
+  std::vector<NodeId> members = status.view.members;
   std::ranges::sort(members);
   reply.array(members.size());
   for (const NodeId node : members) {
-    const sql::PostgresReport& report = now.report_of(node);
-    const bool has_report = now.reports.contains(node);
+    const sql::PostgresReport& report = status.report_of(node);
+    const bool has_report = status.reports.contains(node);
     const bool has_position = has_report && report.position != 0 &&
                               (report.state == sql::PostgresState::kPrimary ||
                                report.state == sql::PostgresState::kReplica);
@@ -162,7 +163,7 @@ inline void AdminCommands::write_status_reply(const ServiceStatus& now, resp::Wr
     reply.field("problem", has_report ? report.problem
                                       : "it is down or cut off, or it lacks sql.enabled = true");
     if (!has_position) continue;
-    reply.field("timeline", now.view.wal_metadata.current_timeline().number);
+    reply.field("timeline", status.view.wal_metadata.current_timeline().number);
     reply.field("wal", postgres::format_lsn(report.position));
     reply.field("lag-bytes", report.lag_bytes);
   }
@@ -194,22 +195,22 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
   UserAdministration users(
       **primary, [this](const std::string& database) { return connect_to_primary(database); },
       postgres_major_version());
-  const std::string how = words.size() == 2 ? to_lower(words[1]) : "";
+  const std::string option = words.size() == 2 ? to_lower(words[1]) : "";
   if (action == "user" && words.size() == 2) return users.upsert_database_owner(words[0], words[1]);
   if (action == "reader" && words.size() == 3)
     return users.upsert_read_only_user(words[0], words[1], words[2]);
   if (action == "operator" && words.size() == 2)
     return users.upsert_operator_user(words[0], words[1]);
-  if (action == "keys" && (how == "on" || how == "off"))
-    return users.set_redis_key_access(words[0], how == "on");
+  if (action == "keys" && (option == "on" || option == "off"))
+    return users.set_redis_key_access(words[0], option == "on");
   if (action == "group" && words.size() == 1) return users.add_group(words[0]);
-  if (const std::string is = words.size() == 3 ? to_lower(words[2]) : "";
-      action == "member" && (is == "on" || is == "off"))
-    return users.set_membership(words[0], words[1], is == "on");
+  if (const std::string on_or_off = words.size() == 3 ? to_lower(words[2]) : "";
+      action == "member" && (on_or_off == "on" || on_or_off == "off"))
+    return users.set_membership(words[0], words[1], on_or_off == "on");
   if ((action == "lock" || action == "unlock") && words.size() == 1)
     return users.set_user_locked(words[0], action == "lock");
-  if (action == "remove" && (words.size() == 1 || how == "force"))
-    return users.remove_user(words[0], how == "force");
+  if (action == "remove" && (words.size() == 1 || option == "force"))
+    return users.remove_user(words[0], option == "force");
   return Error{
       "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
       "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
@@ -220,31 +221,32 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
 // Installs, updates or drops an extension. Installing or updating requires the extension's files on
 // every node. Otherwise the extension would stop working after a failover.
 inline Result<std::string> AdminCommands::change_extension(Words words,
-                                                           const ServiceStatus& now) const {
+                                                           const ServiceStatus& status) const {
   const std::string& name = words[0];
   const std::string& database = words[1];
-  const std::string how = words.size() == 3 ? to_lower(words[2]) : "";
-  if (!how.empty() && how != "update" && how != "drop")
+  const std::string option = words.size() == 3 ? to_lower(words[2]) : "";
+  if (!option.empty() && option != "update" && option != "drop")
     return Error{"say: seshat sql extension NAME DATABASE [update|drop]"};
-  for (const NodeId node : how == "drop" ? std::vector<NodeId>() : now.view.members) {
+  for (const NodeId node : option == "drop" ? std::vector<NodeId>() : status.view.members) {
     const auto refusal = [&](const char* problem, const char* advice) {
       return Error{"node " + std::to_string(node.value) + problem + name + advice +
                    "; nothing was done"};
     };
-    if (!now.reports.contains(node)) return refusal(" is silent, so it may lack the files of ", "");
-    if (std::ranges::count(split(now.report_of(node).extensions, " "), name) == 0) {
+    if (!status.reports.contains(node))
+      return refusal(" is silent, so it may lack the files of ", "");
+    if (std::ranges::count(split(status.report_of(node).extensions, " "), name) == 0) {
       return refusal(" lacks the files of the extension ", ": install its package on every node");
     }
   }
   const auto primary = connect_to_primary(database);
   if (!primary) return primary.error();
-  if (how == "drop") {
+  if (option == "drop") {
     const Result<void> dropped = postgres::drop_extension(**primary, name);
     if (!dropped) return dropped.error();
     return "dropped the extension " + name + " from the database " + database;
   }
   Result<std::string> version =
-      postgres::install_or_update_extension(**primary, name, how == "update");
+      postgres::install_or_update_extension(**primary, name, option == "update");
   if (!version) return version;
   return "the database " + database + " has the extension " + name + ", version " + *version;
 }
@@ -254,41 +256,42 @@ inline Result<std::string> AdminCommands::change_extension(Words words,
 // incomplete. pg_waldump is given explicit file names, because it would otherwise open an arbitrary
 // file first, and fail if that file is empty.
 inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count,
-                                                           const ServiceStatus& now) const {
+                                                           const ServiceStatus& status) const {
   constexpr sql::Lsn kWalLookBackBytes = 1 << 20;
-  const auto wanted = parse_number<std::size_t>(count);
-  if (!wanted || *wanted == 0 || *wanted > 10'000)
+  const auto record_count = parse_number<std::size_t>(count);
+  if (!record_count || *record_count == 0 || *record_count > 10'000)
     return Error{"the count must be from 1 to 10000"};
-  if (now.own_report().database == 0 || now.postgres_bin_dir.empty())
+  if (status.own_report().database == 0 || status.postgres_bin_dir.empty())
     return Error{"this node has no copy of the database: ask another one"};
-  const sql::WalMetadata& log = now.view.wal_metadata;
+  const sql::WalMetadata& log = status.view.wal_metadata;
   const postgres::WalFiles files(environment_.home);
   // Start reading at the beginning of a WAL file. PostgreSQL may switch to the next file early, so
   // the end of a file may hold no records.
-  const auto file_before = [&](sql::Lsn distance) {
+  const auto segment_start_before = [&](sql::Lsn distance) {
     const sql::Lsn position = log.end - std::min(log.end, distance);
     return std::max(log.current_timeline().begins_at, position - position % sql::kWalSegmentBytes);
   };
-  const sql::Lsn first = file_before(
-      files.has_all_segments(log.current_timeline().number, file_before(kWalLookBackBytes), log.end)
-          ? kWalLookBackBytes
-          : 1);
+  const sql::Lsn start_lsn =
+      segment_start_before(files.has_all_segments(log.current_timeline().number,
+                                                  segment_start_before(kWalLookBackBytes), log.end)
+                               ? kWalLookBackBytes
+                               : 1);
   std::deque<std::string> lines;
-  const auto keep = [&](std::string_view line) {
+  const auto collect_record = [&](std::string_view line) {
     if (line.starts_with("rmgr:")) lines.emplace_back(line);
-    if (lines.size() > *wanted) lines.pop_front();
+    if (lines.size() > *record_count) lines.pop_front();
   };
   const Result<void> done = postgres::run_program(
       environment_.home,
-      {{now.postgres_bin_dir + "/pg_waldump",
+      {{status.postgres_bin_dir + "/pg_waldump",
         "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
         "--timeline=" + std::to_string(log.current_timeline().number),
-        "--start=" + postgres::format_lsn(first), "--end=" + postgres::format_lsn(log.end),
-        postgres::segment_file_name(log.current_timeline().number, first),
+        "--start=" + postgres::format_lsn(start_lsn), "--end=" + postgres::format_lsn(log.end),
+        postgres::segment_file_name(log.current_timeline().number, start_lsn),
         postgres::segment_file_name(log.current_timeline().number, log.end - 1)},
        {},
        -1,
-       keep},
+       collect_record},
       false);
   if (!done && lines.empty()) return done.error();
   std::string text = "the SQL group has committed " + std::to_string(log.next) +
@@ -298,8 +301,8 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
   return text;
 }
 
-inline Result<std::string> AdminCommands::request_clone(const ServiceStatus& now) const {
-  if (now.view.leader == now.view.self) {
+inline Result<std::string> AdminCommands::request_clone(const ServiceStatus& status) const {
+  if (status.view.leader == status.view.self) {
     return Error{
         "this node has the primary: name another node with --addr, or use seshat transfer-leader "
         "first"};
@@ -310,17 +313,17 @@ inline Result<std::string> AdminCommands::request_clone(const ServiceStatus& now
       "again");
 }
 
-inline Result<std::string> AdminCommands::begin_backup(const ServiceStatus& now) {
+inline Result<std::string> AdminCommands::begin_backup(const ServiceStatus& status) {
   constexpr std::size_t kMaxConcurrentBackups = 4;
-  if (now.postgres_bin_dir.empty()) return Error{now.own_report().problem};
+  if (status.postgres_bin_dir.empty()) return Error{status.own_report().problem};
   {
     const std::lock_guard lock(backups_mutex_);
     if (backups_.size() >= kMaxConcurrentBackups)
       return Error{"too many backups are under way on this node"};
   }
   const std::string id = random_hex(16);
-  auto backup = postgres::BaseBackup::begin(environment_.home, now.postgres_bin_dir, id,
-                                            now.view.database_history_id());
+  auto backup = postgres::BaseBackup::begin(environment_.home, status.postgres_bin_dir, id,
+                                            status.view.database_history_id());
   if (!backup) return backup.error();
   const std::lock_guard lock(backups_mutex_);
   backups_[id] = {*std::move(backup), environment_.clock.now_ms()};

@@ -34,8 +34,10 @@ class ReplyGate {
 
   // Waits until a reply of the primary is safe to send. Call it after reading the reply. Returns
   // false if the reply must never be sent.
-  [[nodiscard]] bool await_safe_to_reply(sql::Term term, const std::atomic<bool>& is_ended) {
-    return !is_ended && await_early_commits_in_log() && confirm_leadership(term, is_ended);
+  [[nodiscard]] bool await_safe_to_reply(sql::Term term,
+                                         const std::atomic<bool>& has_session_ended) {
+    return !has_session_ended && await_early_commits_in_log() &&
+           confirm_leadership(term, has_session_ended);
   }
 
   // Returns true if a reply is safe to send without waiting. Otherwise, call await_safe_to_reply().
@@ -48,16 +50,17 @@ class ReplyGate {
   // majority. Seshat's internal connections, such as those that clone the database, call this
   // instead of await_safe_to_reply(). That function may wait for a commit, and a commit may wait
   // for a clone to finish, so the two could deadlock.
-  [[nodiscard]] bool confirm_leadership(sql::Term term, const std::atomic<bool>& is_ended) {
+  [[nodiscard]] bool confirm_leadership(sql::Term term,
+                                        const std::atomic<bool>& has_session_ended) {
     if (group_.has_lease(term)) return true;
     const auto promise = std::make_shared<std::promise<bool>>();
-    std::future<bool> leads = promise->get_future();
+    std::future<bool> confirmation = promise->get_future();
     group_.confirm_leadership(term,
                               [promise](bool is_confirmed) { promise->set_value(is_confirmed); });
-    while (!is_ended &&
-           leads.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
+    while (!has_session_ended &&
+           confirmation.wait_for(std::chrono::milliseconds(100)) != std::future_status::ready) {
     }
-    return !is_ended && leads.get();
+    return !has_session_ended && confirmation.get();
   }
 
  private:

@@ -140,23 +140,24 @@ class RedisQueryHandler {
   [[nodiscard]] std::string answer_sql_function_query(std::string_view query) {
     const std::vector<std::string_view> words = split(query, " ");
     const bool is_read = !words.empty() && words[0] == "READ";
-    const std::size_t head = is_read ? 2 : 6;
-    if (words.size() < head || (!is_read && words[0] != "AT_COMMIT"))
+    const std::size_t header_word_count = is_read ? 2 : 6;
+    if (words.size() < header_word_count || (!is_read && words[0] != "AT_COMMIT"))
       return command_complete_message("SET");
-    sql::RedisCommand command{parse_number<std::uint32_t>(words[head - 1]).value_or(~0U),
-                              postgres::decode_hex_words(std::span(words).subspan(head))};
+    sql::RedisCommand command{
+        parse_number<std::uint32_t>(words[header_word_count - 1]).value_or(~0U),
+        postgres::decode_hex_words(std::span(words).subspan(header_word_count))};
     if (is_read) return run_redis_command(std::move(command), false);
     const Result<raft::GroupId> shard = environment_.redis_bridge.validate_outbox_command(command);
     if (!shard) return encode_error_response(shard.error().text);
     if (environment_.redis_bridge.needs_unavailable_lua(command))
       return encode_error_response("scripts need Lua on every node");
     using postgres::parse_uint_or_zero;
-    const Result<void> announced =
+    const Result<void> registered =
         environment_.register_at_commit({parse_uint_or_zero(words[1]), parse_uint_or_zero(words[2]),
                                          parse_uint_or_zero(words[3]), words[4] == "t"});
-    if (!announced) {
+    if (!registered) {
       return pgwire::encode_error_or_notice(
-          "ERROR", "57P03", "at_commit has done nothing: " + announced.error().text);
+          "ERROR", "57P03", "at_commit has done nothing: " + registered.error().text);
     }
     return encode_result_set(
         {.kind = resp::Kind::kBulkString, .text = std::to_string(shard->value)});

@@ -56,11 +56,11 @@ class LoginAuthorizer {
   // counts as having one.
   [[nodiscard]] Result<bool> any_user_has_password(sql::Term term) {
     if (passwords_seen_in_term_ == term.value) return true;
-    Result<bool> has = any_row_exists(
+    Result<bool> has_password = any_row_exists(
         "pg_authid WHERE rolpassword IS NOT NULL OR rolname <> 'seshat_local' AND oid IN " +
         std::string(postgres::kManagedRolesQuery));
-    if (has && *has) passwords_seen_in_term_ = term.value;
-    return has;
+    if (has_password && *has_password) passwords_seen_in_term_ = term.value;
+    return has_password;
   }
   [[nodiscard]] Result<bool> has_database(const std::string& name) {
     return any_row_exists("pg_database WHERE datname = " + postgres::quote_sql(name));
@@ -99,11 +99,11 @@ class LoginAuthorizer {
         rights.database_owner != postgres::kPasswordlessLocalRole)
       return Error{"the database belongs to " + rights.database_owner +
                    ": give it to a user first"};
-    const std::string rows = std::string(postgres::kStandInRolesQuery) +
-                             " WHERE id = to_regrole('" + rights.stand_in_role + "')";
+    const std::string from_clause = std::string(postgres::kStandInRolesQuery) +
+                                    " WHERE id = to_regrole('" + rights.stand_in_role + "')";
     Result<void> created;
     for (int attempt = 0; attempt < 150; ++attempt) {
-      const Result<bool> found = any_row_exists(rows);
+      const Result<bool> found = any_row_exists(from_clause);
       if (!found || *found) return found ? Result<void>() : found.error();
       // The creation fails harmlessly if another session creates the role first.
       if (attempt == 0) created = create_stand_in_role(rights);
@@ -118,9 +118,9 @@ class LoginAuthorizer {
   // connections and must have been created by `seshat sql` (`is_managed`).
   [[nodiscard]] bool try_acquire_client_slot(const std::string& user, bool is_managed) {
     const std::lock_guard lock(users_mutex_);
-    const std::uint64_t spare =
+    const std::uint64_t spare_slots =
         is_managed && connected_users_.count(user) < 2 ? postgres::kFairShareExtraConnections : 0;
-    if (connected_users_.size() >= max_connections_ + spare) return false;
+    if (connected_users_.size() >= max_connections_ + spare_slots) return false;
     connected_users_.insert(user);
     return true;
   }
@@ -147,9 +147,9 @@ class LoginAuthorizer {
         postgres::quote_sql(rights.database_owner, '"'));
   }
 
-  // Returns whether a query finds any row. `rows` is the query's SQL text after FROM.
-  [[nodiscard]] Result<bool> any_row_exists(const std::string& rows) {
-    const auto row = query_row("SELECT EXISTS (SELECT FROM " + rows + ")");
+  // Returns whether a query finds any row. `from_clause` is the query's SQL text after FROM.
+  [[nodiscard]] Result<bool> any_row_exists(const std::string& from_clause) {
+    const auto row = query_row("SELECT EXISTS (SELECT FROM " + from_clause + ")");
     if (!row) return row.error();
     return row->front() == "t";
   }

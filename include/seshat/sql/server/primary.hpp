@@ -66,17 +66,18 @@ class PrimaryServices {
     if (!rows) return rows.error();
     for (const auto& row : *rows) {
       const postgres::Oid oid = postgres::parse_uint_or_zero(row.at(0));
-      const std::string why =
+      const std::string locale_error =
           std::max(why_locale_unusable(row.at(2)), why_locale_unusable(row.at(3)));
       std::unique_lock lock(mutex_);
-      if (why.empty() && !refused_databases_.contains(oid)) accepted_databases_.insert(oid);
+      if (locale_error.empty() && !refused_databases_.contains(oid))
+        accepted_databases_.insert(oid);
       if (accepted_databases_.contains(oid)) continue;
       refused_databases_.insert(oid);
       lock.unlock();
       const Result<void> dropped =
           (*control)->execute("DROP DATABASE " + postgres::quote_sql(row[1], '"') + " (FORCE)");
       return Error{"the database " + row[1] +
-                   (dropped ? " was not created: " : " can't be used: ") + why};
+                   (dropped ? " was not created: " : " can't be used: ") + locale_error};
     }
     return {};
   }

@@ -61,7 +61,7 @@ class RelayEventLoopPool {
     asio::posix::stream_descriptor warm_up_descriptor{io};
     std::thread thread{[this] {
       name_this_thread("seshat-relay");
-      const auto keeps_running = asio::make_work_guard(io);
+      const auto work_guard = asio::make_work_guard(io);
       io.run();
     }};
   };
@@ -98,7 +98,7 @@ class Relay {
         client_to_server_(*this, client, server, std::move(requests)),
         server_to_client_(*this, server, client, std::move(replies)) {}
   ~Relay() {
-    for (auto& [number, socket] : sockets_) socket.release();
+    for (auto& [fd, socket] : sockets_) socket.release();
   }
   Relay(const Relay&) = delete;
   Relay& operator=(const Relay&) = delete;
@@ -155,17 +155,17 @@ class Relay {
       polls_on_session_thread_ = false;
       may_run_inline ? resume() : asio::post(relay_.loop_, [this] { resume(); });
     }
-    void watch_socket(int number, PipeEvent what) override {
+    void watch_socket(int fd, PipeEvent event) override {
       constexpr int kPollTimeoutMs = 200;
-      pollfd socket{number, what == PipeEvent::kReadable ? short{POLLIN} : short{POLLOUT}, 0};
+      pollfd socket{fd, event == PipeEvent::kReadable ? short{POLLIN} : short{POLLOUT}, 0};
       if (polls_on_session_thread_ && ::poll(&socket, 1, kPollTimeoutMs) > 0) return resume();
       polls_on_session_thread_ = false;
-      asio::dispatch(relay_.loop_, [this, number, what] {
-        const auto [place, is_new] = relay_.sockets_.try_emplace(number, relay_.loop_);
+      asio::dispatch(relay_.loop_, [this, fd, event] {
+        const auto [entry, is_new] = relay_.sockets_.try_emplace(fd, relay_.loop_);
         asio::error_code ignored;  // if assign() fails, async_wait() reports an error
-        if (is_new) place->second.assign(number, ignored);
-        place->second.async_wait(
-            what == PipeEvent::kReadable ? Descriptor::wait_read : Descriptor::wait_write,
+        if (is_new) entry->second.assign(fd, ignored);
+        entry->second.async_wait(
+            event == PipeEvent::kReadable ? Descriptor::wait_read : Descriptor::wait_write,
             [this](const asio::error_code& error) {
               error ? relay_.mark_direction_ended(*this) : resume();
             });

@@ -154,12 +154,12 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   void start_periodic_threads();
   // Shares the current status with the SQL sessions, and sends this node's report to its peers.
   void publish_status();
-  void fail_over_if_postgres_hangs(const ServiceStatus& now,
+  void fail_over_if_postgres_hangs(const ServiceStatus& status,
                                    const sql::PostgresReportTable& reports,
-                                   sql::PostgresReport& own);
+                                   sql::PostgresReport& own_report);
   // Writes a log line when SQL has a new problem or PostgreSQL changes state. Also logs when SQL
   // first becomes ready for clients.
-  void log_status_changes(const sql::PostgresReport& report, const ServiceStatus& now);
+  void log_status_changes(const sql::PostgresReport& report, const ServiceStatus& status);
 
   const Environment environment_;
   postgres::PostgresHome home_;
@@ -248,12 +248,12 @@ inline Service::~Service() {
 inline bool Service::try_prepare_shutdown() {
   constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
   if (!is_preparing_to_stop_.exchange(true)) {
-    const SharedStatus::Snapshot now = shared_status_.current();
+    const SharedStatus::Snapshot status = shared_status_.current();
     const auto can_take_over = [&](NodeId voter) {
-      return voter != now->view.self && now->report_of(voter).can_lead;
+      return voter != status->view.self && status->report_of(voter).can_lead;
     };
-    if (!now->view.wal_metadata.is_established ||
-        std::ranges::none_of(now->view.voters, can_take_over))
+    if (!status->view.wal_metadata.is_established ||
+        std::ranges::none_of(status->view.voters, can_take_over))
       return true;
     stop_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
     environment_.group.request_transfer(NodeId{});
@@ -275,17 +275,17 @@ inline void Service::start_periodic_threads() {
       });
   periodic_threads_.emplace_back().start(
       "seshat-guard", postgres::SessionWatchdog::kCheckInterval, [this] {
-        const SharedStatus::Snapshot now = shared_status_.current();
-        if (now->own_report().state == sql::PostgresState::kReplica) {
+        const SharedStatus::Snapshot status = shared_status_.current();
+        if (status->own_report().state == sql::PostgresState::kReplica) {
           if (has_replica_port()) session_watchdog_.enforce_redis_key_access();
           if (session_registry_.has_replica_port_clients())
             session_watchdog_.free_locks_for_replay();
           session_watchdog_.end_offending_sessions(false);
         }
-        if (now->primary_services &&
+        if (status->primary_services &&
             session_watchdog_.end_offending_sessions(
-                now->primary_services->health_probe.take_lock_table_full_flag()))
-          now->primary_services->health_probe.restart_hang_timers();
+                status->primary_services->health_probe.take_lock_table_full_flag()))
+          status->primary_services->health_probe.restart_hang_timers();
       });
   if (environment_.config.sql.archive_dir.empty()) return;
   periodic_threads_.emplace_back().start("seshat-archive", postgres::WalArchiver::kArchiveInterval,
@@ -333,18 +333,18 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
   supervisor.step(clock_.now_ms());
   const sql::RaftGroupView& view = supervisor.group_view();
   if (supervisor.own_report().primary_term != Term{} && !primary_services_) {
-    const std::size_t workers =
+    const std::size_t max_workers =
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
-    auto started =
-        PrimaryServices::start({home_, environment_.redis_bridge, outbox_command_counts_, logger_,
-                                view.wal_metadata.database, view.database_history_id(), workers},
-                               clock_);
+    auto started = PrimaryServices::start(
+        {home_, environment_.redis_bridge, outbox_command_counts_, logger_,
+         view.wal_metadata.database, view.database_history_id(), max_workers},
+        clock_);
     if (!started)
       supervisor.stop_postgres_for_restart({"the outbox can't start: " + started.error().text});
     if (started) primary_services_ = *std::move(started);
   }
   sql::PostgresReport report = supervisor.own_report();
-  const auto ended =
+  const auto old_primary_services =
       report.primary_term == Term{} ? std::exchange(primary_services_, nullptr) : nullptr;
   if (server.installation()) add_installation_to_report(report, *server.installation());
   {
@@ -358,7 +358,7 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
     last_supervisor_step_at_ms_ = clock_.now_ms();
   }
   publish_status();
-  if (ended) ended->outbox.stop();
+  if (old_primary_services) old_primary_services->outbox.stop();
   admin_commands_.drop_idle_backups();
   if (report.admits_clients && std::exchange(should_remove_restored_file_, false))
     home_.remove_all(backup::kRestoredSqlFileName);
@@ -373,10 +373,10 @@ inline void Service::add_installation_to_report(sql::PostgresReport& report,
   if (clock_.now_ms() >= next_locale_scan_at_ms_) {
     next_locale_scan_at_ms_ = clock_.now_ms() + 10'000;
     installed_locales_.clear();
-    const auto add = [this](std::string_view name) {
+    const auto add_locale = [this](std::string_view name) {
       installed_locales_ += postgres::normalize_locale(name) + " ";
     };
-    if (!postgres::run_program(home_, {{"/usr/bin/locale", "-a"}, {}, -1, add}, false))
+    if (!postgres::run_program(home_, {{"/usr/bin/locale", "-a"}, {}, -1, add_locale}, false))
       installed_locales_.clear();
   }
   report.version = installation.version;
@@ -390,40 +390,43 @@ inline void Service::publish_status() {
   const std::lock_guard lock(publish_mutex_);
   const std::uint64_t now_ms = clock_.now_ms();
   const sql::PostgresReportTable reports = [this] {
-    const std::lock_guard reading(supervisor_mutex_);
+    const std::lock_guard reports_lock(supervisor_mutex_);
     return peer_reports_;
   }();
-  ServiceStatus now = last_supervisor_status_;
-  now.view = environment_.group.view();
-  sql::PostgresReport& own = now.reports[now.view.self];
-  if (!now.view.is_ready_leader || own.primary_term != now.view.term) own.primary_term = {};
-  fail_over_if_postgres_hangs(now, reports, own);
-  own.can_lead = own.can_lead && !is_preparing_to_stop_;
-  if (own.problem.empty()) own.problem = wal_archiver_.unhealthy_reason();
-  if (own.problem.empty() && now.primary_services)
-    own.problem = now.primary_services->outbox.any_worker_error();
+  ServiceStatus status = last_supervisor_status_;
+  status.view = environment_.group.view();
+  sql::PostgresReport& own_report = status.reports[status.view.self];
+  if (!status.view.is_ready_leader || own_report.primary_term != status.view.term)
+    own_report.primary_term = {};
+  fail_over_if_postgres_hangs(status, reports, own_report);
+  own_report.can_lead = own_report.can_lead && !is_preparing_to_stop_;
+  if (own_report.problem.empty()) own_report.problem = wal_archiver_.unhealthy_reason();
+  if (own_report.problem.empty() && status.primary_services)
+    own_report.problem = status.primary_services->outbox.any_worker_error();
   std::vector<NodeId> candidates;
-  for (const NodeId node : now.view.members) {
+  for (const NodeId node : status.view.members) {
     if (const sql::PostgresReport* report = reports.fresh_report_of(node, now_ms))
-      now.reports[node] = *report;
-    if (now.report_of(node).can_lead && now.report_of(node).is_current) candidates.push_back(node);
+      status.reports[node] = *report;
+    if (status.report_of(node).can_lead && status.report_of(node).is_current)
+      candidates.push_back(node);
   }
   environment_.group.set_transfer_candidates(std::move(candidates));
-  session_registry_.close_stale_sessions(now);
-  log_status_changes(own, now);
-  shared_status_.publish(now);
+  session_registry_.close_stale_sessions(status);
+  log_status_changes(own_report, status);
+  shared_status_.publish(status);
   const auto urgent_fields = [](const sql::PostgresReport& report) {
     return std::tie(report.state, report.problem, report.database, report.can_lead,
                     report.primary_term, report.admits_clients, report.replica_term,
                     report.clone_source_term, report.is_current);
   };
-  if (now_ms < next_report_at_ms_ && urgent_fields(own) == urgent_fields(last_sent_report_)) return;
+  if (now_ms < next_report_at_ms_ && urgent_fields(own_report) == urgent_fields(last_sent_report_))
+    return;
   next_report_at_ms_ = now_ms + sql::PostgresReportTable::kReportIntervalMs;
-  last_sent_report_ = own;
-  for (const NodeId node : now.view.members) {
-    if (node != now.view.self)
+  last_sent_report_ = own_report;
+  for (const NodeId node : status.view.members) {
+    if (node != status.view.self)
       environment_.group.send(
-          node, {EncodedMessageKind::kSqlReport, protobuf::encode<proto::SqlReport>(own)});
+          node, {EncodedMessageKind::kSqlReport, protobuf::encode<proto::SqlReport>(own_report)});
   }
   tunnel_registry_.tick();
 }
@@ -432,32 +435,35 @@ inline void Service::publish_status() {
 // probe keeps failing. A server that is not the primary counts as hung if it blocks
 // sql::PostgresSupervisor::step(). A hung primary is also restarted: at once if another node can
 // take over, otherwise after kRestartAfterHangMs.
-inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& now,
+inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& status,
                                                  const sql::PostgresReportTable& reports,
-                                                 sql::PostgresReport& own) {
+                                                 sql::PostgresReport& own_report) {
   constexpr std::uint64_t kRestartAfterHangMs = 20'000;
   const std::uint64_t now_ms = clock_.now_ms();
-  const bool is_primary = own.primary_term != Term{};
+  const bool is_primary = own_report.primary_term != Term{};
   const postgres::HealthProbe::FailureStatus failure =
-      is_primary ? now.primary_services->health_probe.poll_failure_status(now.view.wal_metadata.end)
-                 : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,
-                                                        "it or its disk does not answer"};
+      is_primary
+          ? status.primary_services->health_probe.poll_failure_status(status.view.wal_metadata.end)
+          : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,
+                                                 "it or its disk does not answer"};
   if (failure.duration_ms < postgres::HealthProbe::kHangTimeoutMs) return;
-  own.problem = "PostgreSQL does not serve: " + failure.reason;
-  own.admits_clients = own.can_lead = own.is_current = false;
-  const NodeId to = reports.best_next_leader(now.view, false, now_ms);
-  const bool is_replaced =
-      to != NodeId{} && (!is_primary || reports.majority_has_database_copy(now.view, 0, now_ms));
-  if (is_replaced && now.view.leader == now.view.self) environment_.group.transfer_leadership(to);
+  own_report.problem = "PostgreSQL does not serve: " + failure.reason;
+  own_report.admits_clients = own_report.can_lead = own_report.is_current = false;
+  const NodeId successor = reports.best_next_leader(status.view, false, now_ms);
+  const bool has_successor =
+      successor != NodeId{} &&
+      (!is_primary || reports.majority_has_database_copy(status.view, 0, now_ms));
+  if (has_successor && status.view.leader == status.view.self)
+    environment_.group.transfer_leadership(successor);
   // If no other node can take over, let Raft test the disk. A stalled disk may be the cause, and a
   // restart of PostgreSQL would not cure that.
-  if (!is_replaced) environment_.group.probe_disk();
-  if (is_primary && (is_replaced || failure.duration_ms > kRestartAfterHangMs))
+  if (!has_successor) environment_.group.probe_disk();
+  if (is_primary && (has_successor || failure.duration_ms > kRestartAfterHangMs))
     should_restart_primary_ = true;
 }
 
 inline void Service::log_status_changes(const sql::PostgresReport& report,
-                                        const ServiceStatus& now) {
+                                        const ServiceStatus& status) {
   if (report.problem != last_logged_problem_ && !report.problem.empty()) {
     logger_.warn("SQL has a problem on this node", {{"reason", report.problem}});
   }
@@ -469,41 +475,42 @@ inline void Service::log_status_changes(const sql::PostgresReport& report,
     logger_.log(is_transient ? LogLevel::kDebug : LogLevel::kInfo, "PostgreSQL has a new state",
                 {{"state", name_of(report.state)}});
   }
-  if (now.is_accepting_clients() && !std::exchange(has_logged_readiness_, true)) {
+  if (status.is_accepting_clients() && !std::exchange(has_logged_readiness_, true)) {
     logger_.info("ready for SQL clients", {{"address", environment_.config.sql.addr}});
   }
 }
 
 inline sql::Metrics Service::metrics() const {
-  const SharedStatus::Snapshot now = shared_status_.current();
-  const sql::WalMetadata& log = now->view.wal_metadata;
+  const SharedStatus::Snapshot status = shared_status_.current();
+  const sql::WalMetadata& log = status->view.wal_metadata;
   const auto has_copy = [&](const sql::PostgresReport& report) {
     return report.database != 0 && report.database == log.database.token;
   };
   sql::Metrics metrics;
-  metrics.not_serving_reason = now->why_not_serving();
-  metrics.is_primary = now->own_report().state == sql::PostgresState::kPrimary;
-  metrics.primary_node_id = now->is_accepting_clients() ? now->view.leader.value : 0;
+  metrics.not_serving_reason = status->why_not_serving();
+  metrics.is_primary = status->own_report().state == sql::PostgresState::kPrimary;
+  metrics.primary_node_id = status->is_accepting_clients() ? status->view.leader.value : 0;
   // Make a rolling restart wait while this node's SQL database is missing or out of date. The
   // exception is Raft term 0, when SQL is still being enabled and no database exists yet.
-  if (now->view.self == NodeId{} || (now->view.term != Term{} && !now->own_report().is_current)) {
+  if (status->view.self == NodeId{} ||
+      (status->view.term != Term{} && !status->own_report().is_current)) {
     metrics.restart_blocked_reason =
         "this node has no current copy of the SQL database; see seshat sql status";
   }
-  metrics.are_commits_blocked = now->are_commits_blocked;
+  metrics.are_commits_blocked = status->are_commits_blocked;
   metrics.is_archiving_failing = !wal_archiver_.unhealthy_reason().empty();
   metrics.archive_lag_secs = wal_archiver_.lag_secs();
   metrics.archive_gaps = wal_archiver_.wal_gap_count();
   metrics.pending_outbox_transactions =
-      now->primary_services ? now->primary_services->outbox.pending_transaction_count() : 0;
-  metrics.has_copy = has_copy(now->own_report());
-  for (const auto& [node, report] : now->reports)
+      status->primary_services ? status->primary_services->outbox.pending_transaction_count() : 0;
+  metrics.has_copy = has_copy(status->own_report());
+  for (const auto& [node, report] : status->reports)
     metrics.nodes_with_copy += has_copy(report) ? 1 : 0;
   metrics.wal_end_bytes = log.end;
   metrics.kept_wal_bytes = log.retained_bytes();
-  metrics.replay_lag_bytes = now->own_report().lag_bytes;
+  metrics.replay_lag_bytes = status->own_report().lag_bytes;
   metrics.connections = session_registry_.client_session_count();
-  metrics.failures = now->postgres_failure_count;
+  metrics.failures = status->postgres_failure_count;
   metrics.outbox_executed = outbox_command_counts_.executed_commands;
   metrics.outbox_failed = outbox_command_counts_.failed_commands;
   return metrics;

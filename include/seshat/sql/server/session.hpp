@@ -112,20 +112,21 @@ class Session {
 
   // Ends the session if its PostgreSQL server has changed role, for example if the server is no
   // longer the primary. Also ends the session if the client's login has timed out.
-  void close_if_stale(const ServiceStatus& now) {
+  void close_if_stale(const ServiceStatus& status) {
     const std::lock_guard lock(mutex_);
     const bool has_lost_role =
-        (server_route_ == ServerRoute::kPrimary &&
-         (now.primary_services != primary_services_ || now.own_report().primary_term != term_)) ||
+        (server_route_ == ServerRoute::kPrimary && (status.primary_services != primary_services_ ||
+                                                    status.own_report().primary_term != term_)) ||
         (server_route_ == ServerRoute::kCloneSource &&
-         now.own_report().clone_source_term != term_) ||
-        (server_route_ == ServerRoute::kTunnel && now.view.term > term_) ||
+         status.own_report().clone_source_term != term_) ||
+        (server_route_ == ServerRoute::kTunnel && status.view.term > term_) ||
         (server_route_ == ServerRoute::kReplica &&
-         (now.view.is_ready_leader || now.own_report().state != sql::PostgresState::kReplica));
+         (status.view.is_ready_leader ||
+          status.own_report().state != sql::PostgresState::kReplica));
     const bool has_lost_access =
         is_passwordless_login_ &&
         environment_.redis_bridge.access_mode() == sql::RedisBridge::AccessMode::kRestricted;
-    const bool must_stop = now.view.is_stopping && server_pipe_ != nullptr;
+    const bool must_stop = status.view.is_stopping && server_pipe_ != nullptr;
     if ((has_lost_role || has_lost_access || must_stop) && !has_ended_.exchange(true)) {
       disconnect_deadline_ms_ = environment_.clock.now_ms() + kFatalErrorSendTimeoutMs;
       server_pipe_->close();
@@ -206,8 +207,8 @@ class Session {
   // connect to those databases. See PrimaryServices::accept_or_drop_new_databases().
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& condition) const {
     return primary_services_->accept_or_drop_new_databases(
-        condition, [now = environment_.status.current()](const std::string& locale) {
-          return now->why_locale_unusable(locale);
+        condition, [status = environment_.status.current()](const std::string& locale) {
+          return status->why_locale_unusable(locale);
         });
   }
 
@@ -387,8 +388,8 @@ inline Session::MaybeError Session::read_first_packet() {
       "for SQL; Redis clients use node.client_addr"};
   constexpr char kTlsHandshakeByte = 0x16;  // first byte of a client with sslnegotiation=direct
   bool has_tls = false;
-  for (int requests = 0;;) {
-    if (requests == 0 && !has_tls && connection_.tls &&
+  for (int encryption_requests = 0;;) {
+    if (encryption_requests == 0 && !has_tls && connection_.tls &&
         unprocessed_input_.starts_with(kTlsHandshakeByte)) {
       client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls,
                                                std::exchange(unprocessed_input_, {}));
@@ -405,7 +406,8 @@ inline Session::MaybeError Session::read_first_packet() {
     unprocessed_input_.erase(0, first_packet_.size_bytes);
     if (first_packet_.kind != FirstPacketKind::kTls && first_packet_.kind != FirstPacketKind::kGss)
       break;
-    if (!unprocessed_input_.empty() || has_tls || ++requests > 2) return invalid_packet_error;
+    if (!unprocessed_input_.empty() || has_tls || ++encryption_requests > 2)
+      return invalid_packet_error;
     has_tls = first_packet_.kind == FirstPacketKind::kTls && connection_.tls != nullptr;
     (void)client_pipe_->write(has_tls ? "S" : "N");
     if (has_tls) client_pipe_ = std::make_shared<TlsPipe>(client_pipe_, connection_.tls);
@@ -419,38 +421,41 @@ inline Session::MaybeError Session::read_first_packet() {
 
 inline Session::MaybeError Session::connect_to_server() {
   const bool is_replica_port = connection_.endpoint_kind == EndpointKind::kReplicaPort;
-  const auto choose_route = [&](const ServiceStatus& now) {
-    const bool is_open = client_kind_ == ClientKind::kInternalClient
-                             ? now.has_primary() || now.is_leader_clone_source()
-                             : now.is_accepting_clients();
-    const bool is_old =
-        connection_.endpoint_kind == EndpointKind::kTunnel && now.view.term != connection_.term;
-    if (is_old || (is_tcp_client() && environment_.redis_bridge.access_mode() ==
-                                          sql::RedisBridge::AccessMode::kUnknown))
+  const auto choose_route = [&](const ServiceStatus& status) {
+    const bool is_leader_serving = client_kind_ == ClientKind::kInternalClient
+                                       ? status.has_primary() || status.is_leader_clone_source()
+                                       : status.is_accepting_clients();
+    const bool is_stale_tunnel =
+        connection_.endpoint_kind == EndpointKind::kTunnel && status.view.term != connection_.term;
+    if (is_stale_tunnel || (is_tcp_client() && environment_.redis_bridge.access_mode() ==
+                                                   sql::RedisBridge::AccessMode::kUnknown))
       return ServerRoute::kNone;
-    if (is_open && now.view.leader == now.view.self)
-      return now.has_primary() ? ServerRoute::kPrimary : ServerRoute::kCloneSource;
+    if (is_leader_serving && status.view.leader == status.view.self)
+      return status.has_primary() ? ServerRoute::kPrimary : ServerRoute::kCloneSource;
     if (is_replica_port) {
-      const bool has_replica = now.own_report().state == sql::PostgresState::kReplica &&
-                               now.view.wal_metadata.is_established;
-      return has_replica && !now.view.is_ready_leader ? ServerRoute::kReplica : ServerRoute::kNone;
+      const bool has_replica = status.own_report().state == sql::PostgresState::kReplica &&
+                               status.view.wal_metadata.is_established;
+      return has_replica && !status.view.is_ready_leader ? ServerRoute::kReplica
+                                                         : ServerRoute::kNone;
     }
-    return is_open && connection_.endpoint_kind != EndpointKind::kTunnel ? ServerRoute::kTunnel
-                                                                         : ServerRoute::kNone;
+    return is_leader_serving && connection_.endpoint_kind != EndpointKind::kTunnel
+               ? ServerRoute::kTunnel
+               : ServerRoute::kNone;
   };
   const auto is_stopping = [this] { return is_tcp_client() && environment_.is_stopping; };
-  const SharedStatus::Snapshot now =
+  const SharedStatus::Snapshot latest_status =
       environment_.status.wait_until(kServerWaitTimeout, [&](const ServiceStatus& status) {
-        const bool is_old = connection_.endpoint_kind == EndpointKind::kTunnel &&
-                            status.view.term > connection_.term;
-        return choose_route(status) != ServerRoute::kNone || is_old || is_stopping();
+        const bool is_stale_tunnel = connection_.endpoint_kind == EndpointKind::kTunnel &&
+                                     status.view.term > connection_.term;
+        return choose_route(status) != ServerRoute::kNone || is_stale_tunnel || is_stopping();
       });
   if (is_stopping()) return FatalError{"57P03", "this node is stopping: connect to another one"};
-  const ServerRoute route = choose_route(*now);
+  const ServerRoute route = choose_route(*latest_status);
   if (route == ServerRoute::kNone) {
     const std::string why =
-        is_replica_port ? "this node's server is " + std::string(name_of(now->own_report().state))
-                        : now->why_not_serving();
+        is_replica_port
+            ? "this node's server is " + std::string(name_of(latest_status->own_report().state))
+            : latest_status->why_not_serving();
     return make_cannot_connect_error(
         why.empty() ? "this node is starting, or the primary has just changed" : why);
   }
@@ -459,8 +464,8 @@ inline Session::MaybeError Session::connect_to_server() {
     client_kind_ = ClientKind::kRegularClient;
   std::shared_ptr<Pipe> server;
   if (route == ServerRoute::kTunnel) {
-    server = environment_.tunnel_registry.open(now->view.leader, now->view.term, client_kind_,
-                                               connection_.host);
+    server = environment_.tunnel_registry.open(latest_status->view.leader, latest_status->view.term,
+                                               client_kind_, connection_.host);
   } else {
     auto socket = environment_.home.connect(postgres::UnixSocketPort::kLocalServer);
     if (!socket) return FatalError{"57P03", socket.error().text};
@@ -468,9 +473,9 @@ inline Session::MaybeError Session::connect_to_server() {
   }
   const std::lock_guard lock(mutex_);
   server_route_ = route;
-  term_ = now->view.term;
+  term_ = latest_status->view.term;
   server_pipe_ = std::move(server);
-  if (route == ServerRoute::kPrimary) primary_services_ = now->primary_services;
+  if (route == ServerRoute::kPrimary) primary_services_ = latest_status->primary_services;
   return has_ended_ ? MaybeError(make_cannot_connect_error(
                           "this node is stopping, or has too many connections"))
                     : std::nullopt;
@@ -536,13 +541,13 @@ inline Session::MaybeError Session::log_in() {
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent;
-  std::size_t greeting_at = 0;  // offset in `unsent` of the messages after AuthenticationOk
+  std::size_t greeting_offset = 0;  // offset in `unsent` of the messages after AuthenticationOk
 
   bool has_password = false;
   while (server_messages.type() != 'Z') {
     if (!server_messages.read_next()) return make_cannot_connect_error("the primary is changing");
-    const std::uint64_t number = pgwire::Reader(server_messages.body()).read_integer(4);
-    if (server_messages.type() == 'K') backend_pid_ = number;
+    const std::uint64_t pid_or_auth_code = pgwire::Reader(server_messages.body()).read_integer(4);
+    if (server_messages.type() == 'K') backend_pid_ = pid_or_auth_code;
     unsent += server_messages.encoded_message();
     if (server_messages.type() == 'E') {
       login_error_ = pgwire::find_error_field(server_messages.body(), 'M');
@@ -551,12 +556,12 @@ inline Session::MaybeError Session::log_in() {
       (void)client_pipe_->write(unsent);
       return std::nullopt;
     }
-    if (server_messages.type() == 'R' && number == 0) {
+    if (server_messages.type() == 'R' && pid_or_auth_code == 0) {
       if (needs_password && !has_password)
         return FatalError{"28000", "this role is for Seshat itself"};
-      greeting_at = unsent.size();
+      greeting_offset = unsent.size();
     }
-    if (server_messages.type() != 'R' || (number != 10 && number != 11))
+    if (server_messages.type() != 'R' || (pid_or_auth_code != 10 && pid_or_auth_code != 11))
       continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
     has_password = true;
     if (!client_pipe_->write(std::exchange(unsent, {})) || !client_messages.read_next())
@@ -566,7 +571,7 @@ inline Session::MaybeError Session::log_in() {
   if (MaybeError fatal_error = authorize()) return fatal_error;
   std::string_view rest = server_messages.unread_bytes();
   if (!rights_.stand_in_role.empty()) {
-    unsent.resize(greeting_at);
+    unsent.resize(greeting_offset);
     rest = {};
     if (MaybeError fatal_error = reconnect_as_stand_in_role(unsent)) return fatal_error;
   }
@@ -669,8 +674,9 @@ inline Session::MaybeError Session::relay_until_closed() {
        std::bind_front(&Session::await_replies_approved, this)});
   relay.run(unprocessed_input_, [this] {
     if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
-      const FatalError last = error_to_send_on_close_.value_or(primary_lost_error());
-      (void)client_pipe_->write(pgwire::encode_error_or_notice("FATAL", last.code, last.text));
+      const FatalError final_error = error_to_send_on_close_.value_or(primary_lost_error());
+      (void)client_pipe_->write(
+          pgwire::encode_error_or_notice("FATAL", final_error.code, final_error.text));
     }
     client_pipe_->half_close();
     abort();
@@ -696,10 +702,10 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
 // large, because scanning it would delay the other clients of the event loop.
 inline bool Session::try_approve_replies(std::string_view bytes) {
   if (bytes.size() >= Relay::kLargeReadBytes) return false;
-  pgwire::MessageScanner replies = reply_scanner_;
+  pgwire::MessageScanner scanner = reply_scanner_;
   while (!bytes.empty()) {
-    const ReplyKind kind = replies.try_read_next_message(bytes) && database_oid_ != 0
-                               ? classify_reply(replies)
+    const ReplyKind kind = scanner.try_read_next_message(bytes) && database_oid_ != 0
+                               ? classify_reply(scanner)
                                : ReplyKind::kOther;
     if (kind == ReplyKind::kOther) continue;
     if (kind != ReplyKind::kPossibleCommit ||
@@ -708,7 +714,7 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
   }
   if (primary_services_ && (has_ended_ || !environment_.reply_gate.is_safe_to_reply(term_)))
     return false;
-  reply_scanner_ = std::move(replies);
+  reply_scanner_ = std::move(scanner);
   update_can_inject_error();
   return true;
 }
@@ -744,9 +750,9 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
 // If part of that message was already sent, the warning follows the message instead.
 inline bool Session::await_replies_approved(std::string_view& bytes) {
   replies_with_notices_.clear();
-  std::size_t copied = 0;  // how much of `bytes` was copied to `replies_with_notices_`
+  std::size_t copied_bytes = 0;  // how much of `bytes` was copied to `replies_with_notices_`
   for (std::string_view rest = bytes; !rest.empty();) {
-    const bool begins_here = reply_scanner_.is_between_messages();
+    const bool is_message_start = reply_scanner_.is_between_messages();
     const std::size_t begin = bytes.size() - rest.size();
     if (!reply_scanner_.try_read_next_message(rest) || database_oid_ == 0) continue;
     const std::optional<std::string> notice = prepare_to_forward_reply();
@@ -755,9 +761,10 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
       return false;
     }
     if (notice->empty()) continue;
-    const std::size_t place = begins_here ? begin : bytes.size() - rest.size();
-    replies_with_notices_.append(bytes.substr(copied, place - copied)).append(*notice);
-    copied = place;
+    const std::size_t insert_offset = is_message_start ? begin : bytes.size() - rest.size();
+    replies_with_notices_.append(bytes.substr(copied_bytes, insert_offset - copied_bytes))
+        .append(*notice);
+    copied_bytes = insert_offset;
   }
   ReplyGate& gate = environment_.reply_gate;
   if (primary_services_ && !bytes.empty() &&
@@ -767,7 +774,8 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
     has_ended_ = true;
     return false;
   }
-  if (!replies_with_notices_.empty()) bytes = replies_with_notices_.append(bytes.substr(copied));
+  if (!replies_with_notices_.empty())
+    bytes = replies_with_notices_.append(bytes.substr(copied_bytes));
   update_can_inject_error();
   return true;
 }

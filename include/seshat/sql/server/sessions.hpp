@@ -45,11 +45,11 @@ class SessionRegistry {
 
   SessionRegistry(const Session::Environment& environment, std::shared_ptr<const tls::Context> tls)
       : environment_(environment), tls_context_(std::move(tls)) {
-    const std::size_t files = open_file_budget(environment.config).sql;
+    const std::size_t max_open_files = open_file_budget(environment.config).sql;
     max_client_sessions_ = std::min<std::size_t>(environment.config.sql.max_connections +
                                                      postgres::kFairShareExtraConnections +
                                                      postgres::kExtraLoginConnections,
-                                                 std::max<std::size_t>(files * 2 / 5, 4));
+                                                 std::max<std::size_t>(max_open_files * 2 / 5, 4));
   }
   ~SessionRegistry() {
     close();
@@ -72,10 +72,10 @@ class SessionRegistry {
   void start_session(Session::NewConnection connection);
   // Removes ended sessions, and calls Session::close_if_stale() on the others. Call this function
   // whenever the SQL status changes.
-  void close_stale_sessions(const ServiceStatus& now) {
+  void close_stale_sessions(const ServiceStatus& status) {
     const std::lock_guard lock(mutex_);
     remove_ended_sessions();
-    for (const auto& [id, running] : running_sessions_) running.session->close_if_stale(now);
+    for (const auto& [id, running] : running_sessions_) running.session->close_if_stale(status);
   }
   void set_tls_context(std::shared_ptr<const tls::Context> tls) {
     const std::lock_guard lock(mutex_);
@@ -100,9 +100,9 @@ class SessionRegistry {
     std::thread thread;
   };
 
-  // Listens on the TCP address `addr`. `key` is the name of the setting that holds `addr`, for the
+  // Listens on the TCP address `addr`. `setting_name` is the name of the setting that holds `addr`, for the
   // error message.
-  [[nodiscard]] Result<void> listen_on_tcp(const std::string& addr, const std::string& key,
+  [[nodiscard]] Result<void> listen_on_tcp(const std::string& addr, const std::string& setting_name,
                                            EndpointKind endpoint_kind);
   void accept_client(Acceptors::Socket& socket, EndpointKind endpoint_kind);
   void enable_tcp_keepalive(Acceptors::Socket& socket) const;
@@ -165,7 +165,8 @@ inline Result<void> SessionRegistry::listen() {
   return {};
 }
 
-inline Result<void> SessionRegistry::listen_on_tcp(const std::string& addr, const std::string& key,
+inline Result<void> SessionRegistry::listen_on_tcp(const std::string& addr,
+                                                   const std::string& setting_name,
                                                    EndpointKind endpoint_kind) {
   const HostPort address = split_host_port(addr).value_or(HostPort{});
   const Result<std::uint16_t> port =
@@ -175,7 +176,7 @@ inline Result<void> SessionRegistry::listen_on_tcp(const std::string& addr, cons
                             });
   if (port) return {};
   return Error{
-      "can't listen on " + key + " " + addr + ": " + port.error().text +
+      "can't listen on " + setting_name + " " + addr + ": " + port.error().text +
       "; choose another address, or stop the program that uses it, such as another PostgreSQL"};
 }
 
@@ -183,11 +184,12 @@ inline void SessionRegistry::accept_client(Acceptors::Socket& socket, EndpointKi
   asio::error_code error;
   const std::string host = host_of(socket.remote_endpoint(error));
   if (error) return;  // the client has disconnected
-  const std::string own = host_of(socket.local_endpoint(error));
+  const std::string local_host = host_of(socket.local_endpoint(error));
   socket.set_option(asio::ip::tcp::no_delay(true), error);
   enable_tcp_keepalive(socket);
   const std::uint16_t port = Acceptors::to_tcp_endpoint(socket.remote_endpoint(error)).port();
-  const bool is_local = host == own || (is_loopback_host(host) && is_loopback_host(own));
+  const bool is_local =
+      host == local_host || (is_loopback_host(host) && is_loopback_host(local_host));
   start_session({move_socket_into_pipe(socket),
                  endpoint_kind,
                  is_local ? ClientKind::kLocalClient : ClientKind::kRegularClient,
@@ -202,23 +204,23 @@ inline void SessionRegistry::accept_client(Acceptors::Socket& socket, EndpointKi
 inline void SessionRegistry::enable_tcp_keepalive(Acceptors::Socket& socket) const {
   asio::error_code ignored;
   socket.set_option(Acceptors::Socket::keep_alive(true), ignored);
-  const auto given = config::parse_sql_settings(environment_.config.sql.settings);
-  const auto set = [&](int option, std::string_view name, int value) {
-    for (std::size_t i = 0; given && i < given->size(); ++i) {
-      if ((*given)[i].first == name)
-        value = config::parse_tcp_setting(name, (*given)[i].second).value_or(0);
+  const auto user_settings = config::parse_sql_settings(environment_.config.sql.settings);
+  const auto set_tcp_option = [&](int option, std::string_view name, int value) {
+    for (std::size_t i = 0; user_settings && i < user_settings->size(); ++i) {
+      if ((*user_settings)[i].first == name)
+        value = config::parse_tcp_setting(name, (*user_settings)[i].second).value_or(0);
     }
     if (value != 0) ::setsockopt(socket.native_handle(), IPPROTO_TCP, option, &value, sizeof value);
   };
 #ifdef TCP_KEEPIDLE
-  set(TCP_KEEPIDLE, "tcp_keepalives_idle", 60);
+  set_tcp_option(TCP_KEEPIDLE, "tcp_keepalives_idle", 60);
 #else
-  set(TCP_KEEPALIVE, "tcp_keepalives_idle", 60);
+  set_tcp_option(TCP_KEEPALIVE, "tcp_keepalives_idle", 60);
 #endif
-  set(TCP_KEEPINTVL, "tcp_keepalives_interval", 10);
-  set(TCP_KEEPCNT, "tcp_keepalives_count", 6);
+  set_tcp_option(TCP_KEEPINTVL, "tcp_keepalives_interval", 10);
+  set_tcp_option(TCP_KEEPCNT, "tcp_keepalives_count", 6);
 #ifdef TCP_USER_TIMEOUT
-  set(TCP_USER_TIMEOUT, "tcp_user_timeout", 0);
+  set_tcp_option(TCP_USER_TIMEOUT, "tcp_user_timeout", 0);
 #endif
 }
 

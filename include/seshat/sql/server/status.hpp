@@ -103,11 +103,12 @@ class SharedStatus {
     const std::lock_guard lock(mutex_);
     return latest_status_;
   }
-  // Waits up to `time` until the status satisfies `predicate`, and returns the latest status.
+  // Waits up to `timeout` until the status satisfies `predicate`, and returns the latest status.
   template <class Predicate>
-  [[nodiscard]] Snapshot wait_until(std::chrono::milliseconds time, Predicate predicate) const {
+  [[nodiscard]] Snapshot wait_until(std::chrono::milliseconds timeout, Predicate predicate) const {
     std::unique_lock lock(mutex_);
-    status_changed_.wait_for(lock, time, [&] { return is_closed_ || predicate(*latest_status_); });
+    status_changed_.wait_for(lock, timeout,
+                             [&] { return is_closed_ || predicate(*latest_status_); });
     return latest_status_;
   }
   // Makes all current and future calls of wait_until() return at once.

@@ -31,18 +31,18 @@ class TlsPipe final : public postgres::Pipe {
         initial_input_(std::move(received)) {}
 
   [[nodiscard]] std::string_view read() override {
-    std::size_t end = 0;
-    while (end == 0 && !tls_session_.has_ended()) {
-      const std::string first = std::exchange(initial_input_, {});
-      const std::string_view bytes = first.empty() ? transport_->read() : first;
+    std::size_t plaintext_bytes = 0;
+    while (plaintext_bytes == 0 && !tls_session_.has_ended()) {
+      const std::string initial_input = std::exchange(initial_input_, {});
+      const std::string_view bytes = initial_input.empty() ? transport_->read() : initial_input;
       if (bytes.empty()) break;
       const std::lock_guard lock(mutex_);
       const bool was_established = tls_session_.is_established();
-      (void)tls_session_.decrypt(bytes, plaintext_, end);
+      (void)tls_session_.decrypt(bytes, plaintext_, plaintext_bytes);
       if (!was_established && !transport_->write(std::exchange(tls_session_.pending_output(), {})))
         break;
     }
-    return {plaintext_.data(), end};
+    return {plaintext_.data(), plaintext_bytes};
   }
   [[nodiscard]] bool write(std::string_view bytes) override {
     std::string encrypted(bytes);
@@ -56,9 +56,9 @@ class TlsPipe final : public postgres::Pipe {
   void half_close() override {
     std::unique_lock lock(mutex_);
     tls_session_.close();
-    const std::string last = std::exchange(tls_session_.pending_output(), {});
+    const std::string close_alert = std::exchange(tls_session_.pending_output(), {});
     lock.unlock();
-    if (transport_->write(last)) transport_->half_close();
+    if (transport_->write(close_alert)) transport_->half_close();
   }
   void close() override { transport_->close(); }
 
@@ -66,11 +66,11 @@ class TlsPipe final : public postgres::Pipe {
     if (has_tls_session_ended()) return "";
     const std::optional<std::string_view> bytes = transport_->try_read();
     if (!bytes || bytes->empty()) return bytes;
-    std::size_t end = 0;
+    std::size_t plaintext_bytes = 0;
     const std::lock_guard lock(mutex_);
-    (void)tls_session_.decrypt(*bytes, plaintext_, end);
-    if (end == 0) return std::nullopt;
-    return std::string_view(plaintext_.data(), end);
+    (void)tls_session_.decrypt(*bytes, plaintext_, plaintext_bytes);
+    if (plaintext_bytes == 0) return std::nullopt;
+    return std::string_view(plaintext_.data(), plaintext_bytes);
   }
   // Encrypts and writes `bytes` without blocking. The view `bytes` stays unchanged until all of
   // its TLS records are written, and is then emptied.
@@ -84,10 +84,10 @@ class TlsPipe final : public postgres::Pipe {
     if (unsent_records_.empty()) bytes = {};
     return true;
   }
-  void notify_when_ready(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
-    if (what == postgres::PipeEvent::kReadable && has_tls_session_ended())
+  void notify_when_ready(postgres::PipeEvent event, postgres::PipeWatcher& watcher) override {
+    if (event == postgres::PipeEvent::kReadable && has_tls_session_ended())
       return watcher.on_pipe_ready(false);
-    transport_->notify_when_ready(what, watcher);
+    transport_->notify_when_ready(event, watcher);
   }
 
  private:

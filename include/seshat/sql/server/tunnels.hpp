@@ -119,9 +119,9 @@ class Tunnel final : public postgres::Pipe {
     }
     return !is_closed_;
   }
-  void notify_when_ready(postgres::PipeEvent what, postgres::PipeWatcher& watcher) override {
+  void notify_when_ready(postgres::PipeEvent event, postgres::PipeWatcher& watcher) override {
     const std::lock_guard lock(mutex_);
-    (what == postgres::PipeEvent::kReadable ? read_watcher_ : write_watcher_) = &watcher;
+    (event == postgres::PipeEvent::kReadable ? read_watcher_ : write_watcher_) = &watcher;
     wake_readers_and_writers();
   }
 
@@ -249,18 +249,18 @@ class TunnelRegistry {
   // otherwise returns null.
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const TunnelMessage& message) {
     const std::lock_guard lock(mutex_);
-    const auto [place, is_new] = tunnels_.try_emplace({from, message.tunnel});
+    const auto [entry, is_new] = tunnels_.try_emplace({from, message.tunnel});
     // Create a tunnel if the id is unknown. If the message is not a kOpen, the new tunnel rejects
     // it as out of sequence and tells the peer to close.
     if (is_new && message.kind != TunnelMessage::Kind::kClose) {
-      place->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
+      entry->second = std::make_shared<Tunnel>(group_, from, message.tunnel, clock_);
     }
-    if (place->second == nullptr) {
-      tunnels_.erase(place);
+    if (entry->second == nullptr) {
+      tunnels_.erase(entry);
       return nullptr;
     }
-    place->second->receive(message);
-    return is_new && message.kind == TunnelMessage::Kind::kOpen ? place->second : nullptr;
+    entry->second->receive(message);
+    return is_new && message.kind == TunnelMessage::Kind::kOpen ? entry->second : nullptr;
   }
   // Passes a message to its tunnel before the event loop has validated the sending node. That is
   // safe, because only a validated node knows the id of an open tunnel. Returns whether the message

@@ -33,11 +33,12 @@ class UserAdministration {
   using DatabaseConnector =
       std::function<Result<std::unique_ptr<Connection>>(const std::string& database)>;
 
-  // Manages users through `primary`, a connection to the primary's database `postgres`. `open`
+  // Manages users through `primary`, a connection to the primary's database `postgres`. `connect_to_database`
   // connects to other databases. `major` is PostgreSQL's major version.
-  UserAdministration(Connection& primary, DatabaseConnector open, std::uint32_t major)
+  UserAdministration(Connection& primary, DatabaseConnector connect_to_database,
+                     std::uint32_t major)
       : primary_connection_(primary),
-        connect_to_database_(std::move(open)),
+        connect_to_database_(std::move(connect_to_database)),
         postgres_major_version_(major) {}
 
   // Creates a user who owns a database of the same name, or changes that user's password.
@@ -124,13 +125,13 @@ class UserAdministration {
   // Sets a user's password without logging it. `statements` run first, in the same transaction.
   [[nodiscard]] Result<void> set_password(const std::string& statements, const std::string& name,
                                           const std::string& password) {
-    const Result<void> quiet = primary_connection_.execute(
+    const Result<void> logging_disabled = primary_connection_.execute(
         "SET log_statement = none; SET log_min_duration_statement = -1; SET track_activities = "
         "off; SET pg_stat_statements.track = 'none'");
-    return quiet
+    return logging_disabled
                ? primary_connection_.execute(statements + "; ALTER ROLE " + quote_identifier(name) +
                                              " PASSWORD " + postgres::quote_sql(password))
-               : quiet;
+               : logging_disabled;
   }
   // Returns an SQL list of role oids, such as "(1, 2)". The list contains the user `name` and the
   // roles that this user has created. It also contains the related stand-in roles, under which
@@ -151,8 +152,8 @@ class UserAdministration {
   // Forbids logins of the user `name`, and ends the user's sessions.
   [[nodiscard]] Result<void> lock_and_disconnect(const std::string& name);
   // Runs `statement` in the database `postgres`, and then in each database whose oid the query
-  // `oids` returns.
-  [[nodiscard]] Result<void> run_in_databases(const std::string& oids,
+  // `oids_query` returns.
+  [[nodiscard]] Result<void> run_in_databases(const std::string& oids_query,
                                               const std::string& statement);
 
   // Runs `query`, whose result rows are SQL statements, and then runs each of those statements.
@@ -179,10 +180,10 @@ inline Result<bool> UserAdministration::validate_and_check_if_new(const std::str
                                                                   const std::string& password,
                                                                   const std::string& kind) {
   constexpr std::size_t kMaxNameBytes = 63;
-  const bool is_taken = name.starts_with("seshat") || name.starts_with("template") ||
-                        name == "postgres" || name == postgres::kRedisPseudoDatabase ||
-                        (name == postgres::kDefaultDatabase && kind != "user");
-  if (is_taken) return Error{"the name " + name + " is reserved: choose another one"};
+  const bool is_reserved = name.starts_with("seshat") || name.starts_with("template") ||
+                           name == "postgres" || name == postgres::kRedisPseudoDatabase ||
+                           (name == postgres::kDefaultDatabase && kind != "user");
+  if (is_reserved) return Error{"the name " + name + " is reserved: choose another one"};
   if (name.empty() || name.size() > kMaxNameBytes || password.empty() ||
       (name + password).find('\0') != std::string::npos) {
     return Error{"a name must have 1 to 63 bytes, and a user needs a password"};
@@ -193,8 +194,8 @@ inline Result<bool> UserAdministration::validate_and_check_if_new(const std::str
   const Result<std::string> found = role_kind_of(name);
   if (!found) return found.error();
   if (found->empty() || *found == kind) return found->empty();
-  const std::string maker = *found == "other" ? "another user" : "`seshat sql " + *found + "`";
-  return Error{maker + " has made the role " + name +
+  const std::string creator = *found == "other" ? "another user" : "`seshat sql " + *found + "`";
+  return Error{creator + " has made the role " + name +
                (*found == "other" || *found == "group"
                     ? ": "
                     : ": repeat that command to change its password, or ") +
@@ -208,27 +209,30 @@ inline Result<std::string> UserAdministration::upsert_database_owner(const std::
                                                                      const std::string& password) {
   const Result<bool> is_new = validate_and_check_if_new(name, password, "user");
   if (!is_new) return is_new.error();
-  const std::string local(postgres::kPasswordlessLocalRole);
+  const std::string local_role(postgres::kPasswordlessLocalRole);
   const Result<std::string> owner = database_owner_of(name);
-  const Result<std::string> local_kind = role_kind_of(local);
+  const Result<std::string> local_kind = role_kind_of(local_role);
   if (!owner || !local_kind) return owner ? local_kind : owner;
-  const bool renames = name == postgres::kDefaultDatabase && *local_kind == "user";
-  const bool is_foreign = !owner->empty() && *owner != (renames ? local : name);
-  const std::string foreign = "the database " + name + " belongs to " + *owner;
-  if (*is_new && is_foreign)
-    return Error{foreign + ": choose another name, or rename that database; nothing was done"};
+  const bool renames_local_role = name == postgres::kDefaultDatabase && *local_kind == "user";
+  const bool has_other_owner =
+      !owner->empty() && *owner != (renames_local_role ? local_role : name);
+  const std::string other_owner_message = "the database " + name + " belongs to " + *owner;
+  if (*is_new && has_other_owner)
+    return Error{other_owner_message +
+                 ": choose another name, or rename that database; nothing was done"};
   const std::string role = quote_identifier(name);
-  const std::string creation =
-      (renames ? "ALTER ROLE " + local + " RENAME TO " + role
-               : "CREATE ROLE " + role + " IN ROLE seshat_users ADMIN seshat_operator") +
+  const std::string create_role_sql =
+      (renames_local_role ? "ALTER ROLE " + local_role + " RENAME TO " + role
+                          : "CREATE ROLE " + role + " IN ROLE seshat_users ADMIN seshat_operator") +
       "; ALTER ROLE " + role + " LOGIN CREATEDB" +
       (postgres_major_version_ >= 16 ? " CREATEROLE" : "");
-  Result<void> done = set_password(*is_new ? creation : "", name, password);
+  Result<void> done = set_password(*is_new ? create_role_sql : "", name, password);
   if (done && owner->empty())
     done = primary_connection_.execute("CREATE DATABASE " + role + " OWNER " + role);
   return success_message_or_error(
       done, *is_new ? "created the user " + name + ", who owns the database of the same name"
-                    : "changed the password of " + name + (is_foreign ? "; " + foreign : ""));
+                    : "changed the password of " + name +
+                          (has_other_owner ? "; " + other_owner_message : ""));
 }
 
 // Creates or updates a user who may only read `database`. The user gets a separate grant for each
@@ -275,11 +279,11 @@ inline Result<std::string> UserAdministration::upsert_operator_user(const std::s
                                                                     const std::string& password) {
   const Result<bool> is_new = validate_and_check_if_new(name, password, "operator");
   if (!is_new) return is_new.error();
-  const std::string creation = "CREATE ROLE " + quote_identifier(name) +
-                               " LOGIN BYPASSRLS IN ROLE seshat_operator; ALTER ROLE " +
-                               quote_identifier(name) + " SET search_path = pg_catalog";
+  const std::string create_role_sql = "CREATE ROLE " + quote_identifier(name) +
+                                      " LOGIN BYPASSRLS IN ROLE seshat_operator; ALTER ROLE " +
+                                      quote_identifier(name) + " SET search_path = pg_catalog";
   return success_message_or_error(
-      set_password(*is_new ? creation : "", name, password),
+      set_password(*is_new ? create_role_sql : "", name, password),
       name + " may act as the owner of any database, and see and end any query");
 }
 
@@ -351,10 +355,11 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
                                                     const std::string& name) {
   if (const Result<std::string> role_oids = own_and_dependent_role_oids(name); !role_oids)
     return role_oids.error();
-  const std::string grants = " FROM pg_auth_members WHERE roleid = " + role_oid_sql(role) +
-                             " AND member = " + role_oid_sql(name);
+  const std::string grants_from_clause =
+      " FROM pg_auth_members WHERE roleid = " + role_oid_sql(role) +
+      " AND member = " + role_oid_sql(name);
   const auto state = primary_connection_.query_row(
-      "SELECT EXISTS (SELECT" + grants + ") OR EXISTS (SELECT " +
+      "SELECT EXISTS (SELECT" + grants_from_clause + ") OR EXISTS (SELECT " +
           std::string(kObjectsOwnedByKeysRoleSql) +
           "), rolcanlogin, EXISTS (SELECT FROM pg_prepared_xacts WHERE pg_has_role(r.oid, owner, "
           "'MEMBER')) FROM pg_authid r WHERE oid = " +
@@ -366,14 +371,14 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
     return Error{
         name +
         " has prepared transactions: finish them first (pg_prepared_xacts); nothing was done"};
-  const bool locks = (*state)[1] == "t";
-  Result<void> done = locks ? lock_and_disconnect(name) : Result<void>();
+  const bool must_lock_user = (*state)[1] == "t";
+  Result<void> done = must_lock_user ? lock_and_disconnect(name) : Result<void>();
   if (done)
     done = run_generated_statements(
         primary_connection_, std::string("SELECT format('REVOKE %s FROM %s") +
                                  (postgres_major_version_ >= 16 ? " GRANTED BY %s" : "") +
                                  " CASCADE', roleid::regrole, member::regrole, grantor::regrole)" +
-                                 grants);
+                                 grants_from_clause);
   if (done)
     done = primary_connection_.execute(
         "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE "
@@ -381,7 +386,7 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
         role_oid_sql(name) + ", 'MEMBER') AND NOT pg_has_role(usesysid, " + role_oid_sql(role) +
         ", 'MEMBER')");
   if (done) done = reassign_keys_role_objects();
-  if (!locks) return done;
+  if (!must_lock_user) return done;
   if (done) done = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " LOGIN");
   return done ? done
               : Error{done.error().text + "; repeat the command, and then run: seshat sql unlock " +
@@ -389,31 +394,32 @@ inline Result<void> UserAdministration::revoke_role(const std::string& role,
 }
 
 inline Result<void> UserAdministration::reassign_keys_role_objects() {
-  const std::string oids = "SELECT dbid " + std::string(kObjectsOwnedByKeysRoleSql);
+  const std::string oids_query = "SELECT dbid " + std::string(kObjectsOwnedByKeysRoleSql);
   const Result<void> done =
-      run_in_databases(oids, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
-  const auto left = done ? primary_connection_.query(oids) : done.error();
-  if (!left) return left.error();
-  return left->empty() ? Result<void>()
-                       : Error{"a session keeps giving objects to the role seshat_keys"};
+      run_in_databases(oids_query, "REASSIGN OWNED BY seshat_keys TO seshat_nobody");
+  const auto remaining_objects = done ? primary_connection_.query(oids_query) : done.error();
+  if (!remaining_objects) return remaining_objects.error();
+  return remaining_objects->empty()
+             ? Result<void>()
+             : Error{"a session keeps giving objects to the role seshat_keys"};
 }
 
-inline Result<void> UserAdministration::run_in_databases(const std::string& oids,
+inline Result<void> UserAdministration::run_in_databases(const std::string& oids_query,
                                                          const std::string& statement) {
   const auto databases = primary_connection_.query(
       "SELECT datname, datallowconn FROM pg_database WHERE datname = 'postgres' OR oid IN (" +
-      oids + ") ORDER BY datname <> 'postgres'");
+      oids_query + ") ORDER BY datname <> 'postgres'");
   if (!databases) return databases.error();
   for (const Connection::Row& row : *databases) {
-    const auto allow = [&](const char* how) {
+    const auto set_allow_connections = [&](const char* value) {
       return row.at(1) == "t"
                  ? Result<void>()
                  : primary_connection_.execute("ALTER DATABASE " + quote_identifier(row[0]) +
-                                               " ALLOW_CONNECTIONS " + how);
+                                               " ALLOW_CONNECTIONS " + value);
     };
-    Result<void> done = allow("true");
+    Result<void> done = set_allow_connections("true");
     const auto connection = done ? connect_to_database_(row[0]) : done.error();
-    if (done) done = allow("false");
+    if (done) done = set_allow_connections("false");
     if (done) done = connection ? (*connection)->execute(statement) : connection.error();
     if (!done) return done;
   }
@@ -461,12 +467,12 @@ inline Result<void> UserAdministration::lock_and_disconnect(const std::string& n
   constexpr int kMaxAttempts = 30;
   Result<void> locked = Error{};
   for (int round = 0; round < kMaxAttempts; ++round) {
-    Result<std::string> ended = query_single_value(
+    Result<std::string> ended_session_count = query_single_value(
         "count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = " +
         postgres::quote_sql(name) + " OR usesysid <> 10 AND NOT " +
         postgres::allowed_session_condition_sql());
-    if (!ended) return ended.error();
-    if (locked && *ended == "0") return {};
+    if (!ended_session_count) return ended_session_count.error();
+    if (locked && *ended_session_count == "0") return {};
     if (!locked)
       locked = primary_connection_.execute("ALTER ROLE " + quote_identifier(name) + " NOLOGIN");
     std::this_thread::sleep_for(std::chrono::milliseconds(10 * round));
@@ -483,13 +489,13 @@ inline Result<std::string> UserAdministration::remove_user(const std::string& na
                                                            bool drops_data) {
   Result<std::string> role_oids = own_and_dependent_role_oids(name);
   if (!role_oids) return role_oids;
-  Result<std::string> owned = query_single_value(
+  Result<std::string> databases_with_data = query_single_value(
       "string_agg(datname, ', ') FROM pg_database WHERE datdba IN " + *role_oids +
       " OR oid IN (SELECT dbid FROM pg_shdepend WHERE deptype = 'o' AND refobjid IN " + *role_oids +
       ")");
-  if (!owned) return owned;
-  if (!owned->empty() && !drops_data) {
-    return Error{name + " owns data in " + *owned +
+  if (!databases_with_data) return databases_with_data;
+  if (!databases_with_data->empty() && !drops_data) {
+    return Error{name + " owns data in " + *databases_with_data +
                  ": `seshat sql lock` keeps it, and --force deletes it; nothing was done"};
   }
   Result<std::string> members = query_single_value(
@@ -517,7 +523,8 @@ inline Result<std::string> UserAdministration::remove_user(const std::string& na
   if (done) done = reassign_keys_role_objects();
   if (done) done = primary_connection_.execute("DROP ROLE " + *roles);
   if (!done) return Error{name + " is locked, but not removed: " + done.error().text};
-  return "removed " + *roles + (owned->empty() ? "" : ", and its data in " + *owned);
+  return "removed " + *roles +
+         (databases_with_data->empty() ? "" : ", and its data in " + *databases_with_data);
 }
 
 }  // namespace seshat::sql_server
