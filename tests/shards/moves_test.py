@@ -270,6 +270,25 @@ def test_commands_over_several_shards_are_atomic(start_cluster):
     same(client("EXISTS", "alice", "x"), 2)
 
 
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_pipelined_reads_of_a_counter_never_go_back(start_cluster, replicas):
+    cluster = start_cluster(2, 3, [f"--cluster.replication_factor={replicas}"])
+    cluster.await_even_replicas(replicas)
+    writer = Client(ready(cluster))
+    writer("MSET", "{alice}large", "x" * 65_536, "alice", 0)
+    on_the_pool = ["MGET", *["{alice}large"] * 17, "alice"]
+    over_shards = ["MGET", "x", "alice"]
+    pipeline = [on_the_pool, ["MGET", "alice"], over_shards, ["MGET", "alice"]] * 2
+    for node in cluster.running():  # the leader, and followers or nodes without a replica
+        reader, counts = Client(node), []
+        for _ in range(30):
+            reader.send_bytes(b"".join(map(encode, pipeline)))
+            for _ in range(3):
+                writer("INCR", "alice")
+            counts += [int(plain(reader.read())[-1]) for _ in pipeline]
+        same(counts, sorted(counts))
+
+
 def test_a_prepared_command_does_what_it_has_replied(start_cluster):
     script = "return redis.call('INCR', KEYS[1])"
     cluster = start_cluster(2, 3, ["--cluster.replication_factor=1"])

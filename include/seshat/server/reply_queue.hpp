@@ -66,6 +66,14 @@ class ReplyQueue {
   void for_each(Visit visit) const {
     for (const auto& reply : replies_) visit(*reply);
   }
+  // Returns the oldest reply for which `matches` is true, or null if there is none.
+  template <class Matches>
+  [[nodiscard]] const Reply* find_first(Matches matches) const {
+    for (const auto& reply : replies_) {
+      if (matches(*reply)) return reply.get();
+    }
+    return nullptr;
+  }
   [[nodiscard]] bool has_room() const {
     return size() < kMaxReplies && reserved_bytes_ < kMaxReservedBytes;
   }

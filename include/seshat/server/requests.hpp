@@ -440,6 +440,14 @@ class InFlightRequests {
     if (last_write_ticket(group) == ticket) last_write_tickets_.erase(group);
   }
 
+  // ---- The order of reads: in each shard, a connection executes one read at a time
+  // Returns whether the running read `request` follows another running read of the same shard.
+  [[nodiscard]] bool has_earlier_running_read(const Request& request) const;
+  // Makes a read wait. Calls `resume` after some request has finished or entered the retry queue.
+  void add_waiting_read(std::function<void()> resume) {
+    waiting_reads_.push_back(std::move(resume));
+  }
+
   // ---- The retry queue
 
   // Queues `request` for a retry. The request must not have had any effect yet. Returns false if
@@ -568,6 +576,7 @@ class InFlightRequests {
   // locks or key ownership ends that wait early.
   void schedule_retry(std::optional<GroupId> group);
   void retry_queued_requests();
+  void schedule_waiting_reads();
   [[nodiscard]] bool has_running_request();
   [[nodiscard]] bool defer_retry_if_electing();
   // Refuses the queued writes that a later request of this connection has overtaken.
@@ -594,6 +603,9 @@ class InFlightRequests {
   std::uint64_t last_retry_at_ms_ = 0;
   bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
+  // The reads that wait for an earlier read. Each function continues one of them.
+  std::vector<std::function<void()>> waiting_reads_;
+  bool are_waiting_reads_scheduled_ = false;
   // Lets callbacks detect that this object was destroyed. They hold a weak_ptr to the token.
   std::shared_ptr<InFlightRequests*> lifetime_token_;
 };
@@ -649,6 +661,7 @@ inline void InFlightRequests::finish(Request& request) {
   raft::require(request.state_ != Request::State::kQueued, "a request has ended in the queue");
   request.on_finish();
   if (request.delays_later_requests_) --barrier_request_count_;
+  schedule_waiting_reads();
   schedule_queued_retries();
   const bool was_for_group = request.command != nullptr && request.route.group != kSystemGroup;
   if (was_for_group && request.refusal_reason != Refusal::kNotLeader &&
@@ -717,6 +730,23 @@ inline bool InFlightRequests::require_lua_on_all_nodes(OperationType type) {
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
+inline bool InFlightRequests::has_earlier_running_read(const Request& request) const {
+  const Request* first = replies.find_first([&](const Request& other) {
+    return other.is_read() && other.route.group == request.route.group && !other.is_complete &&
+           other.state_ == Request::State::kRunning;
+  });
+  return first != &request;
+}
+
+// Lets the waiting reads try again. This object outlives the task, because they are in flight.
+inline void InFlightRequests::schedule_waiting_reads() {
+  if (waiting_reads_.empty() || std::exchange(are_waiting_reads_scheduled_, true)) return;
+  host.store().post([this] {
+    are_waiting_reads_scheduled_ = false;
+    for (const auto& resume : std::exchange(waiting_reads_, {})) resume();
+  });
+}
+
 inline std::uint64_t Request::retry_wait_ms() const {
   return retry_wait_ ? requests.host.control().now_ms() - retry_wait_->first_queued_at_ms : 0;
 }
@@ -764,6 +794,7 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   retry_queue_[request.sequence_number()] = &request;
   has_newly_queued_request_ = true;
   delay_later_requests(request);
+  schedule_waiting_reads();
   schedule_retry(would_fail_again ? std::optional(request.route.group) : std::nullopt);
   return true;
 }

@@ -10,6 +10,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/script/availability.hpp"
 #include "support/catch.hpp"
 #include "support/fixed_server.hpp"
 #include "support/memory_store.hpp"
@@ -149,7 +150,7 @@ TEST_CASE("keys that reads look for are counted once each, in memory or on disk"
   client.db.memory.answer = Lookup::kNotInMemory;
   client.send("GET k\r\nGET x\r\n");
   CHECK((stats.keyspace_hits == 3 && stats.keyspace_misses == 1));
-  client.db.finish_disk_reads();
+  while (!client.db.disk_reads.empty()) client.db.finish_disk_reads();
   CHECK((stats.keyspace_hits == 4 && stats.keyspace_misses == 2));
   CHECK(client.got().ends_with("$1\r\nv\r\n$-1\r\n"));
   client.host.fixed_server.reset_statistics();
@@ -291,8 +292,47 @@ TEST_CASE(
   client.db.memory.answer = Lookup::kNotInMemory;
   client.send("GET k\r\nPING\r\nEXISTS k k x\r\n");
   CHECK(client.got().empty());
-  client.db.finish_disk_reads();
+  while (!client.db.disk_reads.empty()) client.db.finish_disk_reads();
   CHECK(client.got() == "$4\r\ncold\r\n+PONG\r\n:2\r\n");
+}
+
+TEST_CASE("a read does not see older data than a read from the disk before it", "[connection]") {
+  Client client;
+  client.db.memory.answer = Lookup::kNotInMemory;
+  client.send("GET k\r\n");
+  client.db.memory.answer = Lookup::kFound;
+  client.db.memory.set("k", "old");
+  client.send("GET k\r\nGET k\r\n");
+  for (auto* map : {&client.db.memory, &client.db.disk}) map->set("k", "new");
+  client.db.finish_disk_reads();
+  CHECK(client.got() == "$3\r\nnew\r\n$3\r\nnew\r\n$3\r\nnew\r\n");
+}
+
+TEST_CASE("a read does not wait for a read of another shard", "[connection]") {
+  Client client(RoutingTable(initial_shard_map(2)));
+  client.db.memory.answer = Lookup::kNotInMemory;
+  client.send("GET {user1000}a\r\nGET foo\r\nGET foo\r\n");
+  CHECK(client.db.disk_reads.size() == 2);
+  while (!client.db.disk_reads.empty()) client.db.finish_disk_reads();
+  CHECK(client.got() == "$-1\r\n$-1\r\n$-1\r\n");
+}
+
+TEST_CASE("a read that waits for an earlier read also waits for its retry", "[connection]") {
+  Client client;
+  client.db.forwards_what_is_not_redirected = true;
+  client.db.has_lease = false;
+  client.send("GET k\r\n");
+  client.db.has_lease = true;
+  client.db.memory.set("k", "old");
+  client.send("GET k\r\n");
+  client.db.fail_next_read(Refusal::kNotLeader);
+  client.db.memory.set("k", "new");
+  for (int read = 0; read < 2; ++read) {
+    client.db.tick();
+    REQUIRE(client.db.reads.size() == 1);
+    client.db.read_next();
+  }
+  CHECK(client.got() == "$3\r\nnew\r\n$3\r\nnew\r\n");
 }
 
 TEST_CASE("a read that is always interrupted by changes is served from a snapshot",

@@ -191,7 +191,8 @@ inline void MultiShardRequest::begin(Args words, Request* replaced) {
     protocol = replaced->protocol;
     reply_receiver = this;
   }
-  if (command->is_write()) requests.delay_later_requests(*this);
+  // The request may use a shard several times, and a later request must not come in between.
+  requests.delay_later_requests(*this);
   if (command->is_write() && replaced == nullptr && !requests.is_oldest_in_flight(*this))
     return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
   run();

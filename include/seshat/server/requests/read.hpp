@@ -7,7 +7,8 @@
 //                  └── this node has no replica: the leader reads (remote_reads.hpp)
 //
 // Guarantees: A read sees the earlier writes of its connection. It never sees later writes of that
-//             connection, because those wait for the read (admission.hpp).
+//             connection, because those wait for the read (admission.hpp). It never sees older data
+//             than the connection's previous read of the same shard, because it waits for that read.
 // Threads:    the event loop. A disk read runs on one of the store's threads, and changes only its
 //             own request.
 #ifndef SESHAT_SERVER_REQUESTS_READ_HPP
@@ -16,6 +17,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -25,6 +27,7 @@
 #include <vector>
 
 #include "seshat/base/budget.hpp"
+#include "seshat/base/hash.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
@@ -59,6 +62,8 @@ struct RemoteRead {
   std::uint64_t routing_epoch = 0;
   // Whether to report the keys that a script reads, for CLIENT TRACKING.
   bool tracks_keys = false;
+  // The leader executes a shard's reads with the same id one at a time. Version 1.0 sends 0.
+  std::uint64_t connection_id = 0;
 };
 // The leader's answer to a RemoteRead. An empty `reply` means that a blocking read has found
 // nothing. `args` then holds the arguments for the next attempt.
@@ -195,6 +200,14 @@ class ReadRequest : public Request {
         (command != nullptr && command->has_flag(kAllowedOnFollowers));
     requests.host.store().notify_when_readable(route.group, requests.last_write_ticket(route.group),
                                                allows_follower_read, *this);
+  }
+  // Returns a function that continues a read after it has waited for an earlier one. A replica that
+  // was created during the wait may lag behind, so the read then has to wait for Raft again.
+  [[nodiscard]] std::function<void()> make_resume_callback() {
+    return [this, generation = replica_generation()] {
+      if (generation != replica_generation()) return wait_until_readable();
+      on_read_allowed();
+    };
   }
   // Executes the read on another thread, so that the event loop does not wait for the disk. The
   // first attempt may do only a little work. If that is not enough, the read is retried with a
@@ -565,6 +578,8 @@ inline void ReadRequest::on_read_allowed() {
   if (requests.is_disconnected) return requests.finish(*this);
 
   if (replica_generation() == 0) return read_remotely();
+  if (requests.has_earlier_running_read(*this))
+    return requests.add_waiting_read(make_resume_callback());
   if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
@@ -798,19 +813,25 @@ inline void ReadRequest::propose_entry_and_retry(OperationType type) {
 }
 
 inline void ReadRequest::read_remotely() {
+  // Each node numbers its own clients, so the id also needs this node's address.
+  const std::uint64_t connection_id = fnv1a(requests.session.local_address) + requests.session.id;
   std::string body = protobuf::encode<proto::RemoteRead>(
       RemoteRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
                  route.database, route.slot, route.scope,
                  std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : ""),
                  is_blocking_command(), has_ever_blocked(), route.routing_epoch,
-                 script_tracking_time.has_value()});
+                 script_tracking_time.has_value(), connection_id});
   pending_operation_ = PendingOperation::kRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write_ticket(route.group),
                                       std::move(body), *this);
 }
 
 inline void ReadRequest::handle_remote_reply(std::string_view answer) {
-  if (requests.has_earlier_queued_request(*this))
+  // Replies arrive in the order in which the leader has executed the reads. So an earlier read that
+  // is still running may see newer data than this one has. A leader of 1.0 keeps no such order.
+  const bool has_overtaken_read = requests.host.store().cluster_version() >= ClusterVersion::k1_1 &&
+                                  requests.has_earlier_running_read(*this);
+  if (has_overtaken_read || requests.has_earlier_queued_request(*this))
     return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
   RemoteReply remote_reply;
   if (!protobuf::decode<proto::RemoteReply>(answer, remote_reply))
