@@ -325,16 +325,16 @@ class Store final : public Storage {
   // The storage thread
   void run_storage_thread() {
     name_this_thread("seshat-storage");
-    WorkBatch work_batch;
-    while (work_queue_.wait_and_take_batch(work_batch, next_wakeup_at_)) {
+    WorkBatch work;
+    while (work_queue_.wait_and_take_batch(work, next_wakeup_at_)) {
       next_wakeup_at_ = SteadyClock::now() + WriteBehindFlusher::kIdleWakeInterval;
-      if (!has_failed()) process_queued_work(work_batch);  // a failed store discards its work
+      if (!has_failed()) process_queued_work(work);  // a failed store discards its work
     }
     if (!has_failed()) write_synced_sequence_file(synced_sequence_to_write_);
     if (!has_failed() && !pending_log_compactions_.empty()) compact_logs_at_shutdown();
   }
-  void process_queued_work(WorkBatch& work_batch);
-  [[nodiscard]] bool write_log_batch(WorkBatch& work_batch);
+  void process_queued_work(WorkBatch& work);
+  [[nodiscard]] bool write_log_batch(WorkBatch& work);
   // Marks the store as failed after a write error. Waits for any running sync first, because a
   // failed sync may be the real cause of the write error. The sync's error is then reported
   // instead.
@@ -342,12 +342,11 @@ class Store final : public Storage {
     const std::lock_guard lock(wal_sync_mutex_);
     report_fatal_error(what);
   }
-  // Adds the log compactions in `work_batch` to `batch`. Deleting the entries is safe, because the
+  // Adds the log compactions in `work` to `batch`. Deleting the entries is safe, because the
   // changes that they made were written to RocksDB before `batch`. The sync that makes `batch`
   // durable therefore makes those changes durable, too.
-  [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& work_batch,
-                                                   rocksdb::WriteBatch& batch) {
-    for (LogCompaction& compaction : work_batch.log_compactions) {
+  [[nodiscard]] Result<void> stage_log_compactions(WorkBatch& work, rocksdb::WriteBatch& batch) {
+    for (LogCompaction& compaction : work.log_compactions) {
       Group& group = *compaction.group;
       const Result<bool> compacted = group.log.compact_through(compaction.last_index, batch);
       if (!compacted)
@@ -365,10 +364,9 @@ class Store final : public Storage {
       if (!status.ok())
         return fail_after_write_error("applied changes could not be written: " + status.ToString());
     }
-    WorkBatch work_batch;
-    work_batch.log_compactions = take_ready_log_compactions({});
-    if (write_log_batch(work_batch))
-      write_synced_sequence_file(sync_wal_and_report_durable(work_batch));
+    WorkBatch work;
+    work.log_compactions = take_ready_log_compactions({});
+    if (write_log_batch(work)) write_synced_sequence_file(sync_wal_and_report_durable(work));
   }
   // Queues `new_compactions`, then dequeues and returns all log compactions that are ready. A
   // compaction is ready when RocksDB holds the effects of all log entries that it would delete.
@@ -430,9 +428,9 @@ class Store final : public Storage {
 
   // Syncing, mainly on the storage thread (log writes) and the housekeeping thread (applied data)
 
-  // Syncs RocksDB's WAL and reports the writes in `work_batch` as durable. Returns the RocksDB sequence
+  // Syncs RocksDB's WAL and reports the writes in `work` as durable. Returns the RocksDB sequence
   // number up to which everything is durable, or 0 if the sync failed.
-  [[nodiscard]] std::uint64_t sync_wal_and_report_durable(const WorkBatch& work_batch);
+  [[nodiscard]] std::uint64_t sync_wal_and_report_durable(const WorkBatch& work);
   // Writes `sequence` to the synced sequence file. That file records how far RocksDB is synced, so
   // that the next start can detect lost data. An outdated number in the file is harmless, so
   // on_synced need not wait for this write.
@@ -781,17 +779,14 @@ inline void Store::compact(const CompactCallback& done) {
 
 // ---- The storage thread -------------------------------------------------------------------------
 
-inline void Store::process_queued_work(WorkBatch& work_batch) {
-  work_batch.log_compactions = take_ready_log_compactions(std::move(work_batch.log_compactions));
-  if (!work_batch.log_writes.empty() || !work_batch.log_compactions.empty() ||
-      work_batch.identity_to_write) {
-    synced_sequence_to_write_ =
-        write_log_batch(work_batch) ? sync_wal_and_report_durable(work_batch) : 0;
-    if (!work_batch.log_writes.empty())
-      event_dispatcher_.end_event_batch(!work_batch.snapshot_install && work_queue_.is_idle());
+inline void Store::process_queued_work(WorkBatch& work) {
+  work.log_compactions = take_ready_log_compactions(std::move(work.log_compactions));
+  if (!work.log_writes.empty() || !work.log_compactions.empty() || work.identity_to_write) {
+    synced_sequence_to_write_ = write_log_batch(work) ? sync_wal_and_report_durable(work) : 0;
+    if (!work.log_writes.empty())
+      event_dispatcher_.end_event_batch(!work.snapshot_install && work_queue_.is_idle());
   }
-  if (work_batch.snapshot_install && !has_failed())
-    switch_to_snapshot(*work_batch.snapshot_install);
+  if (work.snapshot_install && !has_failed()) switch_to_snapshot(*work.snapshot_install);
   if (!has_failed()) next_wakeup_at_ = write_behind_flusher_.start_due_flushes(database_, groups_);
   if (synced_sequence_to_write_ == 0) return;
   if (const auto now = SteadyClock::now(); now >= next_sequence_file_write_at_) {
@@ -802,28 +797,27 @@ inline void Store::process_queued_work(WorkBatch& work_batch) {
   }
 }
 
-// Writes the queued work in `work_batch` as one RocksDB batch, without a sync. Returns false on failure.
-inline bool Store::write_log_batch(WorkBatch& work_batch) {
-  for (const LogWrite& work : work_batch.log_writes) {
-    for (const raft::Entry& entry : work.write.entries)
+// Writes the queued work in `work` as one RocksDB batch, without a sync. Returns false on failure.
+inline bool Store::write_log_batch(WorkBatch& work) {
+  for (const LogWrite& write : work.log_writes) {
+    for (const raft::Entry& entry : write.write.entries)
       cache_resizer_.make_room_for_write(entry.size_bytes(), kRequestMemoryFactor);
   }
-  rocksdb::WriteBatch batch(work_batch.size_bytes());
+  rocksdb::WriteBatch batch(work.size_bytes());
   rocksdb::Status status;
-  if (Result<void> staged = stage_log_compactions(work_batch, batch); !staged) {
+  if (Result<void> staged = stage_log_compactions(work, batch); !staged) {
     report_fatal_error(staged.error().text);
     return false;
   }
   // Record the start time of this write, unless an older write is still unsynced.
   std::uint64_t none = 0;
   oldest_unsynced_write_at_ms_.compare_exchange_strong(none, BootClock().now_ms());
-  for (const LogWrite& work : work_batch.log_writes) {
-    if (status.ok()) status = work.group->log.append(work.write, batch);
+  for (const LogWrite& write : work.log_writes) {
+    if (status.ok()) status = write.group->log.append(write.write, batch);
   }
-  if (status.ok() && work_batch.identity_to_write) {
-    status =
-        batch.Put(&database_.shared_family(store_detail::kDefault), StoreDatabase::kNodeIdentityKey,
-                  codec::encode(*work_batch.identity_to_write));
+  if (status.ok() && work.identity_to_write) {
+    status = batch.Put(&database_.shared_family(store_detail::kDefault),
+                       StoreDatabase::kNodeIdentityKey, codec::encode(*work.identity_to_write));
   }
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;  // entries are in key order
@@ -869,7 +863,7 @@ inline void Store::switch_to_snapshot(SnapshotInstall& work) {
 
 // ---- Syncing ------------------------------------------------------------------------------------
 
-inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work_batch) {
+inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work) {
   const std::lock_guard lock(wal_sync_mutex_);
   // Everything written before this point is included in the sync.
   has_unsynced_data_ = false;
@@ -877,20 +871,18 @@ inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work_ba
   std::array<std::uint64_t, kMaxGroups> applied{};
   for (const Group& group : groups_) applied[group.id.value] = group.flushed_applied_index;
   if (!sync_wal_locked()) return 0;
-  if (!work_batch.log_writes.empty() || !work_batch.log_compactions.empty())
-    oldest_unsynced_write_at_ms_ = 0;
+  if (!work.log_writes.empty() || !work.log_compactions.empty()) oldest_unsynced_write_at_ms_ = 0;
   counters_.increment(&StoreStats::wal_syncs);
   for (Group& group : groups_) {
     if (applied[group.id.value] > group.durable_applied_index)
       group.durable_applied_index = applied[group.id.value];
   }
-  if (!work_batch.log_writes.empty()) is_new_ = false;
-  for (const auto& last : work_batch.last_write_ids()) {
+  if (!work.log_writes.empty()) is_new_ = false;
+  for (const auto& last : work.last_write_ids()) {
     event_dispatcher_.dispatch(
         [&](StoreEvents& events) { events.on_synced(last.first, last.second); });
   }
-  for (const LogCompaction& compaction : work_batch.log_compactions)
-    finish_log_compaction(compaction);
+  for (const LogCompaction& compaction : work.log_compactions) finish_log_compaction(compaction);
   return sequence;
 }
 

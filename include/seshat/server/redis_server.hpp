@@ -418,9 +418,8 @@ inline Result<void> RedisServer::bind_client_ports() {
   if (!address)
     return Error{"node.client_addr " + startup_config_.node.client_addr + " is not an address"};
   if (!startup_config_.client.tls_only) {
-    Result<void> result =
-        plaintext_listener_.bind(address->host, address->port, "node.client_addr");
-    if (!result) return result;
+    Result<void> bound = plaintext_listener_.bind(address->host, address->port, "node.client_addr");
+    if (!bound) return bound;
   }
   if (startup_config_.client.tls_port == 0) return {};
   return tls_listener_.bind(address->host, startup_config_.client.tls_port, "client.tls_port");
@@ -434,9 +433,8 @@ inline Result<void> RedisServer::open_http() {
   options.request_metrics = [this] {
     loop_.post([this] { http_endpoint_->publish_metrics(collect_metrics()); });
   };
-  options.set_events_enabled = [this](bool has_listeners) {
-    loop_.post(
-        [this, has_listeners] { live_event_publisher_->set_enabled(has_listeners, now_ms()); });
+  options.set_events_enabled = [this](bool enabled) {
+    loop_.post([this, enabled] { live_event_publisher_->set_enabled(enabled, now_ms()); });
   };
   Result<BoundHttpEndpoint> port =
       open_http_port(startup_config_, loop_.io_context(), std::move(options), logger_);
@@ -591,9 +589,8 @@ inline void RedisServer::tick_sql() {
           tls::PeerVerification::kRequired;
   const bool is_restricted = access.requires_authentication() || needs_certificate ||
                              access.users.default_account().permissions != nullptr;
-  const Access unrestricted_mode =
-      node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
-  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : unrestricted_mode);
+  const Access mode = node_->store().has_loaded_acl_users() ? Access::kOpen : Access::kUnknown;
+  sql_redis_bridge_->refresh_cluster_state(is_restricted ? Access::kRestricted : mode);
   if (is_sql_handover_pending_) begin_shutdown();
 }
 
@@ -772,12 +769,11 @@ inline void RedisServer::reload_config() {
 
 inline std::optional<std::string> RedisServer::change_settings(
     std::span<const std::string_view> names_and_values) {
-  IgnoredSettings new_ignored_settings = ignored_settings_;
-  std::vector<std::string_view> live_setting_args;
-  if (auto problem = new_ignored_settings.handle_config_set(names_and_values, live_setting_args))
-    return problem;
+  IgnoredSettings new_ignored = ignored_settings_;
+  std::vector<std::string_view> live_args;
+  if (auto problem = new_ignored.handle_config_set(names_and_values, live_args)) return problem;
   Config changed = live_config_;
-  if (auto problem = change_live_settings(changed, live_setting_args)) return problem;
+  if (auto problem = change_live_settings(changed, live_args)) return problem;
   const std::size_t clients = changed.limits.max_concurrent_client_connections;
   if (clients > clients_->max_clients()) {
     const std::size_t achievable_limit = reserve_client_descriptors(startup_config_, clients);
@@ -790,7 +786,7 @@ inline std::optional<std::string> RedisServer::change_settings(
     }
   }
   live_config_ = std::move(changed);
-  ignored_settings_ = std::move(new_ignored_settings);
+  ignored_settings_ = std::move(new_ignored);
   apply_live_settings();
   logger_.set_levels(log_levels(live_config_));
   return std::nullopt;
@@ -802,7 +798,7 @@ inline void RedisServer::append_info(std::string_view section, std::string& out)
   if (section == "server") {
     const ClientListener& listener =
         plaintext_listener_.acceptor.is_open() ? plaintext_listener_ : tls_listener_;
-    asio::error_code ignored;  // ignored: local_endpoint() fails once shutdown has begun
+    asio::error_code ignored;  // local_endpoint() fails once shutdown has begun
     return info_commands::append_server_section(
         run_id_, listener.acceptor.local_endpoint(ignored).port(), clients_->has_io_threads(),
         (now_ms() - started_at_ms_) / 1000, out);
