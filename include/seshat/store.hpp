@@ -372,10 +372,9 @@ class Store final : public Storage {
   // compaction is ready when RocksDB holds the effects of all log entries that it would delete.
   [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
       std::vector<LogCompaction> new_compactions) {
-    for (LogCompaction& compaction : new_compactions) {
-      compaction.last_index =
-          std::min(compaction.last_index, Index{compaction.group->applied_index});
-      pending_log_compactions_.push_back(compaction);
+    for (LogCompaction& added : new_compactions) {
+      added.last_index = std::min(added.last_index, Index{added.group->applied_index});
+      pending_log_compactions_.push_back(added);
     }
     const auto is_awaiting_flush = [](const LogCompaction& compaction) {
       return compaction.last_index > Index{compaction.group->flushed_applied_index};
@@ -631,9 +630,8 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
                                                               database_.shard_count())));
   if (!missing.empty()) {
     const std::lock_guard sync_lock(wal_sync_mutex_);
-    if (Result<void> upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
-        !upgraded)
-      return upgraded;
+    Result<void> upgraded = database_.synced_sequence_file().upgrade_to_sharded_format();
+    if (!upgraded) return upgraded;
     if (Result<void> created = database_.create_groups(missing); !created) return created;
   }
   for (const GroupInfo& info : groups) {
@@ -797,10 +795,10 @@ inline void Store::process_queued_work(WorkBatch& work) {
   }
 }
 
-// Writes the queued work in `work` as one RocksDB batch, without a sync. Returns false on failure.
+// Writes `work` as one RocksDB batch, without a sync. Returns false on failure.
 inline bool Store::write_log_batch(WorkBatch& work) {
-  for (const LogWrite& write : work.log_writes) {
-    for (const raft::Entry& entry : write.write.entries)
+  for (const LogWrite& queued : work.log_writes) {
+    for (const raft::Entry& entry : queued.write.entries)
       cache_resizer_.make_room_for_write(entry.size_bytes(), kRequestMemoryFactor);
   }
   rocksdb::WriteBatch batch(work.size_bytes());
@@ -812,8 +810,8 @@ inline bool Store::write_log_batch(WorkBatch& work) {
   // Record the start time of this write, unless an older write is still unsynced.
   std::uint64_t none = 0;
   oldest_unsynced_write_at_ms_.compare_exchange_strong(none, BootClock().now_ms());
-  for (const LogWrite& write : work.log_writes) {
-    if (status.ok()) status = write.group->log.append(write.write, batch);
+  for (const LogWrite& queued : work.log_writes) {
+    if (status.ok()) status = queued.group->log.append(queued.write, batch);
   }
   if (status.ok() && work.identity_to_write) {
     status = batch.Put(&database_.shared_family(store_detail::kDefault),

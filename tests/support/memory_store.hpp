@@ -121,6 +121,10 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     if (refusal) return waiter.on_failed(*refusal);
     reads.push_back({group, after.index, &waiter});
   }
+  [[nodiscard]] std::uint64_t replica_generation(GroupId) const override { return generation; }
+  void read_remotely(GroupId, WriteTicket, std::string, Waiter& waiter) override {
+    remote_reads.push_back(&waiter);
+  }
   [[nodiscard]] bool should_forward_to_leader(bool follows_moved) const override {
     return forwards_what_is_not_redirected && !follows_moved;
   }
@@ -196,6 +200,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   MemoryMap memory;
   MemoryMap disk;
   MemoryMap frozen;
+  std::uint64_t generation = 1;  // of the local replica; 0: there is none
   bool has_lease = true;
   bool serves_read_only = false;                 // without one, to clients that said READONLY
   bool forwards_what_is_not_redirected = false;  // client.on_follower = "auto"
@@ -208,6 +213,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   std::optional<Refusal> refusal;
   std::deque<Proposed> proposed;
   std::deque<Read> reads;
+  std::vector<Waiter*> remote_reads;
   std::deque<std::function<void(const OrderedMap&)>> disk_reads;
   std::deque<std::function<void()>> posted;
   std::deque<std::function<void()>> awaiting;

@@ -20,7 +20,8 @@
 //             accepts only requests that were sent to it in its current term. A write that was sent
 //             but not answered may have been applied; it fails with kOutcomeUnknown or kTimeout. A
 //             write that was refused or never sent was not applied. A read sees the earlier writes
-//             of its connection, answered or not.
+//             of its connection, answered or not. A leader executes the remote reads of one
+//             connection and group one at a time, so their replies are in the order of execution.
 // Bounds:     For each group, a node has at most kMaxPendingRequests requests in flight. Together
 //             they hold up to about kMaxPendingSizeBytes. A leader accepts kMaxPendingRequests
 //             from each other node. Further requests are refused with kBusy. To avoid that, the
@@ -143,8 +144,9 @@ class RequestForwarder {
     }
     const Leadership to = leadership_of(group);
     if (to.leader == NodeId{}) return waiter.on_failed(refusal_for_unknown_leader(group));
-    start_rpc(to.leader, EncodedMessageKind::kRemoteRead, {0, group, body, after_id, to.term},
-              reply_timeout_ms_, waiter);
+    start_rpc(to.leader, EncodedMessageKind::kRemoteRead,
+              {0, group, body, after_id, to.term, waiter.connection_id()}, reply_timeout_ms_,
+              waiter);
   }
   // Sets how long a forwarded request normally waits for the leader's reply.
   void set_reply_timeout_ms(std::uint64_t timeout_ms) { reply_timeout_ms_ = timeout_ms; }
@@ -270,8 +272,9 @@ class RequestForwarder {
     GroupId group;
     bool is_read;
     std::optional<EncodedMessageKind> rpc_kind;
-    std::string body;               // the payload of an RPC
-    std::uint64_t deadline_ms = 0;  // when the sender of a remote read stops waiting
+    std::string body;                        // the payload of an RPC
+    std::uint64_t deadline_ms = 0;           // when the sender of a remote read stops waiting
+    std::uint64_t client_connection_id = 0;  // see RpcRequest::connection_id
     bool is_running = false;
     Index index;        // the log index of a write
     TraceHandle trace;  // set if the sender has requested a trace
@@ -285,7 +288,15 @@ class RequestForwarder {
   // The queued and running reads that one other node has forwarded for one group.
   struct RemoteReadQueue {
     std::deque<IncomingRequest*> queue;
-    std::size_t running_count = 0;
+    std::vector<const IncomingRequest*> running;
+
+    // Returns whether `read` has to wait for a running read of the same connection.
+    [[nodiscard]] bool must_wait(const IncomingRequest& read) const {
+      return read.client_connection_id != 0 &&
+             std::ranges::any_of(running, [&](const IncomingRequest* other) {
+               return other->client_connection_id == read.client_connection_id;
+             });
+    }
   };
   // A forwarded request that waits for room in the leader's log.
   struct DelayedRequest {
@@ -367,7 +378,8 @@ class RequestForwarder {
                  Waiter& waiter);
   // Starts or refuses a request that node `from` has forwarded. `rpc_kind` is set only for RPCs.
   void serve_incoming_request(NodeId from, const ForwardedRequest& request,
-                              std::optional<EncodedMessageKind> rpc_kind);
+                              std::optional<EncodedMessageKind> rpc_kind,
+                              std::uint64_t connection_id = 0);
   // Executes the remote reads that other nodes have sent to this leader.
   void run_remote_reads();
   void complete_sent_request(SentRequest& request, ForwardedReply& reply);
@@ -453,7 +465,8 @@ class RequestForwarder {
       reply.steps =
           raft_listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
     const std::optional<EncodedMessageKind> rpc_kind = incoming.rpc_kind;
-    if (incoming.is_running) --remote_read_queues_[{key.from, key.group}].running_count;
+    if (incoming.is_running)
+      std::erase(remote_read_queues_[{key.from, key.group}].running, &incoming);
     (incoming.is_read ? incoming_reads_ : incoming_writes_).erase(key);  // this deletes `incoming`
     --incoming_request_counts_[{key.from, key.group}];
     reply.id = key.id;
@@ -576,7 +589,8 @@ inline void RequestForwarder::receive(NodeId from, const EncodedMessage& message
     RpcRequest rpc;
     if (!protobuf::decode<proto::RpcRequest>(message.bytes, rpc)) return;
     return serve_incoming_request(
-        from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term}, message.kind);
+        from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_id, rpc.term}, message.kind,
+        rpc.connection_id);
   }
   RpcReply rpc;
   if (!protobuf::decode<proto::RpcReply>(message.bytes, rpc)) return;
@@ -695,7 +709,8 @@ inline void RequestForwarder::serve_delayed_requests() {
 }
 
 inline void RequestForwarder::serve_incoming_request(NodeId from, const ForwardedRequest& request,
-                                                     std::optional<EncodedMessageKind> rpc_kind) {
+                                                     std::optional<EncodedMessageKind> rpc_kind,
+                                                     std::uint64_t connection_id) {
   const IncomingRequestId key{from, request.group, request.id};
   const bool is_read = request.operation.empty() || rpc_kind;
   const bool is_backup_request = rpc_kind == EncodedMessageKind::kBackupRequest;
@@ -723,6 +738,7 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
   if (is_backup_request)
     return host_.serve_rpc(*rpc_kind, request.group, request.operation, incoming);
   incoming.body = request.operation;
+  incoming.client_connection_id = connection_id;
   incoming.deadline_ms = clock_.now_ms() + reply_timeout_ms_;
   Replica& replica = *replicas_.at(request.group);
   const Index after = request.after_id == 0
@@ -738,12 +754,16 @@ inline void RequestForwarder::serve_incoming_request(NodeId from, const Forwarde
 inline void RequestForwarder::run_remote_reads() {
   constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
   for (auto& [key, reads] : remote_read_queues_) {
-    while (!reads.queue.empty() && reads.running_count < kMaxRunningReads &&
-           host_.has_room_for_reply(key.first)) {
-      IncomingRequest& incoming = *reads.queue.front();
-      reads.queue.pop_front();
+    for (std::size_t next = 0; next < reads.queue.size();) {
+      IncomingRequest& incoming = *reads.queue[next];
+      if (reads.must_wait(incoming)) {
+        ++next;
+        continue;
+      }
+      if (reads.running.size() == kMaxRunningReads || !host_.has_room_for_reply(key.first)) break;
+      reads.queue.erase(reads.queue.begin() + static_cast<std::ptrdiff_t>(next));
       incoming.is_running = true;
-      ++reads.running_count;
+      reads.running.push_back(&incoming);
       clock_.now_ms() > incoming.deadline_ms
           ? incoming.on_failed(Refusal::kTimeout)
           : host_.serve_rpc(EncodedMessageKind::kRemoteRead, incoming.group,
@@ -751,7 +771,7 @@ inline void RequestForwarder::run_remote_reads() {
     }
   }
   std::erase_if(remote_read_queues_, [](const auto& each) {
-    return each.second.queue.empty() && each.second.running_count == 0;
+    return each.second.queue.empty() && each.second.running.empty();
   });
 }
 

@@ -209,6 +209,8 @@ class Waiter {
   [[nodiscard]] virtual bool client_follows_redirects() const { return false; }
   // Returns whether a follower must forward this request, whatever client.on_follower says.
   [[nodiscard]] virtual bool must_be_forwarded() const { return false; }
+  // Returns the id of the client's connection on this node, or 0 if there is none.
+  [[nodiscard]] virtual std::uint64_t connection_id() const { return 0; }
   // Returns the trace of the request. Called only while a RaftListener is listening.
   [[nodiscard]] virtual TraceHandle trace_handle() const { return {}; }
 

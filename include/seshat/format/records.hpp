@@ -729,6 +729,8 @@ struct RpcRequest {
   std::string_view body;
   std::uint64_t after_id = 0;
   Term term;
+  // The client's connection on the sending node, or 0. The leader keeps its reads in order.
+  std::uint64_t connection_id = 0;
 };
 
 // The reply to an RpcRequest, which asks for a read or a backup step.

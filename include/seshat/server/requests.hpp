@@ -202,6 +202,7 @@ class Request : public Waiter, public QueuedReply {
   // Returns whether the client is assumed to follow MOVED redirects.
   [[nodiscard]] bool client_follows_redirects() const override;
   [[nodiscard]] bool must_be_forwarded() const override { return route.must_forward; }
+  [[nodiscard]] std::uint64_t connection_id() const override;
   [[nodiscard]] TraceHandle trace_handle() const override;
 
   // Returns whether the request was restarted while its connection had nothing else in flight.
@@ -547,6 +548,8 @@ class InFlightRequests {
   // The number of running reads. Some requests may not start until it is 0 (see admission.hpp).
   std::size_t reads_in_flight = 0;
   std::size_t watches_in_flight = 0;  // running WATCH commands; also counted in reads_in_flight
+  // The number of reads so far that the leader has executed, remotely or through its log.
+  std::uint64_t leader_read_count = 0;
   // The number of requests in flight that affect later ones: transactions that change the session
   // (with SELECT, for example), and changes of ACL users.
   std::size_t session_changes_in_flight = 0;
@@ -619,6 +622,7 @@ inline Request::Request(InFlightRequests& owner, const Command* request_command)
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::client_follows_redirects() const { return requests.session.is_cluster_aware; }
+inline std::uint64_t Request::connection_id() const { return requests.session.id; }
 // Returns the request's trace. The trace is stored in the session while RequestExecutor::execute()
 // runs, and in the request's timer afterwards.
 inline TraceHandle Request::trace_handle() const {

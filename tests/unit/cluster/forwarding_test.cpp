@@ -543,6 +543,28 @@ TEST_CASE("a leader runs few remote reads at a time, and none while its replies 
   CHECK(three.remote_reads.size() == 4);
 }
 
+TEST_CASE("the remote reads of a connection wait for each other, but not those of others",
+          "[forwarding]") {
+  struct Reader final : Waiter {
+    explicit Reader(std::uint64_t connection) : id(connection) {}
+    void on_done(const Outcome&) override { ++reply_count; }
+    void on_read_allowed() override {}
+    void on_failed(Refusal) override {}
+    [[nodiscard]] std::uint64_t connection_id() const override { return id; }
+    std::uint64_t id;
+    int reply_count = 0;
+  } pipeline(7), other(8);
+  Three three;
+  for (Reader* reader : {&pipeline, &pipeline, &pipeline, &pipeline, &pipeline, &other})
+    three.forwarding(three.follower).forward_read_to_leader(kFirstDataGroup, 0, "read", *reader);
+  for (int round = 0; round <= 5; ++round) {
+    three.run_for(100);
+    CHECK(pipeline.reply_count == round);
+    CHECK(other.reply_count == std::min(round, 1));
+    for (Waiter* read : std::exchange(three.remote_reads, {})) read->on_done({});
+  }
+}
+
 TEST_CASE("writes that wait for one group leave room for the others", "[forwarding]") {
   Three three;
   CallbackWaiters waiters;

@@ -84,6 +84,11 @@ struct Client {
   std::string input;
 };
 
+Outcome remote_reply(std::string reply) {
+  return {Outcome::Kind::kReply, 0,
+          protobuf::encode<proto::RemoteReply>(RemoteReply{std::move(reply), {}})};
+}
+
 std::string bulk_command(const std::vector<std::string>& words) {
   std::string request;
   const std::vector<std::string_view> views(words.begin(), words.end());
@@ -333,6 +338,38 @@ TEST_CASE("a read that waits for an earlier read also waits for its retry", "[co
     client.db.read_next();
   }
   CHECK(client.got() == "$3\r\nnew\r\n$3\r\nnew\r\n");
+}
+
+TEST_CASE("a remote read is repeated if the leader has executed it before an earlier one",
+          "[connection]") {
+  Client client;
+  client.db.generation = 0;
+  client.db.has_lease = false;
+  client.send("GET k\r\nGET k\r\n");
+  REQUIRE(client.db.remote_reads.size() == 2);
+  client.db.remote_reads[1]->on_done(remote_reply("+old\r\n"));
+  client.db.remote_reads[0]->on_done(remote_reply("+new\r\n"));
+  client.db.tick();
+  REQUIRE(client.db.remote_reads.size() == 3);
+  client.db.remote_reads[2]->on_done(remote_reply("+new\r\n"));
+  CHECK(client.got() == "+new\r\n+new\r\n");
+}
+
+TEST_CASE("after a read on the leader, the next read waits for the local replica", "[connection]") {
+  Client client;
+  client.db.generation = 0;
+  client.db.has_lease = false;
+  client.send("GET k\r\n");
+  client.db.generation = 1;
+  client.db.has_lease = true;
+  client.db.memory.set("k", "old");
+  client.send("GET k\r\n");
+  client.db.remote_reads.at(0)->on_done(remote_reply("+new\r\n"));
+  client.db.tick();
+  REQUIRE(client.db.reads.size() == 1);
+  client.db.memory.set("k", "new");
+  client.db.read_next();
+  CHECK(client.got() == "+new\r\n$3\r\nnew\r\n");
 }
 
 TEST_CASE("a read that is always interrupted by changes is served from a snapshot",

@@ -37,6 +37,7 @@
 #include "seshat/resp.hpp"
 #include "seshat/server/requests.hpp"
 #include "seshat/server/requests/read.hpp"
+#include "seshat/server/requests/read_through_log.hpp"
 #include "seshat/server/requests/routing.hpp"
 
 namespace seshat {

@@ -17,7 +17,6 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -27,7 +26,6 @@
 #include <vector>
 
 #include "seshat/base/budget.hpp"
-#include "seshat/base/hash.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
@@ -42,6 +40,7 @@
 #include "seshat/resp.hpp"
 #include "seshat/server/audit.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/requests/read_through_log.hpp"
 #include "seshat/server/requests/waiting.hpp"
 
 namespace seshat {
@@ -62,8 +61,6 @@ struct RemoteRead {
   std::uint64_t routing_epoch = 0;
   // Whether to report the keys that a script reads, for CLIENT TRACKING.
   bool tracks_keys = false;
-  // The leader executes a shard's reads with the same id one at a time. Version 1.0 sends 0.
-  std::uint64_t connection_id = 0;
 };
 // The leader's answer to a RemoteRead. An empty `reply` means that a blocking read has found
 // nothing. `args` then holds the arguments for the next attempt.
@@ -94,37 +91,6 @@ inline void record_script_calls(ServerControl& server, std::string_view report,
         if (server.monitor_feed.has_clients())
           server.monitor_feed.record_script_call(server.unix_time_us(), database, arguments);
       });
-}
-
-// Proposes a read to the Raft log as a transaction, so that it waits in line for the locks on its
-// keys. An ordinary read would starve if its keys were constantly locked. The request's on_done()
-// must call finish_read_through_log().
-inline void propose_read_through_log(Request& request) {
-  ConnectionHost& host = request.requests.host;
-  // Owns the numeric strings that the operation's arguments point to.
-  std::vector<std::string> number_texts;
-  Operation operation{
-      .type = OperationType::kTransaction,
-      .arguments = encode_transaction({}, {{request.route.database, &request.args}}, number_texts),
-      .max_transaction_size_bytes =
-          std::min<std::uint64_t>(host.limits().max_transaction_size_bytes, host.max_reply_bytes()),
-      .routing_epoch = request.route.routing_epoch,
-      .awaits_locks = true};
-  request.route.must_forward = true;
-  if (request.route.group_mask != 0)
-    return host.store().propose_multi_shard(operation, request.retry_wait_ms(), request);
-  (void)host.store().propose(request.route.group, std::move(operation), request);
-}
-
-// Replies to a read that was executed through the Raft log.
-inline void finish_read_through_log(Request& request, const Outcome& outcome) {
-  // Retry unless the outcome is a valid reply. A retry can help even if the read was too large for
-  // the Raft log: if its keys are unlocked by then, it does not need the log.
-  if (outcome.kind != Outcome::Kind::kReply || !kv::is_valid_outcome(outcome, true, 1))
-    return request.on_failed(Refusal::kRetry);
-  resp::Writer reply_writer = request.writer();
-  kv::reply_outcome(outcome, request.command, reply_writer);
-  request.requests.finish(request);
 }
 
 // Executes the reads of one connection.
@@ -201,14 +167,6 @@ class ReadRequest : public Request {
     requests.host.store().notify_when_readable(route.group, requests.last_write_ticket(route.group),
                                                allows_follower_read, *this);
   }
-  // Returns a function that continues a read after it has waited for an earlier one. A replica that
-  // was created during the wait may lag behind, so the read then has to wait for Raft again.
-  [[nodiscard]] std::function<void()> make_resume_callback() {
-    return [this, generation = replica_generation()] {
-      if (generation != replica_generation()) return wait_until_readable();
-      on_read_allowed();
-    };
-  }
   // Executes the read on another thread, so that the event loop does not wait for the disk. The
   // first attempt may do only a little work. If that is not enough, the read is retried with a
   // higher limit or on a snapshot.
@@ -269,6 +227,14 @@ class ReadRequest : public Request {
   [[nodiscard]] std::uint64_t replica_generation() const {
     return requests.host.store().replica_generation(route.group);
   }
+  // Continues the read when another request has ended. A replica that was created during the wait
+  // may lag behind, so the read then has to wait for Raft again.
+  void wait_for_earlier_read() {
+    requests.add_waiting_read([this, generation = replica_generation()] {
+      if (generation != replica_generation()) return wait_until_readable();
+      on_read_allowed();
+    });
+  }
   // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
   // arranges a retry or fails the request.
   [[nodiscard]] bool check_keys_available();
@@ -324,6 +290,8 @@ class ReadRequest : public Request {
   // Detects whether the local replica was replaced during a disk read. Holds the value of
   // replica_generation() from the start of that read.
   std::uint64_t replica_generation_at_read_ = 0;
+  // InFlightRequests::leader_read_count, as this read has last seen it.
+  std::uint64_t known_leader_read_count_ = requests.leader_read_count;
   PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
@@ -563,9 +531,11 @@ inline void ReadRequest::on_done(const Outcome& outcome) {
       may_have_missed_wakeup_ = false;
       return wait_until_readable();
     case PendingOperation::kRemoteRead:
+      ++requests.leader_read_count;
       has_shard_clock_advanced_ = false;
       return handle_remote_reply(outcome.reply);
     case PendingOperation::kReadThroughLog:
+      ++requests.leader_read_count;
       return finish_read_through_log(*this, outcome);
     case PendingOperation::kMoveTargetProbe:
       if (outcome.kind != Outcome::Kind::kOk) return on_failed(Refusal::kRetry);
@@ -578,8 +548,12 @@ inline void ReadRequest::on_read_allowed() {
   if (requests.is_disconnected) return requests.finish(*this);
 
   if (replica_generation() == 0) return read_remotely();
-  if (requests.has_earlier_running_read(*this))
-    return requests.add_waiting_read(make_resume_callback());
+  if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
+  // The leader may have shown an earlier read newer data than the local replica has. So ask the
+  // leader again how recent the replica must be.
+  if (std::exchange(known_leader_read_count_, requests.leader_read_count) !=
+      requests.leader_read_count)
+    return wait_until_readable();
   if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
@@ -813,14 +787,12 @@ inline void ReadRequest::propose_entry_and_retry(OperationType type) {
 }
 
 inline void ReadRequest::read_remotely() {
-  // Each node numbers its own clients, so the id also needs this node's address.
-  const std::uint64_t connection_id = fnv1a(requests.session.local_address) + requests.session.id;
   std::string body = protobuf::encode<proto::RemoteRead>(
       RemoteRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
                  route.database, route.slot, route.scope,
                  std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : ""),
                  is_blocking_command(), has_ever_blocked(), route.routing_epoch,
-                 script_tracking_time.has_value(), connection_id});
+                 script_tracking_time.has_value()});
   pending_operation_ = PendingOperation::kRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write_ticket(route.group),
                                       std::move(body), *this);
@@ -853,7 +825,8 @@ inline void ReadRequest::on_failed(Refusal refusal) {
   // the log entries that a read proposes change no key.
   if (refusal == Refusal::kOutcomeUnknown) refusal = Refusal::kNotLeader;
   if (try_stay_blocked(refusal)) return;
-  const bool is_local_read = requests.session.read_only && !route.must_forward;
+  const bool is_local_read =
+      requests.session.read_only && !route.must_forward && replica_generation() != 0;
   const bool may_repeat =
       refusal == Refusal::kNotLeader && !is_local_read && requests.should_forward(route);
   if (!may_repeat) return refuse(refusal);

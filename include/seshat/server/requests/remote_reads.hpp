@@ -6,8 +6,7 @@
 //   the reply   <── RemoteReply ────────────────────────────────┘
 //
 // The client's node checks the permissions, stores the watched keys, and blocks the client if a
-// blocking read finds nothing. It sends pipelined reads without waiting for their replies, so this
-// node executes the reads of one connection to one shard in the order of their arrival.
+// blocking read finds nothing.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_REMOTE_READS_HPP
@@ -15,7 +14,6 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <map>
 #include <optional>
 #include <string>
@@ -53,17 +51,12 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     const std::uint64_t id = ++last_client_id_;
     RemoteClientProxy& client =
         clients_.try_emplace(id, host, id, std::move(read), waiter).first->second;
-    auto& request = client.requests.add<ForwardedReadRequest>(command, 0, 0, *this, client);
+    auto& request = client.requests.add<ForwardedReadRequest>(command, 0, 0, client);
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
                      true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
     if (client.read.tracks_keys) request.script_tracking_time = 0;
-    RemoteClientProxy* const previous =
-        client.read.connection_id == 0
-            ? nullptr
-            : std::exchange(last_readers_[{client.read.connection_id, group}], &client);
-    if (previous == nullptr) return request.on_read_allowed();
-    previous->resume_next_read = request.make_resume_callback();
+    request.on_read_allowed();
   }
   // Frees the state of answered reads. Call it in each iteration of the event loop.
   void free_answered_reads() {
@@ -89,17 +82,14 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     InFlightRequests::Replies replies;
     InFlightRequests requests;
     ReadExecutor reads{requests};
-    std::function<void()> resume_next_read;  // empty unless a later read waits for this one
   };
 
   // A read that this node executes for a client of another node.
   class ForwardedReadRequest final : public ReadRequest {
    public:
     ForwardedReadRequest(InFlightRequests& client_requests, const Command* request_command,
-                         RemoteReadExecutor& executor, RemoteClientProxy& client)
-        : ReadRequest(client_requests, request_command, client.reads),
-          executor_(executor),
-          client_(client) {}
+                         RemoteClientProxy& client)
+        : ReadRequest(client_requests, request_command, client.reads), client_(client) {}
 
     [[nodiscard]] bool is_blocking_command() const override { return client_.read.may_wait; }
     [[nodiscard]] bool has_ever_blocked() const override { return client_.read.has_waited; }
@@ -109,7 +99,6 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
       requests.finish(*this);
     }
     void on_finish() override {
-      executor_.start_next_read(client_, route.group);
       // A former leader may have applied entries of its successor. The successor may already have
       // answered the connection's next read, with older data.
       if (requests.host.store().is_leader_of(route.group) != true) refusal_ = Refusal::kNotLeader;
@@ -122,16 +111,9 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     }
 
    private:
-    RemoteReadExecutor& executor_;
     RemoteClientProxy& client_;
     std::optional<Refusal> refusal_;
   };
-
-  // Schedules the read that has waited for the read of `client`, if there is one.
-  void start_next_read(RemoteClientProxy& client, GroupId group) {
-    if (client.resume_next_read) return store().post(std::move(client.resume_next_read));
-    last_readers_.erase({client.read.connection_id, group});
-  }
 
   [[nodiscard]] ReplicatedStore& store() override { return server_.store(); }
   [[nodiscard]] ServerControl& control() override { return server_.control(); }
@@ -144,8 +126,6 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
 
   ConnectionHost& server_;
   std::map<std::uint64_t, RemoteClientProxy> clients_;
-  // The newest unanswered read, for each RemoteRead::connection_id and shard.
-  std::map<std::pair<std::uint64_t, GroupId>, RemoteClientProxy*> last_readers_;
   std::uint64_t last_client_id_ = 0;
   std::vector<std::uint64_t> answered_client_ids_;
 };
